@@ -176,7 +176,7 @@ impl ClientError {
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
 
-    /// The same error, said of `path`.
+    /// The same error, with `path` as its subject.
     #[must_use]
     pub(crate) fn on(mut self, on: impl fmt::Display) -> ClientError {
         match &mut self {

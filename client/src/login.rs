@@ -161,7 +161,7 @@ impl Login {
         login.write(&real, metadata.mode() & 0o777).map_err(on_file)
     }
 
-    /// Writes the file under another name first, so that nobody reads half a login.
+    /// Writes the file under another name first, so that no program reads half a login.
     fn write(&self, path: &Path, mode: u32) -> io::Result<()> {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;

@@ -1,4 +1,4 @@
-//! What several threads of a store look at: who leads, where the stores are, and the clock.
+//! What several threads of a store share: the leaders of groups, the addresses of stores, and the clock.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};

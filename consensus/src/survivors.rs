@@ -13,12 +13,12 @@ use crate::log_files::LogFiles;
 use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
 
-/// How groups continue whose only copy is left here.
+/// How to continue the groups whose only remaining copy is on this store.
 #[derive(Debug, Clone, Copy)]
 pub struct Alone<'a> {
     /// The members that will never come back.
     pub lost: &'a BTreeSet<StoreId>,
-    /// The first command of each group, if there is to be one.
+    /// Returns the first command of a group, or `None` if it needs no command.
     pub command: fn(GroupId) -> Option<Bytes>,
 }
 

@@ -439,8 +439,8 @@ where
     }
 
     /// Takes in the clocks of the groups. A command's time can be later than the clock was when it was
-    /// proposed, because those before it in the turn used up time too. Whoever gets the answer must not get
-    /// an earlier time with it.
+    /// proposed, because those before it in the turn used up time too. The caller must not get the answer
+    /// with an earlier time.
     fn catch_up(&self, answers: &[Answer<M::Effect>]) -> Result<(), GroupError> {
         for run in answers.chunk_by(|a, b| a.group == b.group) {
             let group = run[0].group;

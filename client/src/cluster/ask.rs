@@ -15,7 +15,7 @@ use crate::cluster::hops;
 use crate::cluster::map::Map;
 use crate::error::{ClientError, Refusal, Result};
 
-/// How long an operation may take, and since when it does.
+/// How long an operation may take, and when it began.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
     started: Instant,
@@ -35,7 +35,7 @@ impl Patience {
         self.timeout.saturating_sub(self.elapsed())
     }
 
-    /// Waits for `pause`, but no longer than there is patience. Returns false if there was none left.
+    /// Waits for `pause`, but not beyond the operation's time limit. Returns false if no time was left.
     pub async fn sleep(&self, pause: Duration) -> bool {
         let left = self.left();
         tokio::time::sleep(pause.min(left)).await;

@@ -292,7 +292,7 @@ impl Shared {
     }
 }
 
-/// Finds the cluster: who it is, and its first map. `file`: what the login was read from.
+/// Finds the cluster's identity and its first map. `file` is the file that the login was read from.
 pub(crate) fn join(
     options: Options,
     login: Option<Login>,

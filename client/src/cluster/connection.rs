@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     pub cluster: ClusterId,
     cluster_bytes: Bytes,
     pub clock: Mutex<ClientClock>,
-    /// By what the hosts of the cluster are recognised; without it, nothing is encrypted.
+    /// Identifies the hosts of the cluster. Without it, nothing is encrypted.
     pub trust: Option<Trust>,
     /// The cluster has said that it is closed.
     pub is_closed: AtomicBool,
@@ -135,7 +135,7 @@ impl Shared {
         self.asker.now()
     }
 
-    /// The cluster's time, or this host's as long as no server was heard.
+    /// The cluster's time, or this host's until a server has sent its time.
     pub fn now(&self) -> Time {
         lock(&self.clock).now(self.elapsed()).unwrap_or_else(wall)
     }

@@ -30,13 +30,13 @@ const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a new pass is asked for in the background.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A login, and what came of asking for passes.
+/// A login, and the results of asking for passes.
 #[derive(Debug)]
 pub(crate) struct Passes {
     login: Login,
     /// The file that the login was read from. Unset if a program has given it.
     file: OnceLock<PathBuf>,
-    /// Addresses of the registry that are in the file, or were to be added.
+    /// Addresses of the registry that are in the file, or that this client has tried to add.
     kept: Mutex<Vec<String>>,
     asked: Mutex<Asked>,
     /// Held by the task that asks for a pass.

@@ -114,7 +114,7 @@ impl Prepared {
     }
 }
 
-/// Who is written, for whom.
+/// A file that is being written, with the client that writes it and the directory that it is for.
 #[derive(Debug)]
 pub(crate) struct EdenFile {
     client: Client,

@@ -88,7 +88,8 @@ pub(crate) fn crc_at(file: &File, offset: u64, length: u32) -> std::io::Result<u
     Ok(crc.finalize())
 }
 
-/// Writes on where the file is; zeros past its end become holes. `sum` is that of all before, and the answer that of all.
+/// Writes at the file's position; zeros past its end become holes. `sum` is the CRC of the bytes before.
+/// Returns the CRC of all bytes, including these.
 pub(crate) fn write_all(file: &File, pieces: &[Bytes], mut sum: Crc) -> std::io::Result<Crc> {
     let parts: Vec<&[u8]> = pieces.iter().flat_map(|piece| piece.chunks(HOLE_BYTES)).collect();
     let is_hole = |part: &[u8]| part.len() == HOLE_BYTES && is_zero(part);

@@ -76,7 +76,7 @@ impl Listener {
     }
 }
 
-/// A file as what reads its spans needs it.
+/// What a reader of spans needs to know about the file.
 #[derive(Debug, Clone)]
 pub(crate) struct Reading {
     pub client: Client,

@@ -45,7 +45,7 @@ impl FileStream {
         }
     }
 
-    /// As [`FileStream::new`] for a reader of whom it is not known how far it goes: the window begins at `window`
+    /// As [`FileStream::new`] for a reader that may stop at any point: the window begins at `window`
     /// bytes, and nothing is said of the whole.
     pub(crate) fn carefully(open: Arc<Open>, offset: u64, window: u64) -> FileStream {
         let stream = FileStream::new(open, offset);

@@ -19,8 +19,8 @@ use crate::error::{ClientError, Result};
 /// Shards that are asked at the same time: one that is silent does not hold up the files of the others.
 const SHARDS_IN_FLIGHT: usize = 16;
 
-/// Files in writing of one shard, with their cookies. Dropped, those that were not published are given up, unless they are
-/// left for another process to go on with.
+/// Files being written on one shard, with their cookies. On drop, the unpublished ones are given up, unless they are
+/// left for another process to continue.
 #[derive(Debug)]
 pub(crate) struct Unpublished {
     shared: Arc<Shared>,

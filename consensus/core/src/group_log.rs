@@ -32,7 +32,7 @@ pub(crate) struct GroupLog<L> {
     /// Log index of the applied members. A snapshot with older members is not sent: it may be from an earlier
     /// time in which the follower was a member.
     members_index: u64,
-    /// Raft asked for a snapshot, and there was none that fits.
+    /// Raft asked for a snapshot, and no suitable one existed.
     snapshot_asked: Cell<bool>,
     /// The error of a failed read: raft has no way to pass it on.
     failure: RefCell<Option<StorageError>>,

@@ -82,7 +82,7 @@ impl Restoring {
     }
 }
 
-/// Whether what the log holds is not what led to the snapshot of this index and term.
+/// Whether the log holds another history than the one that led to the snapshot of this index and term.
 pub(crate) fn is_other_history(
     log: &impl LogStore,
     id: GroupId,

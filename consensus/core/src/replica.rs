@@ -60,8 +60,8 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) reads: Reads,
     /// (term, until): before then, reads need no round.
     lease: (u64, Duration),
-    /// In this term, leadership was to be handed over. The new leader does not wait for a lease to end, so
-    /// none counts.
+    /// The term in which a handover of leadership began. The new leader does not wait for a lease to end,
+    /// so no lease counts in this term.
     lease_barred: u64,
     /// The state is being built from a snapshot; raft gets no messages meanwhile.
     pub(crate) restoring: bool,

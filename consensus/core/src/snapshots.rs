@@ -11,7 +11,7 @@ use crate::taking::Taking;
 
 /// Bytes of snapshots for each byte that the log gets meanwhile. They hold all that is stored, the log only what is new.
 const SNAPSHOT_PACE: u64 = 3;
-/// A turn must not take so long that others believe this store to be gone.
+/// Keeps a turn short, so that other stores do not conclude that this one is gone.
 const SNAPSHOT_BYTES_PER_TURN: u64 = 32 << 20;
 /// What a snapshot costs besides its rows, because each is a file of its own.
 const SEALING_BYTES: u64 = 4096;

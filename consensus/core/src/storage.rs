@@ -94,7 +94,7 @@ pub struct LogWrite {
 /// A change of the log as a whole, made before the hard state and entries of the same write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogChange {
-    /// The log begins, with these voters. Until now there was none, or that of a removed replica.
+    /// The log begins, with these voters. Before, the group had no log, or that of a removed replica.
     Found(Vec<StoreId>),
     /// Removes all entries and the founding voters: the log continues after a snapshot, or its replica waits
     /// for one. The replica no longer counts as removed.

@@ -1,8 +1,8 @@
 //! What one store has of a group that has lost its majority for good, and how the group continues with that alone.
 //!
-//! The group itself cannot decide it: the others might only be out of reach. So people do, while the store is stopped. Its log
-//! gets entries that remove the lost members, and everything in it counts as decided. Entries that only the lost members had are
-//! gone.
+//! The group itself cannot decide it: the others might only be out of reach. So an operator decides, while the store is stopped.
+//! Its log gets entries that remove the lost members, and everything in it counts as decided. Entries that only the lost members
+//! had are gone.
 
 use std::collections::BTreeSet;
 
@@ -25,12 +25,12 @@ pub struct Survivor {
     pub group: GroupId,
     /// As the last entry leaves it. Without voters, the replica waits for its first snapshot.
     pub membership: Membership,
-    /// Of the last entry.
+    /// Term and index of the last entry.
     pub term: u64,
     pub index: u64,
     hard: HardState,
     floor: (u64, u64),
-    /// What the log holds did not lead to the snapshot: it has to begin anew.
+    /// The log must be restarted, because its entries did not lead to the snapshot.
     restarts: bool,
 }
 

@@ -43,7 +43,7 @@ where
     S: StateStore,
     P: SnapshotStore,
 {
-    /// A whole turn: [`Replicas::begin_turn`] and [`Replicas::end_turn`], for callers that answer nobody in between.
+    /// A whole turn: [`Replicas::begin_turn`] and [`Replicas::end_turn`], if no answers are sent in between.
     pub fn turn(
         &mut self,
         now: Now,

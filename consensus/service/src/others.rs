@@ -3,8 +3,8 @@
 //! An acknowledged entry is on a majority of a group's voters. If one of them forgets it, the others must
 //! still be a majority that has it. So a store gives up what it holds only once the registry's map says, for
 //! every group in which the store is a voter, that there is a majority without it, and a leader. After a
-//! power cut of many hosts the map may be older than the cut, so only what the registry has heard since the
-//! store began to ask counts.
+//! power cut of many hosts the map may be older than the cut, so only reports that the registry got since the
+//! store began to ask count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,9 +25,9 @@ pub(crate) const NO_OTHER: &str =
 /// What to do with a store that has forgotten what it held.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
-    /// The others have it.
+    /// The other replicas have what the store held.
     GiveUp,
-    /// The others do not have it, as far as is known, for this reason.
+    /// The other replicas are not known to have it. The text says why.
     Wait(String),
     /// No other store had it.
     Keep,
@@ -88,7 +88,7 @@ async fn ask(
 /// `first` is the map from when `store` began to ask.
 fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply) -> Verdict {
     // A time that differs from the one in `first` is newer. That is also true if another registry leads by
-    // now, since it has heard of all stores only since then.
+    // now, because all the reports that the new leader has from stores came after `first`.
     let heard_stores: BTreeMap<u64, u64> =
         first.stores.iter().map(|info| (info.id, info.last_seen)).collect();
     let heard_groups: BTreeMap<u32, u64> =
@@ -99,7 +99,7 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
     let there: BTreeSet<u64> = map.stores.iter().filter(is_there).map(|info| info.id).collect();
     let (mut waiting, mut missing) = (Vec::new(), BTreeSet::new());
     for place in &map.groups {
-        // Members change, and the leader reports who they are now. Before it does, the wanted and the
+        // Members change, and the leader reports the current ones. Until it does, the wanted and the
         // founding ones count.
         let said = [&place.voters, &place.wanted, &place.founding];
         if !said.iter().any(|stores| stores.contains(&store.0)) {
@@ -189,11 +189,11 @@ mod tests {
     #[test]
     fn a_store_is_given_up_only_when_a_live_majority_with_a_leader_is_left() {
         let first = map(&[(1, 50), (2, 50), (3, 50)], 2, 50);
-        // What the registry heard before this store asked may be from before a power cut of all hosts.
+        // Reports that the registry got before this store asked may predate a power cut of all hosts.
         waits(&first, &first, &["shard 7", "host-2, host-3"]);
         waits(&first, &map(&[(1, 50), (2, 60), (3, 50)], 2, 60), &["missing hosts host-3"]);
         waits(&first, &map(&[(1, 50), (2, 60), (3, 0)], 2, 60), &["missing hosts host-3"]);
-        // They are there, but no store leads, or none has since then, or only this store does.
+        // The stores are back, but the group has no leader, no newer report of one, or this store as leader.
         waits(&first, &map(&[(1, 50), (2, 60), (3, 60)], 0, 50), &["leader"]);
         waits(&first, &map(&[(1, 50), (2, 60), (3, 60)], 2, 50), &["leader"]);
         waits(&first, &map(&[(1, 60), (2, 60), (3, 60)], 1, 60), &["leader"]);
@@ -223,10 +223,10 @@ mod tests {
         assert_eq!(judge(ME, &alone, &alone), Verdict::Keep);
         let mut others = map(&[(2, 50), (3, 50), (4, 50)], 2, 50);
         assert_eq!(judge(ME, &others, &others), Verdict::GiveUp);
-        // It should become a voter, and may be one already; only the leader can say.
+        // This store should become a voter, and may be one already; only the leader can say.
         others.groups[0].wanted = vec![1, 2, 3];
         waits(&others, &others, &["shard 7"]);
-        // The group is founded, but no leader was heard of yet.
+        // The group is founded, but no leader has reported yet.
         let mut new = map(&[(1, 50)], 0, 0);
         new.groups[0].voters.clear();
         new.groups[0].founding = vec![1];

@@ -1,4 +1,4 @@
-//! What the services do alike around their answers: they wait for consensus, say why it has not answered, and measure.
+//! Request handling that all services share: it waits for consensus, says why no answer came, and records metrics.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ impl From<ConsensusError> for Unanswered {
     }
 }
 
-/// In what the shells of the services differ.
+/// The settings that differ between the shells of the services.
 #[derive(Debug, Clone, Copy)]
 pub struct ShellOptions {
     /// A request is answered with an error if the replicas have not agreed by then, before the client gives up waiting.

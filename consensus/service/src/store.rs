@@ -321,7 +321,7 @@ impl Store {
         });
         let led: Vec<pb::LedGroup> = led.collect();
         // Until the members are the wanted ones, others wait for each step, so the next heartbeat follows at
-        // once. But it does not if no step is made for long.
+        // once. The early heartbeats stop if the change makes no progress for long.
         let mark = changing(&led, &map.get());
         let mut last = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         *last = if mark == last.0 { (mark, last.1.saturating_add(1)) } else { (mark, 0) };

@@ -54,7 +54,7 @@ pub(super) async fn hear_farewell(stream: impl AsyncRead + Unpin) -> io::Result<
     let mut words = FramedRead::new(stream, Frames::<pb::PeerFarewell>::new(FAREWELL_BYTES_MAX));
     match words.next().await.transpose() {
         Ok(farewell) => Ok(farewell.map(|farewell| farewell.why.replace('\n', " "))),
-        // So ends an encrypted stream whose other side was killed.
+        // An encrypted stream ends like this if its other side was killed.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(error) => Err(error),
     }

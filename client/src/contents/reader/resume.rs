@@ -78,7 +78,7 @@ impl FileReader {
     }
 
     /// Cuts `output` after `beginning` and appends the rest of the file. At the end it compares the CRC of the whole file.
-    /// `progress` hears how many bytes `output` has.
+    /// `progress` is called with the number of bytes that `output` has.
     pub fn copy_rest_to_file<'a>(
         &'a self,
         mut output: File,

@@ -189,7 +189,7 @@ fn the_last_copy_of_a_group_goes_on_alone_and_gets_others() {
         net.write(leader, 2, "b=2");
         let lost: Vec<u64> = (1..4).filter(|&id| id != left).collect();
         net.crash(left);
-        // Only the two that go have this: nobody can bring it back.
+        // Only the two stores that will be lost get this write, so the survivor cannot recover it.
         let next = net.elect();
         net.write(next, 3, "a=theirs");
         let gone: BTreeSet<StoreId> = lost.iter().copied().map(StoreId).collect();
