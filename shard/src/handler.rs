@@ -108,11 +108,7 @@ impl Handler {
         match self.shell.agreed(shard.into(), written).await? {
             Applied::Reply(reply) => {
                 let mut reply = pb::WriteReply::decode(reply).map_err(|error| internal(shard, &error))?;
-                eggs_shard_core::sign(&mut reply, &cluster);
-                if has_unsigned(&reply) {
-                    // The client repeats the request, which is then answered from its session.
-                    return Err(ShardError::Busy.with("the keys of the block services are not known yet"));
-                }
+                eggs_shard_core::sign(&mut reply, &cluster)?;
                 Ok(Answer::Write(reply))
             }
             Applied::Refused(error) => {
@@ -201,16 +197,6 @@ impl Handler {
             membership: Some((&status.membership).into()),
         }))
     }
-}
-
-/// Whether a block was placed on a service whose key is unknown here, because this host has just started or the service
-/// is new.
-fn has_unsigned(reply: &pb::WriteReply) -> bool {
-    let blocks = reply.results.iter().flat_map(|result| match &result.result {
-        Some(pb::write_result::Result::Eden(eden)) => &eden.blocks[..],
-        _ => &[],
-    });
-    blocks.into_iter().any(|block| block.certificate.is_empty())
 }
 
 fn entropy() -> u64 {

@@ -2,16 +2,25 @@
 //! signed as a write is.
 
 use bytes::Bytes;
-use eggs_proto::{BlockId, BlockServiceId, InodeId, mac, pb};
+use eggs_proto::{BlockId, BlockServiceId, InodeId, ServiceError, ShardError, mac, pb};
 
 use crate::cluster::Cluster;
 use crate::trees::stays;
 
 /// Signs every placed block of a reply, and says of the parents of new directories where the next ones go.
-pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) {
+///
+/// # Errors
+/// If the key of a block service is unknown here, because this host has just started or the service is new. The client then repeats
+/// its request, which is answered from its session.
+pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Error> {
     for result in &mut reply.results {
         match &mut result.result {
-            Some(pb::write_result::Result::Eden(eden)) => sign_blocks(&mut eden.blocks, cluster),
+            Some(pb::write_result::Result::Eden(eden)) => {
+                sign_blocks(&mut eden.blocks, cluster);
+                if eden.blocks.iter().any(|block| block.certificate.is_empty()) {
+                    return Err(ShardError::Busy.with("the keys of the block services are not known yet"));
+                }
+            }
             Some(pb::write_result::Result::LocalMkdir(made)) if made.placing() == pb::Placing::Unknown => {
                 let shard = InodeId(made.inode).shard();
                 made.set_placing(stays(shard, made.weight, cluster));
@@ -19,6 +28,7 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) {
             _ => {}
         }
     }
+    Ok(())
 }
 
 /// Signs placed blocks. One whose service's key is not known stays unsigned; its writer will have to replace it.

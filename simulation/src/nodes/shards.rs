@@ -352,10 +352,10 @@ impl ShardStore {
 
     fn signed(&self, reply: Bytes) -> Answer {
         match pb::WriteReply::decode(reply) {
-            Ok(mut reply) => {
-                eggs_shard_core::sign(&mut reply, &self.services);
-                Answer::Write(reply)
-            }
+            Ok(mut reply) => match eggs_shard_core::sign(&mut reply, &self.services) {
+                Ok(()) => Answer::Write(reply),
+                Err(error) => Answer::Error(error),
+            },
             Err(error) => Answer::Error(ShardError::Internal.with(error)),
         }
     }

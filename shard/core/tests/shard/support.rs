@@ -122,7 +122,7 @@ impl Shard {
         self.table.apply(batch);
         self.hash = hash;
         let mut reply = pb::WriteReply::decode(outcome.reply).unwrap();
-        eggs_shard_core::sign(&mut reply, &self.cluster);
+        eggs_shard_core::sign(&mut reply, &self.cluster).unwrap();
         reply.results
     }
 
