@@ -9,6 +9,7 @@ mod config;
 mod driving;
 mod handler;
 mod service;
+mod shard_host;
 mod shards;
 
 pub use config::Config;

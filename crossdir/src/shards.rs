@@ -15,19 +15,18 @@ use eggs_daemon::Secret;
 use eggs_daemon::channel::{self, AddressError};
 use eggs_daemon::registry::MapWatch;
 use eggs_proto::balance::Balance;
-use eggs_proto::limits::{MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
+use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::{ClusterId, InodeId, ShardId, Time, pb};
-use eggs_wire::{Asker, Channel, entropy, reason};
+use eggs_wire::{Asker, entropy, reason};
 use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask, silent};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies;
 
-/// How long one replica may take. Then another one is tried.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::shard_host::{ATTEMPT_TIMEOUT, ShardHost};
+
 /// Connections that are kept. Hints may name any address between two maps, but 256 shards of nine replicas each have fewer.
 const CLIENTS_MAX: usize = 4096;
 
@@ -47,7 +46,7 @@ struct Known {
     /// The latest map that was taken in.
     map: Arc<pb::ClusterMapReply>,
     /// One connection for each address, shared by its shards.
-    clients: BTreeMap<String, ShardServiceClient<Channel>>,
+    clients: BTreeMap<String, ShardHost>,
     /// What the map says of the shards, and what they have got since.
     balance: Balance,
     /// Counts the requests for new directories.
@@ -111,7 +110,7 @@ impl Shards {
 
     /// Sends a step to one replica.
     async fn attempt(&self, shard: ShardId, address: Arc<str>, op: Op) -> Outcome<replies::Answer<Answer>> {
-        let mut client = match self.client(&address) {
+        let client = match self.client(&address) {
             Ok(client) => client,
             Err(error) => return Outcome::Gone(error.to_string()),
         };
@@ -124,7 +123,7 @@ impl Shards {
         };
         let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
         let reply = match tokio::time::timeout(ATTEMPT_TIMEOUT, client.call(request)).await {
-            Ok(Ok(reply)) => reply.into_inner(),
+            Ok(Ok(reply)) => reply,
             Ok(Err(status)) => return Outcome::Gone(reason(&status)),
             Err(_) => return Outcome::Gone(silent(ATTEMPT_TIMEOUT)),
         };
@@ -148,14 +147,12 @@ impl Shards {
         known
     }
 
-    fn client(&self, address: &str) -> Result<ShardServiceClient<Channel>, AddressError> {
+    fn client(&self, address: &str) -> Result<ShardHost, AddressError> {
         let mut known = self.known();
         if let Some(client) = known.clients.get(address) {
             return Ok(client.clone());
         }
-        let client = ShardServiceClient::new(channel::connect(address, Some(&self.secret))?)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let client = ShardHost::new(channel::connect(address, Some(&self.secret))?);
         if known.clients.len() < CLIENTS_MAX {
             known.clients.insert(address.to_owned(), client.clone());
         }

@@ -38,6 +38,7 @@ macro_rules! sent {
 
 sent! {
     ShardRequest ShardReply
+    Steps StepReply
     CrossdirRequest CrossdirReply
     RegistryRequest RegistryReply
     WriteBlockRequest WriteBlockReply

@@ -56,6 +56,10 @@ pub const BATCH_OPS_MAX: usize = 512;
 pub const SWAP_SPANS_MAX: usize = 1024;
 /// Bytes of one encoded metadata request or reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// Requests in one call of `StepService` …
+pub const STEPS_MAX: usize = 64;
+/// … and its bytes. Most steps have some 150.
+pub const STEPS_BYTES_MAX: usize = 64 << 10;
 /// Bytes of one data message of a block stream.
 pub const DATA_MESSAGE_BYTES: usize = 1 << 20;
 /// Entries or spans in one page of a listing.

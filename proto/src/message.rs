@@ -70,8 +70,8 @@ messages! {
     // What people paste.
     Invitation Login
 
-    // Parts of requests and replies whose length counts.
-    EdenFile Entry MoreAttributes Opened Write
+    // Requests, and parts of requests and replies, whose length counts.
+    EdenFile Entry MoreAttributes Opened ShardRequest Steps Write
 
     // Parts of the registry's map, which are compared.
     Access BlockServiceInfo GroupPlace JanitorInfo StoreInfo TransactionInfo

@@ -6,6 +6,7 @@
 
 mod changes;
 mod config;
+mod grpc;
 mod handler;
 mod service;
 

@@ -9,18 +9,16 @@ use bytes::Bytes;
 use eggs_consensus::{ConsensusError, GroupId, PeerHandler};
 use eggs_daemon::CancellationToken;
 use eggs_daemon::registry::MapWatch;
-use eggs_daemon::server::{self, Routes};
+use eggs_daemon::server::Routes;
 use eggs_machine::Table;
-use eggs_proto::limits::MESSAGE_BYTES_MAX;
-use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
 use eggs_proto::{Message, SessionId, ShardId, Time, pb};
 use eggs_replica::{Reported, Settings, StartError, Store};
 use eggs_shard_core::{Cluster, ShardMachine};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tonic::{Request, Response, Status};
 
 use crate::config::Config;
+use crate::grpc;
 use crate::handler::{Handler, SHELL};
 
 /// How often the deadlines of files in writing are checked. They are an hour long.
@@ -68,10 +66,7 @@ impl Service {
 
     /// Its routes on the port, without those for other stores: see [`peers`](Service::peers).
     pub fn router(&self) -> Router {
-        let service = ShardServiceServer::new(Transport { handler: self.handler.clone() })
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        server::grpc(service)
+        grpc::router(self.handler.clone())
     }
 
     /// The handler for other stores. The port has one `peer_streams` for all stores behind it.
@@ -194,17 +189,5 @@ impl Service {
     /// Finishes what was accepted and makes the state durable. Blocks for as long as that takes.
     pub fn stop(self) {
         self.store.stop();
-    }
-}
-
-struct Transport {
-    handler: Handler,
-}
-
-#[tonic::async_trait]
-impl ShardService for Transport {
-    async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
-        let caller = server::caller_of(request.extensions());
-        Ok(Response::new(self.handler.call(request.into_inner(), &caller).await))
     }
 }

@@ -20,6 +20,7 @@ use requests::Requests;
 const PATIENCE: Duration = Duration::from_secs(10);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const SHARD: &str = "/eggs.v1.ShardService/Call";
+pub const STEPS: &str = "/eggs.v1.StepService/Call";
 pub const CROSSDIR: &str = "/eggs.v1.CrossdirService/Call";
 pub const REGISTRY: &str = "/eggs.v1.RegistryService/Call";
 pub const BLOCKS: [&str; 7] = [
@@ -494,7 +495,7 @@ fn on_the_port_of_a_cluster_in_one_process() {
     throw_garbage(target);
     assert_serves(&ctl, "garbage");
     std::thread::scope(|scope| {
-        for path in [SHARD, CROSSDIR, REGISTRY].iter().chain(&BLOCKS) {
+        for path in [SHARD, STEPS, CROSSDIR, REGISTRY].iter().chain(&BLOCKS) {
             scope.spawn(move || throw_bodies(target, path));
         }
         scope.spawn(move || throw_bodies(target, "/eggs.v1.NoService/Call"));

@@ -44,6 +44,7 @@ mod replicas;
 mod resume;
 mod spread;
 mod starting;
+mod steps;
 mod sync;
 mod together;
 mod tour;

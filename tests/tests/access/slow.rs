@@ -100,7 +100,9 @@ fn nonsense_is_refused_before_and_inside_tls() {
         }
     });
     hostile::assert_lives(target, "nonsense inside TLS");
-    for path in [hostile::SHARD, hostile::CROSSDIR, hostile::REGISTRY].iter().chain(&hostile::BLOCKS) {
+    for path in
+        [hostile::SHARD, hostile::STEPS, hostile::CROSSDIR, hostile::REGISTRY].iter().chain(&hostile::BLOCKS)
+    {
         hostile::throw_bodies(target, path);
     }
     let theirs = up.ctl().run_by(&user);

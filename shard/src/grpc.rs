@@ -1,0 +1,62 @@
+//! How requests come to the [`Handler`] by gRPC: one in a call, or several steps of the coordinator together.
+
+use std::sync::Arc;
+
+use axum::Router;
+use eggs_daemon::server;
+use eggs_proto::limits::{MESSAGE_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX};
+use eggs_proto::pb;
+use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
+use eggs_proto::pb::step_service_server::{StepService, StepServiceServer};
+use futures_util::StreamExt as _;
+use futures_util::stream::{BoxStream, FuturesUnordered};
+use tonic::{Request, Response, Status};
+
+use crate::handler::Handler;
+
+pub(crate) fn router(handler: Handler) -> Router {
+    let handler = Arc::new(handler);
+    let single = ShardServiceServer::new(Grpc(Arc::clone(&handler)))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let steps = StepServiceServer::new(Grpc(handler))
+        .max_decoding_message_size(STEPS_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    server::grpc(single).merge(server::grpc(steps))
+}
+
+struct Grpc(Arc<Handler>);
+
+#[tonic::async_trait]
+impl ShardService for Grpc {
+    async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
+        let caller = server::caller_of(request.extensions());
+        Ok(Response::new(self.0.call(request.into_inner(), &caller).await))
+    }
+}
+
+#[tonic::async_trait]
+impl StepService for Grpc {
+    type CallStream = BoxStream<'static, Result<pb::StepReply, Status>>;
+
+    async fn call(&self, request: Request<pb::Steps>) -> Result<Response<Self::CallStream>, Status> {
+        let caller = server::caller_of(request.extensions());
+        let pb::Steps { requests } = request.into_inner();
+        if requests.len() > STEPS_MAX {
+            return Err(Status::invalid_argument(format!("more than {STEPS_MAX} steps in one call")));
+        }
+        // Replies that wait here do not count as unread (WI-4), so only daemons may cause them.
+        let has_secret = |request: &pb::ShardRequest| {
+            request.header.as_ref().is_some_and(|header| self.0.secret.matches(&header.secret))
+        };
+        if !requests.iter().all(has_secret) {
+            return Err(Status::permission_denied("steps need the cluster secret"));
+        }
+        let answer = |(index, request)| {
+            let (handler, caller) = (Arc::clone(&self.0), caller.clone());
+            async move { Ok(pb::StepReply { index, reply: Some(handler.call(request, &caller).await) }) }
+        };
+        let replies: FuturesUnordered<_> = (0..).zip(requests).map(answer).collect();
+        Ok(Response::new(replies.boxed()))
+    }
+}
