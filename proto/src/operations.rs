@@ -1,8 +1,9 @@
 //! Every operation of a shard, once: who may ask for it, what else depends on nothing but the operation, and the function of `shard/core`
 //! that runs it.
 //!
-//! A new operation is a message in `shard.proto` and a line here. Without the line it does not compile. The tables are macros because
-//! clients need the permissions, but do not have the functions: each crate passes a macro that makes what it needs of the table.
+//! A new operation is a message in `shard.proto` and a line here. Without the line it does not compile, nor does a write without its
+//! level in `shard/core/src/level.rs`. The tables are macros because clients need the permissions, but do not have the functions: each
+//! crate passes a macro that makes what it needs of the table.
 //!
 //! Who may ask is a constant of [`Needs`], and what an operation is for is one of `access::purpose`. For a few operations both depend on
 //! what they ask for.

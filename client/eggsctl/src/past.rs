@@ -299,7 +299,7 @@ impl Visitor for DryRun {
 /// Asks the janitor to look at all dead entries in a directory and below. If it has too many jobs, that is no error:
 /// its regular look comes later.
 pub async fn collect_soon(client: &Client, directory: InodeId, path: impl fmt::Display) -> Outcome {
-    match client.put_collection(directory, &path.to_string()).await {
+    match Upkeep::new(client).put_collection(directory, &path.to_string()).await {
         Err(error) if error.refusal().is_none() => Err(failure(path, error)),
         _ => Ok(()),
     }

@@ -124,14 +124,6 @@ impl Client {
         self.set_policy(path, pb::PolicyKind::PolicySnapshot, value).await
     }
 
-    /// Asks the janitor to collect what is due in a directory and below now, instead of at its next regular pass.
-    /// Returns the job.
-    pub async fn put_collection(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
-        let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
-        self.put_job(pb::PutJob { id: 0, cancel: false, kind, directory: directory.0, path: path.to_owned() })
-            .await
-    }
-
     /// Pauses or continues collection. Needs [`crate::Options::secret`].
     pub async fn pause_collection(&self, paused: bool) -> Result<()> {
         let op = registry_request::Op::PauseCollection(pb::PauseCollection { paused });

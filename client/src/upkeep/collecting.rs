@@ -17,6 +17,13 @@ use crate::names::by_path::done;
 use crate::upkeep::{Keepers, Upkeep};
 
 impl Upkeep {
+    /// Asks the janitor to collect what is due in a directory and below now, instead of at its next regular pass.
+    /// Returns the job.
+    pub async fn put_collection(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
+        let (kind, path) = (pb::JanitorTaskKind::JanitorTaskCollect.into(), path.to_owned());
+        self.client.put_job(pb::PutJob { id: 0, cancel: false, kind, directory: directory.0, path }).await
+    }
+
     /// All snapshots, to find out what they and the policies keep.
     pub async fn keepers(&self) -> Result<Keepers> {
         Ok(Keepers::new(self.pins().await?))

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use eggs_client::Client;
+use eggs_client::upkeep::Upkeep;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_shuckle_core::repairs::left;
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
@@ -238,7 +239,7 @@ impl GcRun {
             client.pause_collection(false).await.map_err(|error| failure("", error))?;
         }
         let words = escape(self.path.as_bytes());
-        let job = client.put_collection(directory, &words).await.map_err(on_path)?;
+        let job = Upkeep::new(&client).put_collection(directory, &words).await.map_err(on_path)?;
         let mut out = context.out();
         match self.json.json {
             true => out.json(&super::repairs::JsonJob::of(&job))?,
