@@ -1,10 +1,10 @@
-//! The labels that the metrics of a store have in common.
+//! The labels that the metrics of a store have in common, and the metrics that change with every turn.
 
 use std::slice::Iter;
 use std::sync::Arc;
 
 use eggs_proto::StoreId;
-use metrics::Label;
+use metrics::{Counter, Histogram, Label};
 
 /// Several stores of one kind can run in one process, so the metrics of each have its id.
 #[derive(Debug, Clone)]
@@ -29,5 +29,23 @@ impl Labels {
     /// Of metrics about what the store sends to one other store, or gets from it.
     pub(crate) fn with_peer(&self, peer: String) -> Vec<Label> {
         self.iter().cloned().chain([Label::new("peer", peer)]).collect()
+    }
+}
+
+/// These are looked up once, because each look-up copies and hashes the labels. So the recorder must be installed before.
+#[derive(Debug)]
+pub(crate) struct TurnMetrics {
+    pub(crate) turns: Counter,
+    pub(crate) commands: Counter,
+    pub(crate) seconds: Histogram,
+}
+
+impl TurnMetrics {
+    pub(crate) fn new(labels: &Labels) -> Self {
+        TurnMetrics {
+            turns: metrics::counter!("eggs_consensus_turns_total", labels.iter()),
+            commands: metrics::counter!("eggs_consensus_commands_total", labels.iter()),
+            seconds: metrics::histogram!("eggs_consensus_turn_seconds", labels.iter()),
+        }
     }
 }

@@ -17,6 +17,7 @@ use eggs_consensus_core::log_loss::{self, End};
 use eggs_consensus_core::{GroupId, LogChange, LogState, LogStore, LogWrite, StorageError};
 use eggs_daemon::space;
 use eggs_proto::StoreId;
+use metrics::Counter;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use crate::handle::ConsensusError;
@@ -61,6 +62,9 @@ impl MessageExt for RaftEntry {
 
 pub(crate) struct LogFiles {
     labels: Labels,
+    /// Looked up once, as [`TurnMetrics`](crate::labels::TurnMetrics) are.
+    fsyncs: Counter,
+    logged_bytes: Counter,
     engine: Engine<LogDisk>,
     directory: PathBuf,
     log: PathBuf,
@@ -134,6 +138,8 @@ impl LogFiles {
         let written = Mutex::new(Written::create(directory, mark).map_err(|error| failed(&error))?);
         let directory = directory.to_owned();
         Ok(LogFiles {
+            fsyncs: metrics::counter!("eggs_consensus_fsyncs_total", labels.iter()),
+            logged_bytes: metrics::counter!("eggs_consensus_log_bytes_total", labels.iter()),
             labels,
             engine,
             directory,
@@ -379,8 +385,8 @@ impl LogStore for LogFiles {
         batch.put(WRITES, SEQUENCE.to_vec(), sequence).map_err(failed)?;
         let bytes = self.engine.write(&mut batch, true).map_err(|error| self.write_failed(error))? as u64;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
-        metrics::counter!("eggs_consensus_fsyncs_total", self.labels.iter()).increment(1);
-        metrics::counter!("eggs_consensus_log_bytes_total", self.labels.iter()).increment(bytes);
+        self.fsyncs.increment(1);
+        self.logged_bytes.increment(bytes);
         written.save(mark).map(drop).map_err(|error| self.io_failed(&error))
     }
 

@@ -37,6 +37,9 @@ const GROUP_BYTES_MAX: usize = 256 << 10;
 /// deleted row seldom comes back. So waiting saves nothing, and deleting many rows at once takes the consensus
 /// thread too long.
 const GROUP_DELETIONS_MAX: usize = 32;
+/// A group with less than `1 / ROOM_SHARE` of its rows or bytes left is written after the turn. By then its callers have their
+/// answers, and go on while sled writes. At the limit itself it is written in the middle of a turn, and they wait for that.
+const ROOM_SHARE: usize = 8;
 /// Changes stay in memory no longer than this.
 const WRITE_AFTER: Duration = Duration::from_secs(5);
 /// While the disk is full they do stay longer, and writing is tried again this often …
@@ -54,6 +57,8 @@ pub(crate) struct SledState {
     applied: SledTable,
     /// Groups with changes in memory, by the time of their first change. Those written since are still in it.
     changed: VecDeque<(Instant, GroupId)>,
+    /// Groups that are written after this turn ([`ROOM_SHARE`]).
+    nearly_full: BTreeSet<GroupId>,
     /// Set while the disk is full: nothing is written before this time.
     full_until: Option<Instant>,
     /// Bytes of all changes in memory.
@@ -74,8 +79,18 @@ impl SledState {
         };
         let applied = SledTable::new(db.tree(), APPLIED);
         let nothing = RecentRows::new(applied.clone(), None);
-        let (tables, changed) = (BTreeMap::new(), VecDeque::new());
-        Ok(SledState { db, tables, nothing, applied, changed, full_until: None, bytes: 0, right })
+        let (tables, changed, nearly_full) = (BTreeMap::new(), VecDeque::new(), BTreeSet::new());
+        Ok(SledState {
+            db,
+            tables,
+            nothing,
+            applied,
+            changed,
+            nearly_full,
+            full_until: None,
+            bytes: 0,
+            right,
+        })
     }
 
     /// When [`SledState::write_due`] has something to do.
@@ -85,9 +100,12 @@ impl SledState {
         write.into_iter().chain(self.db.due()).min()
     }
 
-    /// Writes the group whose changes have been in memory the longest, if that is long enough. Also looks
-    /// after sled's file.
+    /// Call this after every turn. Writes the groups that are nearly full, and the one whose changes have been in memory
+    /// the longest, if that is long enough. Also looks after sled's file.
     pub(crate) fn write_due(&mut self, now: Instant) -> Result<(), StorageError> {
+        while let Some(group) = self.nearly_full.pop_first() {
+            self.write(group)?;
+        }
         self.forget_written();
         if self.full_until.is_some_and(|until| until <= now) {
             self.full_until = None;
@@ -132,6 +150,7 @@ impl SledState {
 
     /// Writes a group's changes to sled, unless the disk is full.
     fn write(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.nearly_full.remove(&group);
         let may_wait = self.bytes <= FULL_BYTES_MAX;
         if may_wait && self.full_until.is_some() {
             return Ok(());
@@ -174,6 +193,10 @@ impl SledState {
         drop((tables, nothing, applied));
         db.close()
     }
+}
+
+fn is_near(amount: usize, limit: usize) -> bool {
+    amount > limit - limit / ROOM_SHARE
 }
 
 fn applied_key(group: GroupId) -> Bytes {
@@ -223,6 +246,8 @@ impl StateStore for SledState {
             self.bytes += table.bytes();
             if table.bytes() > GROUP_BYTES_MAX || table.deletions() > GROUP_DELETIONS_MAX {
                 self.write(group)?;
+            } else if is_near(table.rows(), GROUP_ROWS_MAX) || is_near(table.bytes(), GROUP_BYTES_MAX) {
+                self.nearly_full.insert(group);
             }
         }
         if self.bytes > BYTES_MAX {
@@ -367,6 +392,28 @@ mod tests {
                 (0..rows).map(|row| (Bytes::from(format!("{index}-{row}")), Some(Bytes::new()))).collect();
             state.commit(vec![commit]).unwrap();
             assert!(state.table(GroupId(0)).rows() <= GROUP_ROWS_MAX.max(rows), "after {rows} rows");
+        }
+    }
+
+    #[test]
+    fn groups_that_fill_slowly_are_written_between_turns() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut state = open(directory.path());
+        let start = Instant::now();
+        // The first reaches the limit of rows, the second that of bytes.
+        for (group, bytes) in [(GroupId(0), 1), (GroupId(257), 1000)] {
+            let mut writes = 0;
+            for index in 1..=100 {
+                let mut commit = commit(group, index);
+                let row = |row| (Bytes::from(format!("{index}-{row}")), Some(Bytes::from(vec![0; bytes])));
+                commit.batch.changes = (0..16).map(row).collect();
+                let before = state.table(group).rows();
+                state.commit(vec![commit]).unwrap();
+                assert_eq!(state.table(group).rows(), before + 16, "written in turn {index}");
+                state.write_due(start).unwrap();
+                writes += usize::from(state.table(group).rows() == 0);
+            }
+            assert!((3..10).contains(&writes), "{writes} writes of {group}");
         }
     }
 

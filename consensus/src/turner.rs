@@ -16,6 +16,7 @@ use eggs_proto::{SessionId, StoreId};
 use crate::handle::{Applied, ConsensusError, Message, Prepare, Views, WriteAnswer};
 use crate::idle::IdleState;
 use crate::inbox::{Mail, News};
+use crate::labels::TurnMetrics;
 use crate::open::FileReplicas;
 use crate::places::{Shared, wall};
 use crate::reads::{READS_MAX, Reading};
@@ -87,6 +88,7 @@ pub(crate) struct Turner<M: Machine, F> {
     unsent: BTreeSet<StoreId>,
     on_event: F,
     space: log_space::LogSpace,
+    metrics: TurnMetrics,
     gauges_at: Option<Instant>,
     /// When the thread ends at the latest. Set when a stop is requested.
     stop_at: Option<Instant>,
@@ -108,6 +110,7 @@ where
             name: shared.name,
             replicas,
             outbox: Outbox::new(Arc::clone(&shared), runtime),
+            metrics: TurnMetrics::new(&shared.labels),
             shared,
             started: Instant::now(),
             ticks: Ticks::new(Duration::ZERO),
@@ -389,11 +392,9 @@ where
         self.catch_up(&turn.answers)?;
         let applied = early + turn.answers.len();
         if applied > 0 {
-            metrics::counter!("eggs_consensus_turns_total", self.shared.labels.iter()).increment(1);
-            metrics::counter!("eggs_consensus_commands_total", self.shared.labels.iter())
-                .increment(applied as u64);
-            metrics::histogram!("eggs_consensus_turn_seconds", self.shared.labels.iter())
-                .record(started.elapsed().as_secs_f64());
+            self.metrics.turns.increment(1);
+            self.metrics.commands.increment(applied as u64);
+            self.metrics.seconds.record(started.elapsed().as_secs_f64());
         }
         self.tell(turn);
         Ok(())

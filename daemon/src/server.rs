@@ -274,6 +274,8 @@ fn builder() -> Builder<TokioExecutor> {
         .max_buf_size(HEADER_BYTES_MAX as usize)
         .http2()
         .timer(TokioTimer::new())
+        // gRPC has no use for this header, which each reply would have to encode.
+        .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES_MAX)

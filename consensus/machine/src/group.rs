@@ -103,9 +103,7 @@ fn sweep<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time) -> Result<(), TableEr
 }
 
 fn session_key(session: SessionId) -> Vec<u8> {
-    let mut key = SESSIONS.to_vec();
-    key.extend_from_slice(&session.0.to_be_bytes());
-    key
+    [SESSIONS, &session.0.to_be_bytes()].concat()
 }
 
 fn read_session<T: Table + ?Sized>(

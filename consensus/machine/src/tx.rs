@@ -40,6 +40,14 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
         self.write(key.into(), Some(value.into()))
     }
 
+    /// As [`Tx::put`], for a key that no row has ever had. This saves the search for a former value.
+    pub fn put_new(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+        let key = key.into();
+        // Otherwise the state hash would still include the former value.
+        debug_assert!(!matches!(self.get(&key), Ok(Some(_))), "{key:?} is not new");
+        self.writes.insert(key, Write { before: None, now: Some(value.into()) });
+    }
+
     pub fn delete(&mut self, key: impl Into<Bytes>) -> Result<(), TableError> {
         self.write(key.into(), None)
     }

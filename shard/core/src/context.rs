@@ -95,6 +95,11 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
         self.tx.put(key, row.encode_to_vec())
     }
 
+    /// For a row of an inode whose id was taken just now. Ids are never used twice.
+    pub fn put_new(&mut self, key: Vec<u8>, row: &impl Message) {
+        self.tx.put_new(key, row.encode_to_vec());
+    }
+
     /// The next inode id of a kind. Takes it: call it when nothing can be refused any more.
     pub fn new_inode(&mut self, kind: InodeType) -> Result<InodeId, Stop> {
         let shard = self.shard;

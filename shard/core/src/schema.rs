@@ -138,9 +138,7 @@ pub fn kept_key(directory: InodeId) -> Vec<u8> {
 }
 
 pub fn transaction_key(transaction: TransactionId, step: Step) -> Vec<u8> {
-    let mut key = id_key(TRANSACTION, transaction.0);
-    key.push(step as u8);
-    key
+    [&[TRANSACTION][..], &transaction.0.to_be_bytes(), &[step as u8]].concat()
 }
 
 pub const META_KEY: &[u8] = &[META];

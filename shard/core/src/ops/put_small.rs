@@ -27,9 +27,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     if special.is_some_and(SpecialFile::is_device) {
         row.device = op.device;
     }
-    context.put(schema::file_key(file), &row)?;
+    context.put_new(schema::file_key(file), &row);
     if !op.bytes.is_empty() {
-        context.put(schema::span_key(file, row.size - 1), &span::inline(op.bytes, crc))?;
+        context.put_new(schema::span_key(file, row.size - 1), &span::inline(op.bytes, crc));
     }
     let reply = context.link(directory, &op.name, file, old.as_ref(), None)?;
     context.touch_for((directory, directory_row), &row, old.as_ref())?;
