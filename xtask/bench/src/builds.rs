@@ -1,4 +1,4 @@
-//! Builds that take turns. Each measures the whole suite on new clusters, once in every run, while no other cluster is there.
+//! Builds that are compared, and their order in the suites that have the cluster of only one build at a time.
 
 use std::path::PathBuf;
 

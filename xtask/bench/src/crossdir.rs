@@ -72,7 +72,7 @@ const MOVE_DIRECTORY: [Rows; 4] = rows!("move_directory");
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
     let most = CLIENTS.into_iter().max().unwrap_or(1);
-    let load = Load::new(&cluster, "crossdir", most, setup.run_time).await?;
+    let load = Load::new(setup, &cluster, "crossdir", most).await?;
     let nothing = |_: Arc<Worker>, _| async { Ok(()) };
     let mkdir = |worker: Arc<Worker>, n| async move {
         worker.directory.mkdir(format!("directory-{}-{n}", worker.number), None).await?;

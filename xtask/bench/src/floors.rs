@@ -82,6 +82,7 @@ const FLOORS: &[Floor] = &[
     below("replicated", "idle_cpu_percent", 0, 3.0),
     at_least("time", "list_at_ratio", 1, 0.5),
     at_least("time", "stat_at_ratio", 1, 0.5),
+    at_least("time", "list_above_million_ratio", 1, 0.33),
     at_least("time", "list_at_million_ratio", 1, 0.33),
     below("time", "undelete_20000", 1, 2.0),
     below("time", "snapshot_20000", 1, 10.0),

@@ -10,6 +10,7 @@ use eggs_client::{AttributeChanges, Client, Directory};
 use eggs_proto::balance::SPREAD;
 use tokio::sync::OnceCell;
 
+use super::Setup;
 use super::cluster::Cluster;
 use super::report::Sample;
 
@@ -18,7 +19,7 @@ pub struct Load<'a> {
     pub cluster: &'a Cluster,
     pub clients: Vec<Client>,
     pub root: String,
-    run_time: Duration,
+    setup: &'a Setup,
 }
 
 /// One client at work: everything an operation needs.
@@ -61,13 +62,8 @@ pub struct Run {
 
 impl<'a> Load<'a> {
     /// Connects that many clients.
-    pub async fn new(
-        cluster: &'a Cluster,
-        suite: &str,
-        clients: u32,
-        run_time: Duration,
-    ) -> Result<Load<'a>> {
-        cluster.settle().await;
+    pub async fn new(setup: &'a Setup, cluster: &'a Cluster, suite: &str, clients: u32) -> Result<Load<'a>> {
+        setup.settle(cluster).await;
         let mut connected = Vec::new();
         for _ in 0..clients {
             connected.push(cluster.client().await?);
@@ -75,7 +71,7 @@ impl<'a> Load<'a> {
         let root = format!("/bench-{suite}-{}", std::process::id());
         // Each run is on a shard of its own, so that none is slower because of those before it.
         make(connected.first().context("no clients")?, &root, true).await?;
-        Ok(Load { cluster, clients: connected, root, run_time })
+        Ok(Load { cluster, clients: connected, root, setup })
     }
 
     pub async fn close(self) {
@@ -92,11 +88,11 @@ impl<'a> Load<'a> {
         Done: Future<Output = Result<()>> + Send,
     {
         let workers = self.workers(name, clients, place).await?;
-        let run = self.all(&workers, u64::MAX, Some(self.run_time), operation).await;
+        let run = self.all(&workers, u64::MAX, Some(self.setup.run_time), operation).await;
         run.with_context(|| name.to_owned())
     }
 
-    /// Lets all workers do `operation`, each so often at most, and for so long at most.
+    /// Runs `operation` on every worker, at most `times` times each and for at most `time`.
     pub async fn all<F, Done>(
         &self,
         workers: &[Arc<Worker>],
@@ -108,25 +104,55 @@ impl<'a> Load<'a> {
         F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
         Done: Future<Output = Result<()>> + Send,
     {
-        let (cpu, began) = (self.cluster.cpu()?, Instant::now());
-        let until = time.map(|time| began + time);
-        let mut tasks = tokio::task::JoinSet::new();
-        for worker in workers {
-            let (worker, operation) = (Arc::clone(worker), operation.clone());
-            tasks.spawn(async move {
-                let mut done = 0;
-                while done < times && until.is_none_or(|until| Instant::now() < until) {
-                    operation(worker.clone(), done).await?;
-                    done += 1;
-                }
-                anyhow::Ok(done)
-            });
+        let mut counts = vec![0; workers.len()];
+        let work = async |until: Option<Instant>| {
+            let mut tasks = tokio::task::JoinSet::new();
+            for (index, (worker, &before)) in workers.iter().zip(&counts).enumerate() {
+                let (worker, operation) = (Arc::clone(worker), operation.clone());
+                tasks.spawn(async move {
+                    let mut done = before;
+                    while done < times && until.is_none_or(|until| Instant::now() < until) {
+                        operation(worker.clone(), done).await?;
+                        done += 1;
+                    }
+                    anyhow::Ok((index, done - before))
+                });
+            }
+            let mut operations = 0;
+            while let Some(ended) = tasks.join_next().await {
+                let (index, done) = ended??;
+                counts[index] += done;
+                operations += done;
+            }
+            Ok(operations)
+        };
+        self.measure(time, work).await
+    }
+
+    /// Measures `work` in the turns of this build, for `time` in all. `work` gets the end of the turn, and returns how much it has done.
+    pub async fn measure(
+        &self,
+        time: Option<Duration>,
+        mut work: impl AsyncFnMut(Option<Instant>) -> Result<u64>,
+    ) -> Result<Run> {
+        let turn = &self.setup.turn;
+        let slices = time.map_or(vec![None], |time| turn.slices(time).map(Some).collect());
+        // Work without a time limit may take too long for a cluster to stand still.
+        let frozen = time.and(self.cluster.pid());
+        let (mut operations, mut took, mut cpu) = (0, Duration::ZERO, 0.0);
+        // All builds end what they have prepared before one of them stands still …
+        turn.pass().await;
+        for slice in slices {
+            turn.pass_frozen(frozen).await?;
+            let (cpu_before, began) = (self.cluster.cpu()?, Instant::now());
+            operations += work(slice.map(|slice| began + slice)).await?;
+            took += began.elapsed();
+            cpu += self.cluster.cpu()? - cpu_before;
         }
-        let mut operations = 0;
-        while let Some(done) = tasks.join_next().await {
-            operations += done??;
-        }
-        Ok(Run { operations, sample: sample(operations, began, self.cluster.cpu()? - cpu) })
+        turn.pass_frozen(frozen).await?;
+        // … and all run again before one of them prepares more.
+        turn.pass().await;
+        Ok(Run { operations, sample: sample(operations, took, cpu) })
     }
 
     /// Directories made below a new one of this name, connections open: what follows is the operation alone.
@@ -167,8 +193,8 @@ async fn make(client: &Client, path: &str, spreads: bool) -> Result<()> {
     Ok(())
 }
 
-/// So many of something since then.
-pub fn sample(operations: u64, began: Instant, cpu: f64) -> Sample {
-    let took = began.elapsed().as_secs_f64();
+/// The rate of `operations`, and the CPU seconds for each.
+pub fn sample(operations: u64, took: Duration, cpu: f64) -> Sample {
+    let took = took.as_secs_f64();
     Sample { value: operations as f64 / took, cpu_per_unit: Some(cpu / operations.max(1) as f64) }
 }

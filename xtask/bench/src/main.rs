@@ -4,7 +4,7 @@
 //! over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit never change
 //! their meaning: figures are compared over months. docs/HACKING.md says what every row is.
 //!
-//! Reading order: this file, `builds` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
+//! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
 //! `measure` (CPU, medians), `report` (rows, floors, table), `load` (clients at work), `counted` (what the cluster did for them),
 //! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time` and `mount`.
 
@@ -25,6 +25,7 @@ mod replicated;
 mod report;
 mod start;
 mod time;
+mod turn;
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -33,10 +34,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, ValueEnum};
+use futures_util::future::try_join_all;
 
 use builds::{Build, turns};
 use cluster::{Cluster, Scratch};
 use report::Report;
+use turn::Turn;
 
 /// Loads a release build of a cluster through the client library and prints figures beside their floors
 #[derive(Debug, Parser)]
@@ -64,9 +67,9 @@ struct Bench {
     beside: Vec<mount::Beside>,
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount)
     ///
-    /// In every run, each build measures the whole suite on new clusters, and is compared with the first one. What a build cannot do is
-    /// left out. If the first is called "old", it must be f7b2a9d, and the ratios have floors. Single runs differ by more than these
-    /// allow. One run of meta with two builds takes three to four minutes.
+    /// Each build is compared with the first one, and what it cannot do is left out. If the first is called "old", it must be f7b2a9d,
+    /// and the ratios have floors. In meta, crossdir and data, the clusters of all builds run at the same time and are loaded in turn. In
+    /// the other suites, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
     /// Measure only rows whose names begin with NAME, and what belongs to them (meta, crossdir and data); repeatable
@@ -111,6 +114,11 @@ impl Suite {
         }
     }
 
+    /// Whether the clusters of several builds can run at the same time, because the suite passes its [`Turn`] on.
+    fn passes_turns(self) -> bool {
+        matches!(self, Suite::Meta | Suite::Crossdir | Suite::Data)
+    }
+
     async fn measure(self, setup: &Setup, report: &mut Report) -> Result<()> {
         match self {
             Suite::Start => start::run(setup, report).await,
@@ -133,6 +141,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Setup {
     /// Whether this build takes turns with others.
     takes_turns: bool,
+    turn: Turn,
     runs: u32,
     run_time: Duration,
     eggsctl: PathBuf,
@@ -159,6 +168,18 @@ impl Setup {
             Some(addr) => Ok(Cluster::foreign(addr)),
             None => Cluster::start(&self.eggsctl, &self.scratch.fresh("cluster")?),
         }
+    }
+
+    /// Waits until a cluster may be measured. The other builds start theirs first, so that all wait at the same time.
+    async fn settle(&self, cluster: &Cluster) {
+        self.turn.pass().await;
+        cluster.settle().await;
+    }
+
+    /// Stops a cluster when the other builds have done their last measurement, which removing its data would slow down.
+    async fn stop(&self, cluster: Cluster) -> Result<()> {
+        self.turn.pass().await;
+        cluster.stop()
     }
 
     /// Runs a command of `eggsctl` on a cluster, and waits until it has ended.
@@ -201,21 +222,17 @@ impl Bench {
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let mut report = Report::begin(self.suite.name(), &builds)?;
-        // A build that is measured alone takes all runs in one turn.
-        let (rounds, runs) = if takes_turns { (self.runs, 1) } else { (1, self.runs) };
-        for build in turns(builds.len(), rounds) {
-            let setup = Setup {
-                takes_turns,
-                runs,
-                run_time: Duration::from_secs_f64(self.seconds),
-                eggsctl: builds[build].eggsctl.clone(),
-                scratch: Scratch::new(self.data.as_deref())?,
-                addr: self.addr.clone(),
-                beside: self.beside.clone(),
-                rows: self.row.clone(),
+        // The builds that run at the same time, and how many runs they take.
+        let rounds = match !takes_turns || self.suite.passes_turns() {
+            true => vec![((0..builds.len()).collect(), self.runs)],
+            false => turns(builds.len(), self.runs).into_iter().map(|number| (vec![number], 1)).collect(),
+        };
+        for (numbers, runs) in rounds {
+            let measure = |(turn, number): (Turn, usize)| {
+                self.measure(&builds[number], turn, runs, report.of_build(number))
             };
-            report.turn_to(build);
-            runtime.block_on(self.suite.measure(&setup, &mut report))?;
+            let measured = try_join_all(Turn::among(numbers.len()).into_iter().zip(numbers).map(measure));
+            runtime.block_on(measured)?.into_iter().for_each(|part| report.add(part));
         }
         let results = report.results();
         results.print()?;
@@ -224,6 +241,24 @@ impl Bench {
         }
         ensure!(results.below() == 0, "rows BELOW their floors: {}", results.below());
         Ok(())
+    }
+
+    /// Measures the suite with one build, and returns `report` with its rows.
+    async fn measure(&self, build: &Build, turn: Turn, runs: u32, mut report: Report) -> Result<Report> {
+        let setup = Setup {
+            takes_turns: !self.programs.is_empty(),
+            turn,
+            runs,
+            run_time: Duration::from_secs_f64(self.seconds),
+            eggsctl: build.eggsctl.clone(),
+            scratch: Scratch::new(self.data.as_deref())?,
+            addr: self.addr.clone(),
+            beside: self.beside.clone(),
+            rows: self.row.clone(),
+        };
+        setup.turn.pass().await;
+        self.suite.measure(&setup, &mut report).await?;
+        Ok(report)
     }
 }
 

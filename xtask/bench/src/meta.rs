@@ -17,7 +17,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::Setup;
 use super::counted::Counted;
-use super::load::{Load, Place, Worker, sample};
+use super::load::{Load, Place, Worker};
 use super::report::Report;
 
 /// Entries of the directory that is listed.
@@ -30,7 +30,7 @@ const MANY: u32 = 16;
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
-    let load = Load::new(&cluster, "meta", MANY, setup.run_time).await?;
+    let load = Load::new(setup, &cluster, "meta", MANY).await?;
     let bench = Bench { setup, load };
     bench.create(report).await?;
     bench.small(report).await?;
@@ -215,17 +215,20 @@ impl Bench<'_> {
         let directory = self.load.clients[0].directory(path).await?;
         let mut samples = Vec::new();
         for _ in 0..self.setup.runs {
-            let (cpu, began, mut entries) = (self.load.cluster.cpu()?, Instant::now(), 0_u64);
-            while began.elapsed() < self.setup.run_time {
-                let mut listing = directory.list(ListOptions::default());
-                let mut seen = 0;
-                while let Some(page) = listing.next_page().await? {
-                    seen += page.len() as u64;
+            let list = async |until: Option<Instant>| {
+                let mut entries = 0;
+                while until.is_some_and(|until| Instant::now() < until) {
+                    let mut listing = directory.list(ListOptions::default());
+                    let mut seen = 0;
+                    while let Some(page) = listing.next_page().await? {
+                        seen += page.len() as u64;
+                    }
+                    ensure!(seen == u64::from(LISTED), "{seen} entries listed");
+                    entries += seen;
                 }
-                ensure!(seen == u64::from(LISTED), "{seen} entries listed");
-                entries += seen;
-            }
-            samples.push(sample(entries, began, self.load.cluster.cpu()? - cpu));
+                Ok(entries)
+            };
+            samples.push(self.load.measure(Some(self.setup.run_time), list).await?.sample);
         }
         report.row(ROW, 1, "entries/s", &samples);
         Ok(())

@@ -65,8 +65,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let single = Cluster::start(&setup.eggsctl, &setup.scratch.fresh("single")?)?;
     let most = CLIENTS.into_iter().max().unwrap_or(1);
     let loads = (
-        Load::new(&single, "replicated", most, setup.run_time).await?,
-        Load::new(&replicated, "replicated", most, setup.run_time).await?,
+        Load::new(setup, &single, "replicated", most).await?,
+        Load::new(setup, &replicated, "replicated", most).await?,
     );
     let create = |worker: Arc<Worker>, n| async move {
         worker.directory.put_bytes(format!("file-{n}"), Bytes::new(), &CreateOptions::default()).await?;

@@ -19,7 +19,7 @@ pub struct Report {
     load1: f64,
     /// What the names of their rows end with.
     builds: Vec<String>,
-    /// The number of the build that is measured now.
+    /// The number of the build that [`Report::row`] adds to.
     build: usize,
     figures: Vec<Figure>,
 }
@@ -80,22 +80,34 @@ impl Report {
         Ok(Report { suite, load1: load1()?, builds, build: 0, figures: Vec::new() })
     }
 
-    /// The rows that follow are of this build.
-    pub fn turn_to(&mut self, build: usize) {
-        self.build = build;
+    /// An empty report for the rows of one build.
+    pub fn of_build(&self, build: usize) -> Report {
+        Report { builds: self.builds.clone(), build, figures: Vec::new(), ..*self }
+    }
+
+    /// Takes in the rows of a report that [`Report::of_build`] has made.
+    pub fn add(&mut self, part: Report) {
+        for Figure { name, clients, unit, samples } in part.figures {
+            self.figure(name, clients, unit).samples[part.build].extend(&samples[part.build]);
+        }
     }
 
     /// Adds the figures of one or more runs to a row, and says them at once.
     pub fn row(&mut self, name: impl Into<String>, clients: u32, unit: &'static str, samples: &[Sample]) {
         let name = name.into();
-        let build = &self.builds[self.build];
-        eprintln!("{name}{build} ({clients} clients): {} {unit}", middle(samples));
+        let build = self.build;
+        eprintln!("{name}{} ({clients} clients): {} {unit}", self.builds[build], middle(samples));
+        self.figure(name, clients, unit).samples[build].extend(samples);
+    }
+
+    /// Adds the row if it is new.
+    fn figure(&mut self, name: String, clients: u32, unit: &'static str) -> &mut Figure {
         let known = self.figures.iter().position(|figure| figure.name == name && figure.clients == clients);
         let at = known.unwrap_or_else(|| {
             self.figures.push(Figure { name, clients, unit, samples: vec![Vec::new(); self.builds.len()] });
             self.figures.len() - 1
         });
-        self.figures[at].samples[self.build].extend_from_slice(samples);
+        &mut self.figures[at]
     }
 
     /// The medians of all runs, and how the builds compare.
@@ -301,11 +313,12 @@ mod tests {
         let mut report = report("meta", &["_old", "_new"]);
         let sample = |value| Sample { value, cpu_per_unit: Some(1.0 / value) };
         for (old, new) in [(100.0, 300.0), (200.0, 200.0), (400.0, 800.0)] {
-            report.turn_to(1);
-            report.row("mkdir", 1, "ops/s", &[sample(new)]);
-            report.row("snapshot", 1, "ms", &[1.0.into()]);
-            report.turn_to(0);
-            report.row("mkdir", 1, "ops/s", &[sample(old)]);
+            let [mut first, mut second] = [0, 1].map(|build| report.of_build(build));
+            second.row("mkdir", 1, "ops/s", &[sample(new)]);
+            second.row("snapshot", 1, "ms", &[1.0.into()]);
+            first.row("mkdir", 1, "ops/s", &[sample(old)]);
+            report.add(second);
+            report.add(first);
         }
         let results = report.results();
         let rows: Vec<_> = results.rows.iter().map(|row| (&row.name[..], row.median)).collect();

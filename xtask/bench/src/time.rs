@@ -111,7 +111,9 @@ async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()>
     let rows = ["list_now", "list_at", "list_at_ratio"];
     lists(setup, report, &listed, then, LISTED, rows).await?;
 
-    // A million older versions, the first of which are asked for.
+    above_million(setup, report, client).await?;
+
+    // A thousand versions of each name, the first of which are asked for.
     let versions = made(client, "/versions").await?;
     put(&versions, CALL, &empty).await?;
     let first = now(client).await?;
@@ -133,6 +135,22 @@ async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()>
     report.row("stat_at", 1, "ops/s", &past);
     report.row("stat_at_ratio", 1, "of now", &ratios);
     Ok(())
+}
+
+/// One name among a thousand has a million versions that are older than the instant. All names have a later version, too.
+async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
+    let (directory, empty) = (made(client, "/above").await?, Bytes::new());
+    let version = SmallFile { name: "file-7".into(), replace: Replace::File, ..SmallFile::default() };
+    for _ in 0..1000 {
+        for published in directory.put_many(vec![version.clone(); CALL as usize]).await {
+            published?;
+        }
+    }
+    put(&directory, CALL, &empty).await?;
+    let then = now(client).await?;
+    put(&directory, CALL, &empty).await?;
+    let rows = ["list_above_million_now", "list_above_million", "list_above_million_ratio"];
+    lists(setup, report, &directory, then, CALL, rows).await
 }
 
 /// A directory listed as it is and as it was.
@@ -228,7 +246,7 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
             let (cpu, began) = (cluster.cpu()?, Instant::now());
             let gone = collect_all(&upkeep, &directory, &order).await?;
             ensure!(gone == u64::from(COLLECTED), "{gone} entries were collected");
-            samples.push(sample(gone, began, cluster.cpu()? - cpu));
+            samples.push(sample(gone, began.elapsed(), cluster.cpu()? - cpu));
         }
         report.row(row, 1, "entries/s", &samples);
     }
@@ -274,7 +292,7 @@ async fn beside_creates(setup: &Setup, report: &mut Report, client: &Client) -> 
     client.pause_collection(true).await?;
     let nothing = KeptPast { time: Some(Duration::ZERO), ..KeptPast::default() };
     client.set_retention("/dead", nothing, &[], true).await?;
-    client.put_collection(dead.inode(), "/dead").await?;
+    Upkeep::new(client).put_collection(dead.inode(), "/dead").await?;
     let new = made(client, "/new").await?;
     let [mut quiet, mut busy, mut ratios]: [Vec<Sample>; 3] = Default::default();
     for run in 0..setup.runs {

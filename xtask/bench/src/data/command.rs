@@ -26,7 +26,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     // What is still to be written would slow down the first run.
     file.sync_all()?;
     let cluster = setup.cluster()?;
-    cluster.settle().await;
+    setup.settle(&cluster).await;
     let client = cluster.client().await?;
     client.mkdir("/bench-command", None).await?;
     let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
@@ -35,22 +35,22 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         let [ours, theirs] = ["library", "eggsctl"].map(|name| format!("/bench-command/{name}-{run}"));
         let (cluster, client) = (&cluster, &client);
         let library =
-            costed(cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
+            costed(setup, cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
         let words = [OsStr::new("put"), source.as_os_str(), OsStr::new(&theirs)];
-        let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
+        let command = costed(setup, cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         puts.push(command.throughput(GIB));
         put_ratios.push((command.cpu / library.cpu).into());
 
-        let library = costed(cluster, async || large::get(client, &ours).await).await?;
+        let library = costed(setup, cluster, async || large::get(client, &ours).await).await?;
         let words = [OsStr::new("get"), OsStr::new(&theirs), copy.as_os_str()];
-        let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
+        let command = costed(setup, cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         gets.push(command.throughput(GIB));
         get_ratios.push((command.cpu / library.cpu).into());
         ensure!(copy.metadata()?.len() == GIB, "eggsctl get wrote another file");
         std::fs::remove_file(&copy)?;
     }
     client.close().await;
-    cluster.stop()?;
+    setup.stop(cluster).await?;
     std::fs::remove_file(&source)?;
     report.row(ROWS[0], 1, "MB/s", &puts);
     report.row(ROWS[1], 1, "of library", &put_ratios);

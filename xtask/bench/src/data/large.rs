@@ -55,29 +55,30 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         let (mut puts, mut gets, mut degraded) = (Vec::new(), Vec::new(), Vec::new());
         let (mut written, mut fsyncs, mut ratio) = (Vec::new(), Vec::new(), Vec::new());
         let cluster = Cluster::start_with_disks(&setup.eggsctl, &setup.scratch.fresh("cluster")?, blocks)?;
-        cluster.settle().await;
+        setup.settle(&cluster).await;
         let client = cluster.client().await?;
         let directory = "/bench-large";
         coded_directory(&client, directory, rows.code, SPAN_BYTES).await?;
         let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
         for run in 0..setup.runs {
             let path = format!("{directory}/file-{run}");
-            let cost = costed(&cluster, async || put(&client, &path, GIB, random, &options).await).await?;
+            let cost =
+                costed(setup, &cluster, async || put(&client, &path, GIB, random, &options).await).await?;
             puts.push(cost.throughput(GIB));
             written.push((cost.written / GIB as f64).into());
             fsyncs.push(cost.fsyncs.into());
-            let cost = costed(&cluster, async || get(&client, &path).await).await?;
+            let cost = costed(setup, &cluster, async || get(&client, &path).await).await?;
             gets.push(cost.throughput(GIB));
         }
         take_disks(setup, &client, 0..rows.code.parity).await?;
         for run in 0..setup.runs {
             let path = format!("{directory}/file-{run}");
-            let cost = costed(&cluster, async || get(&client, &path).await).await?;
+            let cost = costed(setup, &cluster, async || get(&client, &path).await).await?;
             degraded.push(cost.throughput(GIB));
             ratio.push((degraded[run as usize].value / gets[run as usize].value).into());
         }
         client.close().await;
-        cluster.stop()?;
+        setup.stop(cluster).await?;
         report.row(rows.put, 1, "MB/s", &puts);
         report.row(rows.written, 1, "B/B", &written);
         report.row(rows.fsyncs, 1, "/file", &fsyncs);

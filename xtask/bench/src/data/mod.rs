@@ -93,7 +93,8 @@ struct Cost {
 }
 
 /// Times something the cluster does, and counts what it costs.
-async fn costed(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
+async fn costed(setup: &Setup, cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
+    setup.turn.pass().await;
     // What was done before, and is still to be written, would count.
     rustix::fs::sync();
     let (cpu, written, fsyncs) = (cluster.cpu()?, written(cluster)?, fsyncs(cluster)?);

@@ -16,6 +16,8 @@ use crate::report::{Report, Sample};
 const CODE: Code = Code { data: 4, parity: 2 };
 const SPAN_BYTES: u32 = 64 << 20;
 const FILE_BYTES: u64 = 3 << 30;
+/// A disk is slow for a while after much was written to it, by this build or by another.
+const DISK_REST: Duration = Duration::from_secs(3);
 
 pub const ROWS: [&str; 2] = ["repair", "repair_begins"];
 
@@ -24,7 +26,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     for _ in 0..setup.runs {
         let data = setup.scratch.fresh("cluster")?;
         let cluster = Cluster::start_with_disks(&setup.eggsctl, &data, CODE.data + CODE.parity + 1)?;
-        cluster.settle().await;
+        setup.settle(&cluster).await;
         let secret = secret(&data)?;
         let client = cluster.client_with(|options| Options { secret: Some(secret), ..options }).await?;
         coded_directory(&client, "/bench-repair", CODE, SPAN_BYTES).await?;
@@ -47,6 +49,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             anyhow::Ok(spans.iter().map(on_it).sum::<u64>())
         };
         let lost = left().await?;
+        setup.turn.pass().await;
+        tokio::time::sleep(DISK_REST).await;
         std::fs::rename(&folder, folder.with_extension("gone"))?;
         let began = Instant::now();
         client.set_flags(&[gone], flags::DECOMMISSIONED, 0).await?;
@@ -64,7 +68,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         rates.push(raw::sample(then_left, (began.elapsed() - waited).as_secs_f64(), 0.0).value.into());
         begins.push(waited.as_secs_f64().into());
         client.close().await;
-        cluster.stop()?;
+        setup.stop(cluster).await?;
     }
     report.row(ROWS[0], 1, "MB/s", &rates);
     report.row(ROWS[1], 1, "s", &begins);

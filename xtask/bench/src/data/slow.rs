@@ -38,7 +38,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     let mut proxy = Proxy::bind().await?;
     let disk = SlowDisk::start(setup, &cluster, &data, proxy.address)?;
     proxy.pass(disk.address);
-    cluster.settle().await;
+    setup.settle(&cluster).await;
     let client = cluster.client().await?;
     until(|| async { Ok(client.cluster_map().await?.block_services.len() == 6) }).await?;
     coded_directory(&client, "/bench-slow", CODE, SPAN_BYTES).await?;
@@ -49,6 +49,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     for (hedge, rows) in [true, false].into_iter().zip(ROWS) {
         let (mut p50, mut p99): (Vec<Sample>, Vec<Sample>) = Default::default();
         for run in 0..setup.runs {
+            setup.turn.pass().await;
             let client = cluster.client_with(|options| Options { hedge, ..options }).await?;
             let mut took = reads(&client, path, random, run.into()).await?;
             took.sort_unstable();
@@ -61,7 +62,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         report.row(rows[1], 1, "ms", &p99);
     }
     drop(disk);
-    cluster.stop()
+    setup.stop(cluster).await
 }
 
 async fn reads(client: &Client, path: &str, random: &Bytes, seed: u64) -> Result<Vec<Duration>> {

@@ -63,13 +63,13 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         return Ok(());
     }
     let cluster = setup.cluster()?;
-    cluster.settle().await;
+    setup.settle(&cluster).await;
     let client = cluster.client().await?;
     for rows in wanted {
         let [mut puts, mut gets, mut fsyncs, mut written]: [Vec<Sample>; 4] = Default::default();
         for run in 0..setup.runs {
             let (mut inodes, mut files) = (Vec::new(), 0);
-            let cost = costed(&cluster, async || {
+            let cost = costed(setup, &cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {
                     let directory = made(&client, &format!("/bench-{}-{run}-{files}", rows.put)).await?;
@@ -83,7 +83,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             fsyncs.push((cost.fsyncs / files as f64).into());
             written.push((cost.written / (files * rows.bytes) as f64).into());
             files = 0;
-            let cost = costed(&cluster, async || {
+            let cost = costed(setup, &cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {
                     get(&client, &rows, random, &inodes).await?;
@@ -100,7 +100,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         report.row(rows.get, 1, "files/s", &gets);
     }
     client.close().await;
-    cluster.stop()
+    setup.stop(cluster).await
 }
 
 fn contents(rows: &Rows, random: &Bytes, n: usize) -> Bytes {

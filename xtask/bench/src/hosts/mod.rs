@@ -126,7 +126,7 @@ async fn measure(setup: &Setup, report: &mut Report, network: &mut Network) -> R
     for (delay, shown) in DELAYS {
         network.delay(delay)?;
         let hosts = Hosts::start(network, programs, &setup.scratch.fresh("hosts")?).await?;
-        let load = Load::new(&hosts.cluster, "hosts", clients_max, setup.run_time).await?;
+        let load = Load::new(setup, &hosts.cluster, "hosts", clients_max).await?;
         let mut trips = Vec::<Sample>::new();
         for _ in 0..setup.runs {
             trips.push(round_trip(&hosts.cluster)?.into());
