@@ -66,7 +66,10 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     // The coordinator, whose own disks have room, makes these.
     let mut made = 0..;
     until("refused directories", TOO_LONG, || {
-        let mkdir = ctl.run(["mkdir", &format!("/new-{}", made.next()?)]);
+        let number = made.next()?;
+        // A disk gets room again when the logs on it are cut.
+        drop(ctl.run(["put", "-r", "tree", &format!("/more-{number}")]));
+        let mkdir = ctl.run(["mkdir", &format!("/new-{number}")]);
         mkdir.stderr.contains("no space left on device").then_some(())
     });
     for tree in ctl.names("/") {
