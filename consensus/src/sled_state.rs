@@ -93,7 +93,7 @@ impl SledState {
         })
     }
 
-    /// When [`SledState::write_due`] has something to do.
+    /// When [`SledState::write_due`] has something to do, unless a turn comes before.
     pub(crate) fn due(&self) -> Option<Instant> {
         let write = self.changed.front().map(|&(since, _)| since + WRITE_AFTER);
         let write = write.map(|at| self.full_until.map_or(at, |until| until.max(at)));

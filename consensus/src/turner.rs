@@ -472,7 +472,7 @@ where
 
     // ---- now and then ----
 
-    /// Writes changes of the state that have been in memory long enough.
+    /// Writes changes of the state that have been in memory long enough, and those of nearly full groups.
     fn write_state(&mut self) -> Result<(), GroupError> {
         let written = self.replicas.state_mut().write_due(Instant::now());
         written.map_err(|error| GroupError { group: GroupId(0), error })

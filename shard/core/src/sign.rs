@@ -31,7 +31,7 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Err
     Ok(())
 }
 
-/// Signs placed blocks. One whose service's key is not known stays unsigned; its writer will have to replace it.
+/// Signs placed blocks. One whose service's key is not known stays unsigned.
 pub fn sign_blocks(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
     for placed in blocks {
         let service = BlockServiceId(placed.block_service);
