@@ -274,7 +274,7 @@ fn builder() -> Builder<TokioExecutor> {
         .max_buf_size(HEADER_BYTES_MAX as usize)
         .http2()
         .timer(TokioTimer::new())
-        // gRPC has no use for this header, which each reply would have to encode.
+        // Each reply would have to encode this header, and gRPC has no use for it. Pages lack it too over HTTP/2.
         .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
