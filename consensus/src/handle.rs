@@ -54,8 +54,17 @@ pub(crate) type Prepare = Box<dyn FnOnce(&dyn Table, Time) -> Result<Bytes, Byte
 pub(crate) type LocalRead = Box<dyn FnOnce(&Views<'_>, Time) + Send>;
 pub(crate) type WriteAnswer = oneshot::Sender<Result<Applied, ConsensusError>>;
 
+/// The request of a client that a write is made for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Call {
+    pub session: SessionId,
+    pub sequence: u64,
+    /// The entry has the session, so the group remembers the reply.
+    pub is_remembered: bool,
+}
+
 pub(crate) enum Message {
-    Write { group: GroupId, session: SessionId, sequence: u64, prepare: Prepare, answer: WriteAnswer },
+    Write { group: GroupId, call: Call, prepare: Prepare, answer: WriteAnswer },
     Read { groups: Vec<GroupId>, reading: Box<dyn Reading> },
     Local(LocalRead),
     Status(oneshot::Sender<Vec<GroupStatus>>),
@@ -119,7 +128,8 @@ impl Handle {
     ///
     /// `prepare` runs on the consensus thread of the leader, on the state just before the proposal, and makes
     /// the choices. If it returns `Err(bytes)`, the answer is `Refused` with these bytes, and nothing is
-    /// logged. A repeated (session, sequence) gets its first reply without being prepared again.
+    /// logged. A repeated (session, sequence) gets its first reply without being prepared again. While the first
+    /// attempt is on its way, a refusal becomes `Busy`.
     pub async fn write(
         &self,
         group: GroupId,
@@ -127,8 +137,23 @@ impl Handle {
         sequence: u64,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
+        self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare)).await
+    }
+
+    /// As [`Handle::write`], for a machine that keeps the sessions itself. A repetition is prepared and logged again.
+    pub async fn write_each_time(
+        &self,
+        group: GroupId,
+        session: SessionId,
+        sequence: u64,
+        prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
+    ) -> Result<Applied, ConsensusError> {
+        self.propose(group, Call { session, sequence, is_remembered: false }, Box::new(prepare)).await
+    }
+
+    async fn propose(&self, group: GroupId, call: Call, prepare: Prepare) -> Result<Applied, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Message::Write { group, session, sequence, prepare: Box::new(prepare), answer })?;
+        self.ask(Message::Write { group, call, prepare, answer })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 

@@ -13,7 +13,7 @@ use eggs_machine::Machine;
 use eggs_machine::group::{self, Applied as GroupApplied};
 use eggs_proto::{SessionId, StoreId};
 
-use crate::handle::{Applied, ConsensusError, Message, Prepare, Views, WriteAnswer};
+use crate::handle::{Applied, Call, ConsensusError, Message, Prepare, Views, WriteAnswer};
 use crate::idle::IdleState;
 use crate::inbox::{Mail, News};
 use crate::labels::TurnMetrics;
@@ -43,8 +43,7 @@ const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
 /// A command on its way, and the caller that waits for its answer.
 struct Proposed {
     group: GroupId,
-    session: SessionId,
-    sequence: u64,
+    call: Call,
     bytes: usize,
     answer: WriteAnswer,
 }
@@ -269,9 +268,9 @@ where
     /// Handles a request. Returns the bytes that it proposed.
     fn take(&mut self, message: Message) -> usize {
         match message {
-            Message::Write { group, session, sequence, prepare, answer } => {
+            Message::Write { group, call, prepare, answer } => {
                 let before = self.proposed_bytes;
-                if let Err((answer, result)) = self.write(group, session, sequence, prepare, answer) {
+                if let Err((answer, result)) = self.write(group, call, prepare, answer) {
                     let _ = answer.send(result);
                 }
                 return self.proposed_bytes - before;
@@ -295,12 +294,13 @@ where
     fn write(
         &mut self,
         id: GroupId,
-        session: SessionId,
-        sequence: u64,
+        call: Call,
         prepare: Prepare,
         answer: WriteAnswer,
     ) -> Result<(), (WriteAnswer, Result<Applied, ConsensusError>)> {
         let Some(view) = self.replicas.view(id) else { return Err((answer, Err(self.not_leader(id)))) };
+        let (session, sequence) =
+            if call.is_remembered { (call.session, call.sequence) } else { (SessionId(0), 0) };
         if session.0 != 0 {
             match group::repeated(view, session, sequence) {
                 Ok(Some(reply)) => return Err((answer, Ok(Applied::Reply(reply)))),
@@ -316,7 +316,7 @@ where
         let command = match prepare(view, time) {
             Ok(command) => command,
             // The result of the first attempt is not known yet.
-            Err(_) if self.is_proposed(id, session, sequence) => {
+            Err(_) if self.is_proposed(id, call) => {
                 return Err((answer, Err(ConsensusError::Busy)));
             }
             Err(refusal) => return Err((answer, Ok(Applied::Refused(refusal)))),
@@ -329,7 +329,7 @@ where
         match self.replicas.propose(id, Proposal { time, session, sequence, command }) {
             Ok(proposal) => {
                 self.proposed_bytes += bytes;
-                self.waiting.insert(proposal, Proposed { group: id, session, sequence, bytes, answer });
+                self.waiting.insert(proposal, Proposed { group: id, call, bytes, answer });
                 Ok(())
             }
             Err(ProposeError::Busy) => {
@@ -342,11 +342,9 @@ where
         }
     }
 
-    fn is_proposed(&self, group: GroupId, session: SessionId, sequence: u64) -> bool {
-        let is_it = |proposed: &Proposed| {
-            (proposed.group, proposed.session, proposed.sequence) == (group, session, sequence)
-        };
-        session.0 != 0 && self.waiting.values().any(is_it)
+    fn is_proposed(&self, group: GroupId, call: Call) -> bool {
+        call.session.0 != 0
+            && self.waiting.values().any(|proposed| (proposed.group, proposed.call) == (group, call))
     }
 
     // ---- reads ----

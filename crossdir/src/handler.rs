@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId};
 use eggs_crossdir_core::driver::QUEUE_MAX;
-use eggs_crossdir_core::{Admitted, Answer as Known, Awaited, WAIT_MAX, admit, operation, prepare};
+use eggs_crossdir_core::{Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, operation, prepare};
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
 use eggs_daemon::space::Space;
@@ -18,7 +18,7 @@ use eggs_proto::pb::begin_transaction::Op as Intent;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{
-    ClusterId, CrossdirError, InodeId, Message, ServiceError, SessionId, ShardId, Time, TransactionId, pb,
+    ClusterId, CrossdirError, Message, ServiceError, SessionId, ShardId, Time, TransactionId, pb,
 };
 use eggs_replica::{Measured, Reported, Shell, ShellOptions, Unanswered};
 use tokio::sync::oneshot;
@@ -84,8 +84,8 @@ impl Handler {
             op => {
                 let Some((_, shards)) = joined else { return Err(CrossdirError::Busy.bare()) };
                 let shard = shards.place(&op, placing);
-                let full = self.full_disk(&op, shard, shards);
-                self.transaction(op, session, sequence, (shards.level(), shard), full).await
+                let room = shards.room(&op, shard, self.space.is_almost_full());
+                self.transaction(op, session, sequence, (shards.level(), shard), room).await
             }
         }
     }
@@ -111,26 +111,13 @@ impl Handler {
         Reported { transactions, slow, ..Reported::default() }
     }
 
-    /// Whose disk has no room for what a request adds. `shard`: where its directories go.
-    fn full_disk(&self, op: &Op, shard: Option<ShardId>, shards: &Shards) -> Option<String> {
-        let parent = match op {
-            Op::Mkdir(op) => op.parent,
-            Op::MkdirPath(op) => op.parent,
-            Op::UndeleteInode(op) => op.new_directory,
-            _ => return None,
-        };
-        let here = self.space.is_almost_full().then(|| "the coordinator".to_owned());
-        let parent = InodeId(parent).shard();
-        here.or_else(|| [Some(parent), shard].into_iter().flatten().find_map(|shard| shards.full_host(shard)))
-    }
-
     async fn transaction(
         &self,
         op: Op,
         session: SessionId,
         sequence: u64,
         (level, shard): (u32, Option<ShardId>),
-        full: Option<String>,
+        room: Room,
     ) -> Result<Answer, pb::Error> {
         // No queue can be longer than the number of unfinished transactions, so asking is necessary only if that is
         // high.
@@ -139,19 +126,14 @@ impl Handler {
             self.ask(|answer| Event::Admit(begin, answer)).await??;
         }
         let prepare = move |view: &dyn Table, _: Time| {
-            // A repeated call that was accepted earlier, when there was room, has its transaction.
-            if let Some(host) = &full
-                && matches!(eggs_crossdir_core::answer(view, session, sequence), Ok(Known::Unknown))
-            {
-                return Err(Bytes::from(CrossdirError::NoSpace.with(host).encode_to_vec()));
-            }
-            match prepare(view, &op, session, sequence, level, shard) {
+            let has_room = room.check(view, session, sequence);
+            match has_room.and_then(|()| prepare(view, &op, session, sequence, level, shard)) {
                 Ok(command) => Ok(Bytes::from(command.encode_to_vec())),
                 Err(error) => Err(Bytes::from(error.encode_to_vec())),
             }
         };
         // The machine keeps the sessions itself, because the answer to a call comes long after its entry.
-        let written = self.shell.consensus.write(GROUP, SessionId(0), 0, prepare);
+        let written = self.shell.consensus.write_each_time(GROUP, session, sequence, prepare);
         let accepted = match self.shell.agreed(GROUP, written).await? {
             Applied::Reply(reply) => {
                 pb::TransactionAccepted::decode(reply).map_err(|error| internal(&error))?

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus::Handle;
 use eggs_crossdir_core::driver::STEP_TIMEOUT;
-use eggs_crossdir_core::{Received, place};
+use eggs_crossdir_core::{Received, Room, place};
 use eggs_daemon::Secret;
 use eggs_daemon::channel::{self, AddressError};
 use eggs_daemon::registry::MapWatch;
@@ -19,6 +19,7 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
+use eggs_proto::room::FullHosts;
 use eggs_proto::{ClusterId, InodeId, ShardId, Time, pb};
 use eggs_wire::{Asker, entropy, reason};
 use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask, silent};
@@ -49,6 +50,7 @@ struct Known {
     clients: BTreeMap<String, ShardHost>,
     /// What the map says of the shards, and what they have got since.
     balance: Balance,
+    full: FullHosts,
     /// Counts the requests for new directories.
     turn: u64,
 }
@@ -70,12 +72,9 @@ impl Shards {
         Some(shard)
     }
 
-    /// The host of a shard's replica whose disk is almost full. The shards do not refuse the steps of a transaction, so it must not begin.
-    pub(crate) fn full_host(&self, shard: ShardId) -> Option<String> {
-        let map = self.map.get();
-        let place = map.groups.iter().find(|place| place.group == u32::from(shard.0))?;
-        let full = |store: &&pb::StoreInfo| store.alive && store.full && place.voters.contains(&store.id);
-        map.stores.iter().find(full).map(|store| store.host.clone())
+    /// [`Room::of`], by the latest map.
+    pub(crate) fn room(&self, op: &CrossdirOp, shard: Option<ShardId>, is_full_here: bool) -> Room {
+        Room::of(op, shard, &self.known().full, is_full_here)
     }
 
     /// The level that the cluster has switched to.
@@ -140,6 +139,7 @@ impl Shards {
         if !Arc::ptr_eq(&known.map, &map) {
             self.asker.leaders(|leaders| leaders.follow(&map, self.asker.now()));
             known.balance = Balance::from_map(&map);
+            known.full = FullHosts::from_map(&map);
             // Connections to hosts that are gone are closed.
             known.clients.retain(|address, _| map.stores.iter().any(|store| store.address == *address));
             known.map = map;

@@ -21,6 +21,7 @@ pub mod pass;
 pub mod permission;
 pub mod policy;
 pub mod retention;
+pub mod room;
 pub mod special_file;
 pub mod time;
 pub mod xattrs;

@@ -14,7 +14,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::look::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, prepare};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -77,26 +77,14 @@ impl Handler {
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
-        let here = || self.space.is_almost_full().then_some("one of its hosts");
-        let needs_room = |op: &pb::WriteOp| op.op.as_ref().is_none_or(pb::write_op::Op::needs_room);
-        let full = cluster.full_host(shard).or_else(here);
-        let full = full.filter(|_| !authorized && write.ops.iter().any(needs_room));
-        let full = full.map(|host| {
-            let what = format!("shard {shard}: the disk with the metadata of {host} is almost full");
-            Bytes::from(ShardError::NoSpace.with(what).encode_to_vec())
-        });
+        let room = check_room(shard, &write, authorized, &cluster, self.space.is_almost_full());
         let prepare = {
             let cluster = Arc::clone(&cluster);
             move |view: &dyn Table, now: Time| {
-                // This comes late, because a repeated write that was applied while there was room gets its first
-                // answer.
-                if let Some(error) = full {
-                    return Err(error);
-                }
                 // The command will get an instant that is later than all before it, whatever the clock here says.
                 let now = now.max(eggs_machine::group::clock(view).unwrap_or(now));
                 let command =
-                    eggs_shard_core::prepare(shard, view, write, authorized, now, &mut entropy, &cluster);
+                    room.and_then(|()| prepare(shard, view, write, authorized, now, &mut entropy, &cluster));
                 match command {
                     Ok(command) => Ok(Bytes::from(command.encode_to_vec())),
                     Err(error) => Err(Bytes::from(error.encode_to_vec())),

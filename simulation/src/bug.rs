@@ -137,6 +137,8 @@ bugs! {
     NumberStays = "number-stays";
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles";
+    /// A shard whose disk is almost full also refuses what needs no room.
+    FullRefusesAll = "full-refuses-all";
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name";
     /// A shard alone changes directories that a transaction has locked.

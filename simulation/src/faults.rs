@@ -31,6 +31,8 @@ pub(crate) enum Fault {
     /// An empty disk comes for one that was lost.
     NewDisk(NodeId),
     LogHasRoom(NodeId),
+    /// The disk of a store has more than its reserve again.
+    StoreHasRoom(NodeId),
     /// A machine's clock is what it was.
     ClockBack(usize, i64),
     /// The spare machine comes up.
@@ -90,6 +92,10 @@ impl World {
                 self.set_full(id, false);
                 let kernel = &mut self.kernel;
                 with_store!(&mut self.nodes[id.0], |store, me| store.has_room(kernel, &me));
+                Ok(())
+            }
+            Fault::StoreHasRoom(id) => {
+                self.set_almost_full(id, false);
                 Ok(())
             }
             Fault::ClockBack(machine, skew) => {
@@ -152,7 +158,8 @@ impl World {
             320..360 => self.crash_machine()?,
             360..375 => self.power_cut()?,
             375..410 => self.spring_later(),
-            410..470 => self.snapshot(),
+            410..455 => self.snapshot(),
+            455..470 => self.almost_full_disk(),
             470..500 => self.remember_state(),
             500..520 => self.bad_luck(),
             520..550 => self.failing_write(),

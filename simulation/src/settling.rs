@@ -32,6 +32,7 @@ impl World {
             // Damage that nobody has noticed yet is noticed now.
             let spoiled = with_store!(&mut self.nodes[at], |store, me| {
                 store.set_full(false);
+                store.is_almost_full = false;
                 store.spoiled
             });
             if spoiled == Some(true) {

@@ -54,6 +54,8 @@ pub(crate) struct Store<M: Machine> {
     pub recycles_log: bool,
     /// Bits of its log were flipped, or a file of it is lost.
     pub spoiled: bool,
+    /// Its disk has only the reserve left. The log can still be written.
+    pub is_almost_full: bool,
     /// The stores it had before this one: put aside, damaged.
     pub put_aside: Vec<StoreId>,
 }
@@ -127,6 +129,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             lease: cluster.lease,
             bug: cluster.bug,
             replicas: None,
+            is_almost_full: false,
             stores: Some(new_stores(cluster.bug)),
             earlier: None,
             clock: HybridClock::default(),
@@ -343,7 +346,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let command = match prepare(view, time) {
             Ok(command) => command,
             // The result of the first attempt is not known yet.
-            Err(_) if self.waiting.values().any(|waiter| waiter.is_of(session, sequence)) => {
+            Err(_)
+                if waiter.is_some_and(|asks| {
+                    self.waiting.values().any(|first| first.is_of(asks.session, asks.sequence))
+                }) =>
+            {
                 return Ok(Offered::Busy);
             }
             Err(error) => return Ok(Offered::Refused(error)),

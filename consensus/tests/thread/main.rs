@@ -125,6 +125,23 @@ async fn answers_once_and_survives_restarts() {
     runner.stop();
 }
 
+/// The coordinator writes in this way.
+#[tokio::test]
+async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
+    let directory = tempfile::tempdir().unwrap();
+    let (handle, runner) = start(directory.path()).await;
+    let send = |prepared: Result<&'static str, &'static str>| {
+        let prepared = prepared.map(Bytes::from).map_err(Bytes::from);
+        handle.write_each_time(GroupId(3), SessionId(1), 1, |_, _| prepared)
+    };
+    let busy = handle.local(|_, _| std::thread::sleep(Duration::from_millis(300)));
+    let (_, first, again) = tokio::join!(busy, send(Ok("a")), send(Err("full")));
+    assert_eq!((first, again), (Ok(reply(b"a")), Err(ConsensusError::Busy)));
+    assert_eq!(send(Ok("a")).await, Ok(reply(b"aa")));
+    assert_eq!(send(Err("full")).await, Ok(Applied::Refused("full".into())));
+    runner.stop();
+}
+
 /// The disk may have filled up since the write was first sent.
 #[tokio::test]
 async fn what_is_on_its_way_is_not_refused_when_it_is_sent_again() {

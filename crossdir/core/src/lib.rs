@@ -9,7 +9,7 @@
 //! (in batches) → the shards forget it (in batches) → `Retire` is logged (in batches).
 //!
 //! What the shell does for a call:
-//! 1. It asks [`Driver::admit`], then logs the command that [`prepare`] returns, with the call's session.
+//! 1. It asks [`Driver::admit`] and [`Room::check`], then logs the command that [`prepare`] returns, with the call's session.
 //! 2. The machine replies with the transaction's id ([`TransactionAccepted`](eggs_proto::pb::TransactionAccepted)).
 //! 3. It lets the caller wait in [`Callers`]. If the driver does not know the transaction, it is over, and [`answer`]
 //!    finds what was recorded.
@@ -59,6 +59,7 @@ pub mod locks;
 pub mod machine;
 mod moves;
 mod prepare;
+mod room;
 mod schema;
 mod transaction;
 
@@ -69,3 +70,4 @@ pub use machine::{
     Answer, CrossdirMachine, Effect, Pending, answer, finished_not_retired, reply_of, unfinished,
 };
 pub use prepare::{place, prepare};
+pub use room::Room;

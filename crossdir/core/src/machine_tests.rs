@@ -97,6 +97,16 @@ fn a_repeated_call_gets_the_same_transaction() {
 }
 
 #[test]
+fn a_full_disk_refuses_only_calls_that_have_no_transaction() {
+    let mut table = MemoryTable::default();
+    begun(&mut table, 1, 0xaa, 1).unwrap();
+    let mkdir = pb::crossdir_request::Op::Mkdir(pb::Mkdir::default());
+    let room = crate::Room::of(&mkdir, None, &eggs_proto::room::FullHosts::default(), true);
+    let passes = |sequence| room.check(&table, SessionId(0xaa), sequence).is_ok();
+    assert_eq!([passes(1), passes(2)], [true, false]);
+}
+
+#[test]
 fn an_answer_is_kept_until_its_session_goes_on() {
     let mut table = MemoryTable::default();
     let session = SessionId(5);

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::limits::GRACE;
-use eggs_proto::{BlockServiceId, ShardId, balance, flags, mac, pb};
+use eggs_proto::room::FullHosts;
+use eggs_proto::{BlockServiceId, balance, flags, mac, pb};
 
 /// What placement and signing need of the cluster map.
 #[derive(Clone, Default)]
@@ -12,8 +13,7 @@ pub struct Cluster {
     pub(crate) services: BTreeMap<u64, Service>,
     /// Storage class → its block services that take new blocks.
     pub(crate) writable: BTreeMap<u32, Vec<Candidate>>,
-    /// Groups with a replica whose disk is almost full, and its host.
-    full: BTreeMap<u32, String>,
+    pub(crate) full: FullHosts,
     /// What all stores can apply, for good.
     pub(crate) level: u32,
     /// How long the root directory keeps its past from the beginning; 0: it is not said.
@@ -52,6 +52,7 @@ impl Cluster {
             keep_ns: map.keep_ns,
             grace_ns: map.grace_ns,
             mean_weight: balance::mean(map),
+            full: FullHosts::from_map(map),
             ..Cluster::default()
         };
         let mut domains: BTreeMap<&str, Domain> = BTreeMap::new();
@@ -72,22 +73,7 @@ impl Cluster {
                 });
             }
         }
-        let full: BTreeMap<u64, &String> = map
-            .stores
-            .iter()
-            .filter(|info| info.alive && info.full)
-            .map(|info| (info.id, &info.host))
-            .collect();
-        let host = |place: &pb::GroupPlace| place.voters.iter().find_map(|store| full.get(store).copied());
-        cluster.full =
-            map.groups.iter().filter_map(|place| Some((place.group, host(place)?.clone()))).collect();
         cluster
-    }
-
-    /// The host of a shard's replica whose disk is almost full: it stops when its log cannot be written, and what is added
-    /// goes to all of them.
-    pub fn full_host(&self, shard: ShardId) -> Option<&str> {
-        self.full.get(&u32::from(shard.0)).map(String::as_str)
     }
 
     /// How long everything stays after its death. No cluster has a longer one than the usual.
@@ -119,28 +105,5 @@ impl std::fmt::Debug for Cluster {
             .field("services", &self.services.len())
             .field("writable", &self.writable)
             .finish()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_replica_with_a_full_disk_makes_its_shards_full() {
-        let store = |id, alive, full| pb::StoreInfo { id, alive, full, ..Default::default() };
-        let place =
-            |group, voters: &[u64]| pb::GroupPlace { group, voters: voters.to_vec(), ..Default::default() };
-        let cluster = Cluster::from_map(&pb::ClusterMapReply {
-            stores: vec![
-                store(1, true, false),
-                store(2, true, true),
-                store(3, false, true),
-                store(4, true, false),
-            ],
-            groups: vec![place(0, &[1, 2, 4]), place(1, &[1, 3, 4])],
-            ..Default::default()
-        });
-        assert_eq!([0, 1, 2].map(|shard| cluster.full_host(ShardId(shard)).is_some()), [true, false, false]);
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn placing<T: Table + ?Sized>(
 /// Of directories that do not spread.
 pub(crate) fn stays(shard: ShardId, weight: u64, cluster: &Cluster) -> pb::Placing {
     // A shard whose disk is almost full adds what the coordinator asks for, but nothing for clients.
-    match has_enough(weight, cluster.mean_weight) || cluster.full_host(shard).is_some() {
+    match has_enough(weight, cluster.mean_weight) || cluster.full.of(shard).is_some() {
         true => pb::Placing::Leaves,
         false => pb::Placing::Stays,
     }

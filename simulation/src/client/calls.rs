@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::future::poll_fn;
 use std::iter;
 use std::pin::pin;
@@ -46,6 +47,8 @@ const ANOTHER_AFTER: Duration = Duration::from_millis(500);
 /// A map older than this is renewed beside the next request.
 const MAP_AGE_MAX: u64 = 5 * SECOND;
 const RENEW_TIMEOUT: u64 = 3 * SECOND;
+/// Between two tries of what a full disk has refused.
+const ROOM_PAUSE: u64 = 200 * MILLISECOND;
 
 /// The client gave up: nothing is known of what it asked for.
 #[derive(Debug, Clone, Copy)]
@@ -351,9 +354,31 @@ impl Calls {
         if !matches!(op, pb::shard_request::Op::Write(_)) {
             self.go_astray(shard);
         }
-        let attempt = |node: NodeId| self.shard_try(node, shard, op.clone(), ids);
-        let answer = self.ask(Target::of(shard, &op), until, attempt).await?;
-        Ok(answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)))
+        loop {
+            let attempt = |node: NodeId| self.shard_try(node, shard, op.clone(), ids);
+            let answer = self.ask(Target::of(shard, &op), until, attempt).await?;
+            match answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)) {
+                Err(ShardError::NoSpace) => self.wait_for_room(self.shard_adds(&op), &op, until).await?,
+                answer => return Ok(answer),
+            }
+        }
+    }
+
+    /// Whether a shard may refuse the request for lack of room.
+    fn shard_adds(&self, op: &pb::shard_request::Op) -> bool {
+        let pb::shard_request::Op::Write(write) = op else { return false };
+        !self.secret && write.ops.iter().filter_map(|op| op.op.as_ref()).any(pb::write_op::Op::needs_room)
+    }
+
+    /// Waits before repeating a request that a full disk has refused. Complains unless the request `adds` something.
+    async fn wait_for_room(&self, adds: bool, op: &impl Debug, until: u64) -> Result<(), GaveUp> {
+        if !adds {
+            self.complaints
+                .borrow_mut()
+                .push(format!("{op:?} needs no room, and was refused for lack of it"));
+        }
+        self.port.sleep(ROOM_PAUSE).await;
+        if self.port.now() < until { Ok(()) } else { Err(GaveUp) }
     }
 
     async fn shard_try(
@@ -575,9 +600,17 @@ impl Calls {
         op: &pb::crossdir_request::Op,
         until: u64,
     ) -> Result<Result<CrossdirAnswer, CrossdirError>, GaveUp> {
-        let attempt = |node: NodeId| self.crossdir_try(node, op.clone(), ids);
-        let answer = self.ask(Target::Leader(GroupId::CROSSDIR), until, attempt).await?;
-        Ok(answer.map_err(|error| CrossdirError::from_code(error.code).unwrap_or(CrossdirError::Internal)))
+        use pb::crossdir_request::Op;
+        let adds = matches!(op, Op::Mkdir(_) | Op::MkdirPath(_) | Op::UndeleteInode(_));
+        let known =
+            |error: pb::Error| CrossdirError::from_code(error.code).unwrap_or(CrossdirError::Internal);
+        loop {
+            let attempt = |node: NodeId| self.crossdir_try(node, op.clone(), ids);
+            match self.ask(Target::Leader(GroupId::CROSSDIR), until, attempt).await?.map_err(known) {
+                Err(CrossdirError::NoSpace) => self.wait_for_room(adds, op, until).await?,
+                answer => return Ok(answer),
+            }
+        }
     }
 
     async fn crossdir_try(

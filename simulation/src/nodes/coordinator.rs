@@ -9,8 +9,8 @@ use bytes::Bytes;
 use eggs_consensus_core::{Grant, GroupId, ReadTicket, Role};
 use eggs_crossdir_core::driver::STEP_TIMEOUT;
 use eggs_crossdir_core::{
-    Admitted, Awaited, Callers, CrossdirMachine, Driver, Effect, Input, Output, Received, WAIT_MAX, Wait,
-    admit, place, prepare,
+    Admitted, Awaited, Callers, CrossdirMachine, Driver, Effect, Input, Output, Received, Room, WAIT_MAX,
+    Wait, admit, place, prepare,
 };
 use eggs_machine::group::Applied;
 use eggs_machine::{Batch, MemoryTable, Table};
@@ -20,6 +20,7 @@ use eggs_proto::limits::LEVEL;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
+use eggs_proto::room::FullHosts;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, SessionId, ShardId, Time, TransactionId, pb};
 use eggs_wire_core::ask::{Manner, Outcome, Question, ask};
 use eggs_wire_core::leaders::Target;
@@ -58,6 +59,7 @@ pub(crate) struct Coordinator {
     /// It has a cluster map.
     joined: bool,
     balance: Balance,
+    full: FullHosts,
     made: u64,
     tick_at: Option<Time>,
     /// [`Bug::OneLook`]: the parents of directories that were there once.
@@ -94,6 +96,7 @@ impl Coordinator {
             deadlines: BTreeMap::new(),
             joined: false,
             balance: Balance::default(),
+            full: FullHosts::default(),
             made: 0,
             tick_at: None,
             looked: BTreeMap::new(),
@@ -157,9 +160,11 @@ impl Coordinator {
         let op = if self.cluster.bug == Some(Bug::UndeleteShares) { as_another_directory(op) } else { op };
         self.made += 1;
         let shard = place(&op, placing, &mut self.balance, self.made);
+        let room = Room::of(&op, shard, &self.full, self.store.is_almost_full);
         let offered = self
             .store
             .write(GROUP, SessionId(0), 0, wall, Some(waiter), |view, _| {
+                room.check(view, waiter.session, waiter.sequence)?;
                 prepare(view, &op, waiter.session, waiter.sequence, LEVEL, shard)
                     .map(|command| encode(&command))
             })
@@ -360,6 +365,7 @@ impl Coordinator {
             self.store.clock.observe(time, wall);
             self.joined = true;
             self.balance = Balance::from_map(&map);
+            self.full = FullHosts::from_map(&map);
             self.store.follow(kernel, &self.me, &map).map_err(Stop::Storage)?;
         }
         for Stepped { asked, received, time } in steps {
@@ -400,6 +406,7 @@ impl Coordinator {
         let offset = self.store.replicas().map_or(0, eggs_consensus_core::Replicas::clock_offset);
         let kind = pb::StoreKind::StoreCrossdir;
         let mut register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
+        register.full = self.store.is_almost_full;
         register.transactions = self.driver.as_ref().map_or(0, |driver| driver.unfinished() as u32);
         let time = self.now(kernel);
         let ops = vec![

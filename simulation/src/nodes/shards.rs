@@ -19,7 +19,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_shard_core::look::{Next, Present, ReadKind};
 use eggs_shard_core::schema::META_KEY;
-use eggs_shard_core::{Admitted, ShardMachine, admit};
+use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
 
@@ -301,10 +301,15 @@ impl ShardStore {
     ) -> Result<Option<Answer>, Stop> {
         let (session, wall) = (SessionId(header.session), self.me.wall(kernel));
         let (services, rng, bug) = (&self.services, &mut kernel.rng, self.cluster.bug);
+        let mut room = check_room(shard, &write, authorized, services, self.store.is_almost_full);
+        if bug == Some(Bug::FullRefusesAll) && self.store.is_almost_full && !authorized {
+            room = Err(ShardError::NoSpace.bare());
+        }
         let mut chosen = None;
         let offered = self
             .store
             .write(group_of(shard), session, header.sequence, wall, Some(waiter), |view, now| {
+                room?;
                 let mut entropy = || rng.next_u64();
                 let asked =
                     matches!(bug, Some(Bug::SwapUnproven | Bug::EarlyCommands)).then(|| write.clone());
@@ -449,6 +454,7 @@ impl ShardStore {
             group.weight = view.and_then(|view| eggs_shard_core::weight(view).ok()).unwrap_or(0);
         }
         let mut register = register(&self.me, self.store.id, kind, offset, led);
+        register.full = self.store.is_almost_full;
         register.level = self.program.load(Ordering::Relaxed);
         register.closed_below = if self.closed { LEVEL } else { 0 };
         let time = self.store.clock.now(self.me.wall(kernel));

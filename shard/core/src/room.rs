@@ -1,0 +1,50 @@
+//! What a shard refuses while a disk with its metadata is almost full.
+
+use eggs_proto::{ServiceError, ShardError, ShardId, pb};
+
+use crate::cluster::Cluster;
+
+/// Checks that there is room for what a write adds. `is_full_here`: the disk of this replica is almost full, which the map may not
+/// say yet. Writes that are `authorized` finish transactions and give space back, so they always pass.
+///
+/// The caller must look for a repetition first, so that a write that was applied gets its first answer.
+///
+/// # Errors
+/// [`ShardError::NoSpace`], with the name of the host.
+pub fn check_room(
+    shard: ShardId,
+    write: &pb::Write,
+    authorized: bool,
+    cluster: &Cluster,
+    is_full_here: bool,
+) -> Result<(), pb::Error> {
+    let needs_room = |op: &pb::WriteOp| op.op.as_ref().is_none_or(pb::write_op::Op::needs_room);
+    match cluster.full.of(shard).or(is_full_here.then_some("one of its hosts")) {
+        Some(host) if !authorized && write.ops.iter().any(needs_room) => {
+            let what = format_args!("shard {shard}: the disk with the metadata of {host} is almost full");
+            Err(ShardError::NoSpace.with(what))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pb::write_op::Op;
+
+    use super::*;
+
+    #[test]
+    fn only_what_a_client_adds_is_refused() {
+        let passes = |ops: &[&Op], authorized, is_full| {
+            let ops = ops.iter().map(|&op| pb::WriteOp { op: Some(op.clone()) }).collect();
+            check_room(ShardId(0), &pb::Write { ops }, authorized, &Cluster::default(), is_full).is_ok()
+        };
+        let (adds, removes) = (Op::LocalMkdir(pb::LocalMkdir::default()), Op::Unlink(pb::Unlink::default()));
+        assert!(!passes(&[&adds], false, true));
+        assert!(!passes(&[&removes, &adds], false, true));
+        assert!(passes(&[&removes], false, true));
+        assert!(passes(&[&adds], true, true));
+        assert!(passes(&[&adds], false, false));
+    }
+}
