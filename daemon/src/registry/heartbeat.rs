@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::error::nonsense;
-use super::retry::{Complaints, EAGER, RETRY, jittered};
+use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
 use super::{Registry, RegistryCallError};
 
 /// A store or disk that was restarted elsewhere is refused for as long as shuckle believes the old one to run.
@@ -128,7 +128,7 @@ impl Registry {
                 () = async {
                     news.notified().await;
                     // News come in bursts, as when the leaders of many groups change at once.
-                    tokio::time::sleep(EAGER.min(pause)).await;
+                    tokio::time::sleep(eager(started.elapsed()).min(pause)).await;
                 } => {}
                 () = stop.cancelled() => return Ok(()),
             }

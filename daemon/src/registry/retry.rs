@@ -10,10 +10,18 @@ use super::RegistryCallError;
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 /// The pause between requests for a map that has just changed.
 pub(super) const EAGER: Duration = Duration::from_millis(100);
+/// The shortest pause of a daemon that has just begun to ask.
+const EAGER_MIN: Duration = Duration::from_millis(10);
 /// Failures are not logged for this long, since daemons start in any order and an election takes a while.
 const SILENCE: Duration = Duration::from_secs(3);
 /// How often a shuckle that stays away is logged.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+
+/// The pause after news, for a daemon that has been asking for `age`. A start is a chain of steps that each wait for such a pause, so
+/// it begins shorter than [`EAGER`]. That costs a dozen more requests for each start.
+pub(super) fn eager(age: Duration) -> Duration {
+    (age / 4).clamp(EAGER_MIN, EAGER)
+}
 
 /// A random pause between half and one and a half times as long, so that daemons that failed together do not return
 /// together.

@@ -6,10 +6,11 @@ use std::time::Duration;
 use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Registry;
-use super::retry::{Complaints, EAGER, RETRY, jittered};
+use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
 
 /// The pause between requests for a map that has not changed for long. A caller that finds the map wrong asks for a new
 /// one.
@@ -74,7 +75,7 @@ async fn watch_map(
     let mut complaints = Complaints::default();
     let mut heard = false;
     // A cluster that starts changes quickly, so ask again soon after a change, and less often when nothing changes.
-    let mut pause = EAGER;
+    let (began, mut pause) = (Instant::now(), EAGER);
     loop {
         let known_version = sender.borrow().version;
         let answer = registry.round(&Op::Map(pb::ClusterMap { with_keys, known_version })).await;
@@ -86,7 +87,7 @@ async fn watch_map(
             Ok(map) => {
                 complaints = Complaints::default();
                 let same = heard && same_members(&sender.borrow(), &map);
-                pause = if same { (pause * 2).min(AT_REST) } else { EAGER };
+                pause = if same { (pause * 2).min(AT_REST) } else { eager(began.elapsed()) };
                 heard = true;
                 sender.send_replace(Arc::new(map));
             }
