@@ -203,6 +203,8 @@ fn people_may_do_what_their_role_says() {
             is_not_half_done(&ctl, &theirs);
         }
     }
+    theirs.ok("snapshot create theirs /d");
+    assert!(ctl.ok("snapshot ls --json").text().replace(' ', "").contains(r#""made_by":"admin""#));
     let log = std::fs::read_to_string(up.data().join("log/eggsctl.log")).expect("a log");
     for line in [
         &["changed", "local user", "add_user", "reader with the role reader"][..],

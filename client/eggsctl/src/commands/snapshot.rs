@@ -300,7 +300,10 @@ impl SnapshotCreate {
             directory: directory.inode(),
             instant,
             until: self.lasts.map(|lasts| client.now().saturating_add(lasts)),
-            made_by: format!("uid {}", rustix::process::geteuid().as_raw()),
+            made_by: match client.login() {
+                Some(login) => login.name.clone(),
+                None => format!("uid {}", rustix::process::geteuid().as_raw()),
+            },
             path: escape(self.path.as_bytes()),
         };
         let made = client.create_snapshot(new).await.map_err(|error| failure(&self.path, error))?;
