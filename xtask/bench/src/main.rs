@@ -30,6 +30,7 @@ mod turn;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -68,11 +69,11 @@ struct Bench {
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount)
     ///
     /// Each build is compared with the first one, and what it cannot do is left out. If the first is called "old", it must be f7b2a9d,
-    /// and the ratios have floors. In meta, crossdir and data, the clusters of all builds run at the same time and are loaded in turn. In
-    /// the other suites, each build measures the whole suite on new clusters, once in every run.
+    /// and the ratios have floors. The clusters of all builds run at the same time and are loaded in turn. Only in replicated and time,
+    /// each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (meta, crossdir and data); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir and data); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -116,17 +117,17 @@ impl Suite {
 
     /// Whether the clusters of several builds can run at the same time, because the suite passes its [`Turn`] on.
     fn passes_turns(self) -> bool {
-        matches!(self, Suite::Meta | Suite::Crossdir | Suite::Data)
+        matches!(self, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Hosts)
     }
 
-    async fn measure(self, setup: &Setup, report: &mut Report) -> Result<()> {
+    async fn measure(self, setup: &Arc<Setup>, report: &mut Report) -> Result<()> {
         match self {
             Suite::Start => start::run(setup, report).await,
             Suite::Meta => meta::run(setup, report).await,
             Suite::Crossdir => crossdir::run(setup, report).await,
             Suite::Data => data::run(setup, report).await,
             Suite::Replicated => replicated::run(setup, report).await,
-            Suite::Hosts => hosts::run(setup, report),
+            Suite::Hosts => hosts::run(setup, report).await,
             Suite::Time => time::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
         }
@@ -209,8 +210,9 @@ impl Bench {
         if self.suite == Suite::Mount && takes_turns {
             bail!("--programs is not for the suite mount");
         }
-        if !matches!(self.suite, Suite::Meta | Suite::Crossdir | Suite::Data) && !self.row.is_empty() {
-            bail!("--row is for the suites meta, crossdir and data");
+        let has_choice = matches!(self.suite, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data);
+        if !has_choice && !self.row.is_empty() {
+            bail!("--row is for the suites start, meta, crossdir and data");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");
@@ -257,7 +259,7 @@ impl Bench {
             rows: self.row.clone(),
         };
         setup.turn.pass().await;
-        self.suite.measure(&setup, &mut report).await?;
+        self.suite.measure(&Arc::new(setup), &mut report).await?;
         Ok(report)
     }
 }

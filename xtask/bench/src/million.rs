@@ -27,18 +27,29 @@ struct Costs {
     peak_mib: f64,
 }
 
+pub const ROWS: [&str; 7] = [
+    "put_million_rss_mib",
+    "up_existing_million_cpu",
+    "up_after_kill_million_cpu",
+    "up_after_kill_million_ratio",
+    "up_after_kill_million_rss_mib",
+    "rebuild_million_cpu",
+    "rebuild_million_rss_mib",
+];
+
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let directory = setup.scratch.fresh("million")?;
-    let mut cluster = Cluster::start(&setup.eggsctl, &directory)?;
+    setup.turn.pass().await;
+    let cluster = Cluster::start(&setup.eggsctl, &directory)?;
     put(&cluster, "all", DIRECTORIES, FILES).await?;
     let loaded = measure::peak_mib(cluster.pid().context("not our cluster")?)?;
-    report.row("put_million_rss_mib", 0, "MiB", &[loaded.into()]);
+    cluster.stop()?;
+    report.row(ROWS[0], 0, "MiB", &[loaded.into()]);
     let [mut killed, mut existing, mut ratios] = [const { Vec::<Sample>::new() }; 3];
     let [mut killed_memory, mut rebuilt, mut memory] = [const { Vec::<Sample>::new() }; 3];
     for run in 0..setup.runs {
         // A start reads all that was written to the state since the one before: that has to be the same in both.
-        cluster.stop()?;
-        cluster = Cluster::start(&setup.eggsctl, &directory)?;
+        let cluster = Cluster::start(&setup.eggsctl, &directory)?;
         put(&cluster, &format!("stopped-{run}"), AT_ONCE, LAST_FILES).await?;
         cluster.stop()?;
         let (orderly, started) = costs(setup, &directory).await?;
@@ -50,7 +61,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
             remove(&directory.join(name))?;
         }
         let (rebuild, started) = costs(setup, &directory).await?;
-        cluster = started;
+        started.stop()?;
         killed.push(after_kill.cpu_seconds.into());
         killed_memory.push(after_kill.peak_mib.into());
         existing.push(orderly.cpu_seconds.into());
@@ -58,17 +69,18 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         rebuilt.push(rebuild.cpu_seconds.into());
         memory.push(rebuild.peak_mib.into());
     }
-    cluster.stop()?;
-    report.row("up_existing_million_cpu", 0, "s", &existing);
-    report.row("up_after_kill_million_cpu", 0, "s", &killed);
-    report.row("up_after_kill_million_ratio", 0, "of existing", &ratios);
-    report.row("up_after_kill_million_rss_mib", 0, "MiB", &killed_memory);
-    report.row("rebuild_million_cpu", 0, "s", &rebuilt);
-    report.row("rebuild_million_rss_mib", 0, "MiB", &memory);
+    setup.turn.pass().await;
+    report.row(ROWS[1], 0, "s", &existing);
+    report.row(ROWS[2], 0, "s", &killed);
+    report.row(ROWS[3], 0, "of existing", &ratios);
+    report.row(ROWS[4], 0, "MiB", &killed_memory);
+    report.row(ROWS[5], 0, "s", &rebuilt);
+    report.row(ROWS[6], 0, "MiB", &memory);
     Ok(())
 }
 
 async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
+    setup.turn.pass().await;
     let cluster = Cluster::start(&setup.eggsctl, directory)?;
     tokio::time::sleep(AFTER).await;
     let pid = cluster.pid().context("not our cluster")?;

@@ -58,7 +58,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         Cluster::start_replicated(&setup.eggsctl, &setup.scratch.fresh("replicated")?, REPLICAS)?;
     report.row("up_new", 0, "s", &[replicated.took().as_secs_f64().into()]);
     // At rest first, with nothing else of ours running.
-    let (percent, mib) = rest(&replicated).await?;
+    let (percent, mib) = rest(setup, &replicated).await?;
     report.row("idle_cpu_percent", 0, "%", &[percent.into()]);
     report.row("idle_rss_mib", 0, "MiB", &[mib.into()]);
 
@@ -89,7 +89,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     loads.1.close().await;
     single.stop()?;
     // After the work, everything is to be as quiet as before it.
-    let (percent, mib) = rest(&replicated).await?;
+    let (percent, mib) = rest(setup, &replicated).await?;
     report.row("idle_cpu_percent_after", 0, "%", &[percent.into()]);
     report.row("idle_rss_mib_after", 0, "MiB", &[mib.into()]);
     replicated.stop()

@@ -85,6 +85,11 @@ impl Report {
         Report { builds: self.builds.clone(), build, figures: Vec::new(), ..*self }
     }
 
+    /// An empty report for more rows of the same build.
+    pub fn without_rows(&self) -> Report {
+        self.of_build(self.build)
+    }
+
     /// Takes in the rows of a report that [`Report::of_build`] has made.
     pub fn add(&mut self, part: Report) {
         for Figure { name, clients, unit, samples } in part.figures {

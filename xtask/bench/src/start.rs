@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use eggs_client::{Client, CreateOptions, SmallFile};
+use tokio::time::sleep_until;
 
 use super::cluster::Cluster;
 use super::report::{Report, Sample};
@@ -22,44 +23,75 @@ const DIRECTORIES: u32 = 16;
 const FILES: u32 = 250;
 const LARGE_BYTES: u64 = 64 << 20;
 
+/// Rows of a cluster that has been used a little.
+const USED: [&str; 4] = ["up_existing", "up_after_kill", "idle_cpu_percent", "idle_rss_mib"];
+
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
-    let (mut new, mut existing, mut crashed) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut cpu, mut memory) = (Vec::new(), Vec::new());
-    for _ in 0..setup.runs {
-        let directory = setup.scratch.fresh("cluster")?;
-        let cluster = Cluster::start(&setup.eggsctl, &directory)?;
-        new.push(cluster.took().as_secs_f64().into());
-        let (percent, mib) = rest(&cluster).await?;
-        cpu.push(percent.into());
-        memory.push(mib.into());
-        fill(&cluster).await?;
-        cluster.stop()?;
-        existing.push(start_again(setup, &directory, Cluster::stop)?);
-        start_again(setup, &directory, Cluster::crash)?;
-        crashed.push(start_again(setup, &directory, Cluster::stop)?);
+    if setup.wants("up_new") {
+        new(setup, report).await?;
     }
-    report.row("up_new", 0, "s", &new);
-    report.row("up_existing", 0, "s", &existing);
-    report.row("up_after_kill", 0, "s", &crashed);
-    report.row("idle_cpu_percent", 0, "%", &cpu);
-    report.row("idle_rss_mib", 0, "MiB", &memory);
-    million::run(setup, report).await
+    if setup.wants_any(&USED) {
+        used(setup, report).await?;
+    }
+    if setup.wants_any(&million::ROWS) {
+        million::run(setup, report).await?;
+    }
+    Ok(())
 }
 
-fn start_again(setup: &Setup, directory: &Path, end: impl Fn(Cluster) -> Result<()>) -> Result<Sample> {
+async fn new(setup: &Setup, report: &mut Report) -> Result<()> {
+    let mut took = Vec::new();
+    for _ in 0..setup.runs {
+        setup.turn.pass().await;
+        took.push(start_and_end(setup, &setup.scratch.fresh("cluster")?, Cluster::stop)?);
+    }
+    report.row("up_new", 0, "s", &took);
+    Ok(())
+}
+
+async fn used(setup: &Setup, report: &mut Report) -> Result<()> {
+    let [mut existing, mut crashed, mut cpu, mut memory]: [Vec<Sample>; 4] = Default::default();
+    for _ in 0..setup.runs {
+        setup.turn.pass().await;
+        let directory = setup.scratch.fresh("cluster")?;
+        let cluster = Cluster::start(&setup.eggsctl, &directory)?;
+        let (percent, mib) = rest(setup, &cluster).await?;
+        cpu.push(percent.into());
+        memory.push(mib.into());
+        // One turn for all that follows, so that the starts of each build come after the same work.
+        setup.turn.pass().await;
+        fill(&cluster).await?;
+        cluster.stop()?;
+        existing.push(start_and_end(setup, &directory, Cluster::stop)?);
+        start_and_end(setup, &directory, Cluster::crash)?;
+        crashed.push(start_and_end(setup, &directory, Cluster::stop)?);
+    }
+    report.row(USED[0], 0, "s", &existing);
+    report.row(USED[1], 0, "s", &crashed);
+    report.row(USED[2], 0, "%", &cpu);
+    report.row(USED[3], 0, "MiB", &memory);
+    Ok(())
+}
+
+fn start_and_end(setup: &Setup, directory: &Path, end: impl Fn(Cluster) -> Result<()>) -> Result<Sample> {
+    // The fsyncs of a start would wait for what was written before.
+    rustix::fs::sync();
     let cluster = Cluster::start(&setup.eggsctl, directory)?;
     let took = cluster.took().as_secs_f64();
     end(cluster)?;
     Ok(took.into())
 }
 
-/// Percent of one core, and MiB, at rest.
-pub async fn rest(cluster: &Cluster) -> Result<(f64, f64)> {
+/// Percent of one core, and MiB, at rest. The clusters of all builds rest at the same time.
+pub async fn rest(setup: &Setup, cluster: &Cluster) -> Result<(f64, f64)> {
     let Some(pid) = cluster.pid() else { anyhow::bail!("not our cluster") };
     let process = pid.to_string();
-    tokio::time::sleep(SETTLE).await;
+    let settled = Instant::now() + SETTLE;
+    setup.turn.pass().await;
+    sleep_until(settled.into()).await;
     let (before, began) = (measure::cpu_seconds(&process)?, Instant::now());
-    tokio::time::sleep(REST).await;
+    setup.turn.pass().await;
+    sleep_until((began + REST).into()).await;
     let used = measure::cpu_seconds(&process)? - before;
     Ok((100.0 * used / began.elapsed().as_secs_f64(), measure::resident_mib(pid)?))
 }

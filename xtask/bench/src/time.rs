@@ -231,10 +231,15 @@ async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, clien
 
 // ---- collecting ----
 
-/// In the short steps of the collector, but without its pauses.
+/// At full speed, as the collector works when disks are nearly full. And in its usual short steps, but without its pauses.
 async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     let upkeep = Upkeep::new(client);
-    for (row, bytes) in [("collect_inline", 100), ("collect_blocks", 5000)] {
+    for (row, bytes, nearly_full) in [
+        ("collect_inline", 100, false),
+        ("collect_blocks", 5000, false),
+        ("collect_inline_full_speed", 100, true),
+        ("collect_blocks_full_speed", 5000, true),
+    ] {
         let mut samples = Vec::new();
         for run in 0..setup.runs {
             let directory = made(client, &format!("/{row}-{run}")).await?;
@@ -244,7 +249,7 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
             let read_at = upkeep.pins().await?.read_at;
             let order = pb::Removal { pins_read_at: read_at, kept_since: read_at, ..pb::Removal::default() };
             let (cpu, began) = (cluster.cpu()?, Instant::now());
-            let gone = collect_all(&upkeep, &directory, &order).await?;
+            let gone = collect_all(&upkeep, &directory, &order, nearly_full).await?;
             ensure!(gone == u64::from(COLLECTED), "{gone} entries were collected");
             samples.push(sample(gone, began.elapsed(), cluster.cpu()? - cpu));
         }
@@ -263,10 +268,15 @@ async fn remove(directory: &Directory) -> Result<()> {
     Ok(())
 }
 
-async fn collect_all(upkeep: &Upkeep, directory: &Directory, order: &pb::Removal) -> Result<u64> {
+async fn collect_all(
+    upkeep: &Upkeep,
+    directory: &Directory,
+    order: &pb::Removal,
+    nearly_full: bool,
+) -> Result<u64> {
     let (mut entries, mut gone) = (upkeep.dead_entries(directory.inode()), 0);
-    while let Some(page) = entries.next_page(page_entries(false)).await? {
-        for batch in page.chunks(batch_entries(false)) {
+    while let Some(page) = entries.next_page(page_entries(nearly_full)).await? {
+        for batch in page.chunks(batch_entries(nearly_full)) {
             let death = |entry: &pb::Entry| pb::CollectedDeath {
                 name: entry.name.clone(),
                 died_at: entry.died_at,

@@ -32,18 +32,19 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
     let [mut puts, mut gets, mut put_ratios, mut get_ratios]: [Vec<Sample>; 4] = Default::default();
     for run in 0..setup.runs {
+        setup.turn.pass().await;
         let [ours, theirs] = ["library", "eggsctl"].map(|name| format!("/bench-command/{name}-{run}"));
         let (cluster, client) = (&cluster, &client);
         let library =
-            costed(setup, cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
+            costed(cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
         let words = [OsStr::new("put"), source.as_os_str(), OsStr::new(&theirs)];
-        let command = costed(setup, cluster, async || setup.run_eggsctl(cluster, &words)).await?;
+        let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         puts.push(command.throughput(GIB));
         put_ratios.push((command.cpu / library.cpu).into());
 
-        let library = costed(setup, cluster, async || large::get(client, &ours).await).await?;
+        let library = costed(cluster, async || large::get(client, &ours).await).await?;
         let words = [OsStr::new("get"), OsStr::new(&theirs), copy.as_os_str()];
-        let command = costed(setup, cluster, async || setup.run_eggsctl(cluster, &words)).await?;
+        let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         gets.push(command.throughput(GIB));
         get_ratios.push((command.cpu / library.cpu).into());
         ensure!(copy.metadata()?.len() == GIB, "eggsctl get wrote another file");

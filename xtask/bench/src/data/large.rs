@@ -61,19 +61,20 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         coded_directory(&client, directory, rows.code, SPAN_BYTES).await?;
         let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
         for run in 0..setup.runs {
+            setup.turn.pass().await;
             let path = format!("{directory}/file-{run}");
-            let cost =
-                costed(setup, &cluster, async || put(&client, &path, GIB, random, &options).await).await?;
+            let cost = costed(&cluster, async || put(&client, &path, GIB, random, &options).await).await?;
             puts.push(cost.throughput(GIB));
             written.push((cost.written / GIB as f64).into());
             fsyncs.push(cost.fsyncs.into());
-            let cost = costed(setup, &cluster, async || get(&client, &path).await).await?;
+            let cost = costed(&cluster, async || get(&client, &path).await).await?;
             gets.push(cost.throughput(GIB));
         }
         take_disks(setup, &client, 0..rows.code.parity).await?;
         for run in 0..setup.runs {
+            setup.turn.pass().await;
             let path = format!("{directory}/file-{run}");
-            let cost = costed(setup, &cluster, async || get(&client, &path).await).await?;
+            let cost = costed(&cluster, async || get(&client, &path).await).await?;
             degraded.push(cost.throughput(GIB));
             ratio.push((degraded[run as usize].value / gets[run as usize].value).into());
         }

@@ -4,6 +4,9 @@
 //! flatter a figure. What comes out is compared by CRC with what went in, and then forgotten. Reads are of files
 //! just written: the page cache of the disks' host is warm.
 //!
+//! Builds take turns after a whole run, of writing and reading. A disk is slow for a while after much was written to it, so a build that
+//! wrote right after another one would be behind.
+//!
 //! `raw`: those limits. `direct`: what segments do to a disk, buffered and around the page cache. `large`: one file of 1 GiB in two
 //! codes, whole and with as many disks gone as the code allows. `command`: such a file by `eggsctl`. `small`: many files of 1 KiB,
 //! 64 KiB and 1 MiB. `slow`: reads of 4 KiB while one disk is slow. `repair`: a lost disk's blocks made anew.
@@ -93,8 +96,7 @@ struct Cost {
 }
 
 /// Times something the cluster does, and counts what it costs.
-async fn costed(setup: &Setup, cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
-    setup.turn.pass().await;
+async fn costed(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
     // What was done before, and is still to be written, would count.
     rustix::fs::sync();
     let (cpu, written, fsyncs) = (cluster.cpu()?, written(cluster)?, fsyncs(cluster)?);

@@ -68,8 +68,9 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     for rows in wanted {
         let [mut puts, mut gets, mut fsyncs, mut written]: [Vec<Sample>; 4] = Default::default();
         for run in 0..setup.runs {
+            setup.turn.pass().await;
             let (mut inodes, mut files) = (Vec::new(), 0);
-            let cost = costed(setup, &cluster, async || {
+            let cost = costed(&cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {
                     let directory = made(&client, &format!("/bench-{}-{run}-{files}", rows.put)).await?;
@@ -83,7 +84,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             fsyncs.push((cost.fsyncs / files as f64).into());
             written.push((cost.written / (files * rows.bytes) as f64).into());
             files = 0;
-            let cost = costed(setup, &cluster, async || {
+            let cost = costed(&cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {
                     get(&client, &rows, random, &inodes).await?;

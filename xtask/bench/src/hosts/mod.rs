@@ -19,6 +19,8 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use eggs_client::CreateOptions;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 
 use super::Setup;
 use super::cluster::Cluster;
@@ -94,7 +96,17 @@ impl Operation {
     }
 }
 
-pub fn run(setup: &Setup, report: &mut Report) -> Result<()> {
+pub async fn run(setup: &Arc<Setup>, report: &mut Report) -> Result<()> {
+    let (setup, mut rows) = (Arc::clone(setup), report.without_rows());
+    // Each build has a network of its own, and a thread that waits for it.
+    let (_wanted, unwanted) = oneshot::channel();
+    let measured = spawn_blocking(move || run_in_network(&setup, &mut rows, unwanted).map(|()| rows));
+    report.add(measured.await??);
+    Ok(())
+}
+
+/// Ends early if the sender of `unwanted` is dropped, as when another build has failed.
+fn run_in_network(setup: &Setup, report: &mut Report, unwanted: oneshot::Receiver<()>) -> Result<()> {
     let mut network = Network::new()?;
     let clients = network.clients();
     inside(&clients, || {
@@ -104,6 +116,7 @@ pub fn run(setup: &Setup, report: &mut Report) -> Result<()> {
             tokio::select! {
                 measured = measure(setup, report, &mut network) => measured,
                 stopped = interrupted() => stopped,
+                _ = unwanted => bail!("another build has failed"),
             }
         })
     })

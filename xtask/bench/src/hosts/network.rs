@@ -16,6 +16,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -35,6 +36,9 @@ const NAMES: &str = "eggs-bench-";
 /// Packets that wait in a TUN device while the thread is busy. More are lost.
 const QUEUE: usize = 4096;
 
+/// How many networks this process has made.
+static MADE: AtomicU32 = AtomicU32::new(0);
+
 /// Namespaces that are removed when it is dropped.
 pub struct Network {
     prefix: String,
@@ -44,13 +48,14 @@ pub struct Network {
 impl Network {
     pub fn new() -> Result<Network> {
         remove_abandoned()?;
-        let network = Network { prefix: format!("{NAMES}{}", std::process::id()), cable: None };
+        let prefix = format!("{NAMES}{}-{}-", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let network = Network { prefix, cable: None };
         network.build().context("no network namespaces: they need root and iproute2")?;
         Ok(network)
     }
 
     fn build(&self) -> Result<()> {
-        let hub = format!("{}-hub", self.prefix);
+        let hub = format!("{}hub", self.prefix);
         ip(&format!("netns add {hub}"))?;
         ip(&format!("-n {hub} link add bridge type bridge stp_state 0 forward_delay 0"))?;
         ip(&format!("-n {hub} link set bridge up"))?;
@@ -67,7 +72,7 @@ impl Network {
     }
 
     fn place(&self, place: usize) -> String {
-        format!("{}-{place}", self.prefix)
+        format!("{}{place}", self.prefix)
     }
 
     /// The namespace of the clients.
@@ -103,7 +108,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         self.cable = None;
-        for name in namespaces().iter().filter(|name| process_of(name) == process_of(&self.prefix)) {
+        for name in namespaces().iter().filter(|name| name.starts_with(&self.prefix)) {
             if let Err(error) = ip(&format!("netns delete {name}")) {
                 eprintln!("{error:#}");
             }
@@ -171,7 +176,7 @@ mod tests {
 
     #[test]
     fn only_namespaces_of_this_suite_are_removed() {
-        assert_eq!(process_of("eggs-bench-17-hub"), Some("17"));
+        assert_eq!(process_of("eggs-bench-17-0-hub"), Some("17"));
         assert_eq!(process_of("eggs-bench-17"), Some("17"));
         assert_eq!(process_of("eggs-test-17-0-hub"), None);
     }
