@@ -40,6 +40,8 @@ pub(crate) async fn run(context: &Context) {
     let (mut seen, mut since) = (Domains::new(), Instant::now());
     // The last round: its failure domains, its end, and whether repairs kept it from moving something.
     let mut last: Option<(Domains, Instant, bool)> = None;
+    // What was written while a failure domain took no blocks is crowded into the others. So a round follows its return.
+    let (mut taking, mut returned) = (Domains::new(), None::<Instant>);
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
@@ -47,6 +49,11 @@ pub(crate) async fn run(context: &Context) {
         if now != seen {
             (seen, since) = (now, Instant::now());
         }
+        let took = std::mem::replace(&mut taking, taking_blocks(context));
+        if last.is_some() && !taking.is_subset(&took) {
+            returned = Some(Instant::now());
+        }
+        let has_returned = returned.take_if(|at| at.elapsed() >= SETTLE).is_some();
         let is_due = match &last {
             None => !seen.is_empty(),
             Some((known, ended, postponed)) => {
@@ -54,11 +61,18 @@ pub(crate) async fn run(context: &Context) {
                 settled || ended.elapsed() >= interval || (*postponed && !context.is_repairing())
             }
         };
-        if is_due {
+        if is_due || has_returned {
             let postponed = Round::default().go(context).await;
             last = Some((seen.clone(), Instant::now(), postponed));
         }
     }
+}
+
+/// The failure domains that have a disk which takes new blocks.
+fn taking_blocks(context: &Context) -> Domains {
+    let disks = context.disks();
+    let taking = disks.iter().filter(|(_, disk)| disk.takes_blocks());
+    taking.map(|(_, disk)| (disk.storage_class, disk.failure_domain.clone())).collect()
 }
 
 #[derive(Debug, Default)]

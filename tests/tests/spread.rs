@@ -88,3 +88,35 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     });
     daemons.stop("janitor-spread");
 }
+
+/// This janitor would look again only after an hour.
+#[test]
+fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
+    seed();
+    let folder = scratch();
+    let mut daemons = Daemons::start(&folder.path().join("cluster"));
+    let ctl = daemons.ctl().with_secret(daemons.secret());
+    NEW_HOSTS.into_iter().for_each(|host| daemons.launch(host));
+    ctl.ok("mkdir /data");
+    let (files, contents) = (["file".to_owned()], bytes(1 << 20, 1));
+    let put = || {
+        ctl.run_with(["put", "-", "/data/file"], &contents).ok();
+        counted(&ctl, &files).0
+    };
+    until("all hosts take blocks", LIMIT, || (put() == 0).then_some(()));
+    daemons.launch("janitor-patient");
+    until("the first round is over", LIMIT, || {
+        (ctl.ok("repairs --json").json()["under_spread"]["of"].as_u64() > Some(0)).then_some(())
+    });
+
+    daemons.stop(NEW_HOSTS[0]);
+    until("the host is missed", LIMIT, || {
+        (!problems(&json(daemons.shuckle(), "/api/v1/status")).is_empty()).then_some(())
+    });
+    assert_eq!(put(), 1, "five failure domains are too few");
+    // The janitor does not say when it has seen the new map.
+    std::thread::sleep(Duration::from_secs(8));
+    daemons.launch(NEW_HOSTS[0]);
+    until("the file is spread", LIMIT, || (counted(&ctl, &files).0 == 0).then_some(()));
+    daemons.stop("janitor-patient");
+}
