@@ -18,7 +18,8 @@ use crate::manifest::{DISKS_MAX, Manifest};
 
 /// All of it must be serving by then.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// Between two looks at whether it is ready. A whole start takes about a tenth of a second.
+const LOOK_INTERVAL: Duration = Duration::from_millis(3);
 /// A registry that does not answer by then does not hold up a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);
 /// Each shard, the coordinator, the registry.
