@@ -63,7 +63,7 @@ mod tests {
             Room::of(op, Some(ShardId(3)), &FullHosts::from_map(&map), is_full_here).full
         };
         let mkdir = Op::Mkdir(pb::Mkdir { parent: InodeId::ROOT.0, ..Default::default() });
-        assert_eq!(full(&mkdir, 0, false).as_deref(), Some("a"));
+        assert_eq!(full(&mkdir, InodeId::ROOT.shard().0.into(), false).as_deref(), Some("a"));
         assert_eq!(full(&mkdir, 3, false).as_deref(), Some("a"));
         assert_eq!(full(&mkdir, 9, false), None);
         assert_eq!(full(&mkdir, 9, true).as_deref(), Some("the coordinator"));
