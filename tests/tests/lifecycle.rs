@@ -294,6 +294,26 @@ fn in_the_background() {
     down(&data).ok();
 }
 
+/// A cluster has its directory open without a pid file while it starts, while it stops, and for a moment after a kill.
+#[test]
+fn down_waits_for_a_process_without_a_pid_file() {
+    let folder = scratch();
+    let down = |timeout: &str| {
+        let mut command = program("eggsctl");
+        run(command.args(["down", "--timeout", timeout, "--data"]).arg(folder.path()), b"", TOO_LONG)
+    };
+    let path = folder.path().join("LOCK");
+    fs::write(&path, "4711\n").unwrap();
+    let lock = fs::File::open(&path).unwrap();
+    lock.lock().unwrap();
+    std::thread::scope(|scope| {
+        let patient = scope.spawn(|| down("60s"));
+        down("1s").refused(&["process 4711 has it open"]);
+        lock.unlock().unwrap();
+        patient.join().unwrap().refused(&["no cluster is running here"]);
+    });
+}
+
 fn is_zombie(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z'))

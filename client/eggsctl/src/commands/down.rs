@@ -28,16 +28,23 @@ impl Down {
         if !data.try_exists().map_err(on_data)? {
             return Err(Failure::refused(data.display(), "no cluster is running here: no such directory"));
         }
-        let Some(running) = Running::find(&data).map_err(on_data)? else {
-            let reason = match Running::unnamed(&data).map_err(on_data)? {
-                Some(pid) => {
-                    format!("process {pid} has it open but is starting or stopping; try again in a moment")
-                }
-                None => "no cluster is running here".to_owned(),
-            };
-            return Err(Failure::refused(data.display(), reason));
-        };
         let started = Instant::now();
+        let running = loop {
+            if let Some(running) = Running::find(&data).map_err(on_data)? {
+                break running;
+            }
+            let Some(pid) = Running::unnamed(&data).map_err(on_data)? else {
+                return Err(Failure::refused(data.display(), "no cluster is running here"));
+            };
+            // A cluster that starts gets its pid file soon. One that stops, or was killed, lets go of the directory.
+            if started.elapsed() > context.global.timeout() {
+                let reason = format!(
+                    "process {pid} has it open, but is still starting or stopping, or is not `eggsctl up`"
+                );
+                return Err(Failure::refused(data.display(), reason));
+            }
+            tokio::time::sleep(LOOKED_EVERY).await;
+        };
         running.terminate().map_err(on_data)?;
         while !running.is_gone().map_err(on_data)? {
             if started.elapsed() > context.global.timeout() {
