@@ -4,12 +4,13 @@
 //! moves blocks page by page, so it never remembers more than one page. It stores nothing; a janitor that starts begins
 //! a new round. Repairs come first: nothing moves while a disk should be emptied.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use eggs_client::{ClientError, Span};
 use eggs_janitor_core::SpanKey;
-use eggs_janitor_core::spread::{Tally, domains, step};
+use eggs_janitor_core::rounds::Rounds;
+use eggs_janitor_core::spread::{Tally, step};
 use eggs_proto::pb::JanitorTaskKind::JanitorTaskSpread as Spread;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId};
 use futures_util::stream::{self, StreamExt};
@@ -20,59 +21,38 @@ use crate::fix::{self, Bad};
 
 /// How often to check whether a round is due.
 const LOOK: Duration = Duration::from_secs(1);
-/// A round begins when the failure domains have not changed for this long, because the disks of new ones come one after
-/// the other.
-const SETTLE: Duration = Duration::from_secs(5);
 /// The pause after a page is this many times as long as the page took, so that shards are busy with this for a quarter
 /// of the time. …
 const REST: u32 = 3;
 /// … The pause is no longer than this, since a shard that was only silent needs no rest.
 const REST_MAX: Duration = Duration::from_secs(5);
 
-/// A set of failure domains from [`domains`].
-type Domains = BTreeSet<(u32, String)>;
-
 pub(crate) async fn run(context: &Context) {
     let interval = context.settings.spread_interval;
     if interval.is_zero() {
         std::future::pending::<()>().await;
     }
-    let (mut seen, mut since) = (Domains::new(), Instant::now());
-    // The last round: its failure domains, its end, and whether repairs kept it from moving something.
-    let mut last: Option<(Domains, Instant, bool)> = None;
-    // What was written while a failure domain took no blocks is crowded into the others. So a round follows its return.
-    let (mut taking, mut returned) = (Domains::new(), None::<Instant>);
+    let (mut rounds, started) = (Rounds::new(interval), Instant::now());
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
-        let now = domains(&context.disks());
-        if now != seen {
-            (seen, since) = (now, Instant::now());
+        rounds.see(&context.disks(), started.elapsed());
+        if !rounds.begin(started.elapsed(), context.is_repairing()) {
+            continue;
         }
-        let took = std::mem::replace(&mut taking, taking_blocks(context));
-        if last.is_some() && !taking.is_subset(&took) {
-            returned = Some(Instant::now());
-        }
-        let has_returned = returned.take_if(|at| at.elapsed() >= SETTLE).is_some();
-        let is_due = match &last {
-            None => !seen.is_empty(),
-            Some((known, ended, postponed)) => {
-                let settled = *known != seen && since.elapsed() >= SETTLE;
-                settled || ended.elapsed() >= interval || (*postponed && !context.is_repairing())
+        // A host may go and come back within one round.
+        let watch = async {
+            loop {
+                tokio::time::sleep(LOOK).await;
+                rounds.see(&context.disks(), started.elapsed());
             }
         };
-        if is_due || has_returned {
-            let postponed = Round::default().go(context).await;
-            last = Some((seen.clone(), Instant::now(), postponed));
-        }
+        let postponed = tokio::select! {
+            postponed = Round::default().go(context) => postponed,
+            never = watch => never,
+        };
+        rounds.end(started.elapsed(), postponed);
     }
-}
-
-/// The failure domains that have a disk which takes new blocks.
-fn taking_blocks(context: &Context) -> Domains {
-    let disks = context.disks();
-    let taking = disks.iter().filter(|(_, disk)| disk.takes_blocks());
-    taking.map(|(_, disk)| (disk.storage_class, disk.failure_domain.clone())).collect()
 }
 
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 //!
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order),
 //! [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
-//! [`spread`]; [`places`] and [`collect`] (what of the past goes), [`snapshots`] (which the janitor makes).
+//! [`spread`] and its [`rounds`]; [`places`] and [`collect`] (what of the past goes), [`snapshots`] (which the janitor makes).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -56,6 +56,7 @@ pub mod places;
 pub mod queue;
 pub mod rebalance;
 pub mod risk;
+pub mod rounds;
 pub mod scrub;
 pub mod snapshots;
 pub mod spread;

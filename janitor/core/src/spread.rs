@@ -99,11 +99,6 @@ fn has_room(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
     disk.takes_blocks() && left.is_some() && (keeps_reserve || fullness(disk) <= fullness(from))
 }
 
-/// The failure domains of each storage class: when these change, spans may be spread better.
-pub fn domains(disks: &Disks) -> BTreeSet<(u32, String)> {
-    disks.iter().map(|(_, disk)| (disk.storage_class, disk.failure_domain.clone())).collect()
-}
-
 /// What was found of the spans that have blocks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {

@@ -1,0 +1,116 @@
+//! Decides when the janitor begins a round of [spreading](crate::spread).
+//!
+//! A round reads every span, so it runs seldom: at the start, after an interval, and when spans can be spread better than before.
+//! Times are those since the janitor started.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::disks::{Disk, Disks};
+
+/// A round begins when the failure domains have not changed for this long, because the disks of a host come one after the other.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// Failure domains, each with a storage class that it has.
+type Domains = BTreeSet<(u32, String)>;
+
+/// What has changed since the last round.
+#[derive(Debug)]
+pub struct Rounds {
+    interval: Duration,
+    /// All failure domains, and those with a disk that takes new blocks.
+    all: Domains,
+    taking: Domains,
+    /// The time of the last change that no round has followed yet.
+    changed: Option<Duration>,
+    /// The end of the last round, and whether repairs kept it from moving something.
+    last: Option<(Duration, bool)>,
+}
+
+impl Rounds {
+    /// `interval`: the longest time between two rounds.
+    pub fn new(interval: Duration) -> Rounds {
+        Rounds { interval, all: Domains::new(), taking: Domains::new(), changed: None, last: None }
+    }
+
+    /// Takes in the disks as they are now. Call it during rounds, too.
+    pub fn see(&mut self, disks: &Disks, now: Duration) {
+        let (all, taking) = (domains(disks, |_| true), domains(disks, Disk::takes_blocks));
+        // What was written while a failure domain took no blocks is crowded into the others. So a round follows its return.
+        if all != self.all || !taking.is_subset(&self.taking) {
+            self.changed = Some(now);
+        }
+        (self.all, self.taking) = (all, taking);
+    }
+
+    /// Returns whether a round begins now.
+    pub fn begin(&mut self, now: Duration, is_repairing: bool) -> bool {
+        let Some((ended, postponed)) = self.last else {
+            return self.changed.take().is_some();
+        };
+        let has_settled = self.changed.take_if(|at| now.saturating_sub(*at) >= SETTLE).is_some();
+        has_settled || now.saturating_sub(ended) >= self.interval || (postponed && !is_repairing)
+    }
+
+    /// `postponed`: the round left something because of repairs.
+    pub fn end(&mut self, now: Duration, postponed: bool) {
+        self.last = Some((now, postponed));
+    }
+}
+
+fn domains(disks: &Disks, counts: impl Fn(&Disk) -> bool) -> Domains {
+    let disks = disks.iter().filter(|(_, disk)| counts(disk));
+    disks.map(|(_, disk)| (disk.storage_class, disk.failure_domain.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use eggs_proto::BlockServiceId;
+    use eggs_proto::flags::STALE;
+
+    use super::*;
+    use crate::disks::tests::disk;
+
+    /// The seconds at which rounds begin in 200 s. Each takes 20 s, and the interval is 100 s. `hosts` has the flags of each host at a
+    /// second.
+    fn begins(hosts: impl Fn(u64) -> Vec<u32>, repairs: Range<u64>) -> Vec<u64> {
+        let (mut rounds, mut begun) = (Rounds::new(Duration::from_secs(100)), Vec::new());
+        for second in 0..200 {
+            let (now, is_repairing) = (Duration::from_secs(second), repairs.contains(&second));
+            let host = |(id, flags): (u64, u32)| (BlockServiceId(id), disk(&id.to_string(), flags));
+            rounds.see(&(1..).zip(hosts(second)).map(host).collect(), now);
+            match begun.last().map(|began| second - began) {
+                Some(..20) => {}
+                Some(20) => rounds.end(now, is_repairing),
+                _ => begun.extend(rounds.begin(now, is_repairing).then_some(second)),
+            }
+        }
+        begun
+    }
+
+    #[test]
+    fn rounds_begin_with_the_first_disk_and_after_the_interval() {
+        assert_eq!(begins(|second| vec![0; usize::from(second >= 3)], 0..0), [3, 123]);
+    }
+
+    #[test]
+    fn one_round_follows_hosts_that_come_one_after_the_other() {
+        let hosts = |second| vec![0; 1 + usize::from(second >= 50) + usize::from(second >= 53)];
+        assert_eq!(begins(hosts, 0..0), [0, 58, 178]);
+    }
+
+    #[test]
+    fn a_round_follows_the_return_of_a_host() {
+        let away = |away: Range<u64>| move |second| vec![0, if away.contains(&second) { STALE } else { 0 }];
+        assert_eq!(begins(away(30..60), 0..0), [0, 65, 185]);
+        assert_eq!(begins(away(5..10), 0..0), [0, 21, 141], "within a round");
+        assert_eq!(begins(away(30..200), 0..0), [0, 120], "it stays away");
+    }
+
+    #[test]
+    fn a_round_that_repairs_have_held_up_is_repeated_after_them() {
+        assert_eq!(begins(|_| vec![0], 10..70), [0, 70, 190]);
+    }
+}
