@@ -73,7 +73,7 @@ struct Bench {
     /// each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir and data); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data and time); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -210,9 +210,10 @@ impl Bench {
         if self.suite == Suite::Mount && takes_turns {
             bail!("--programs is not for the suite mount");
         }
-        let has_choice = matches!(self.suite, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data);
+        let has_choice =
+            matches!(self.suite, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Time);
         if !has_choice && !self.row.is_empty() {
-            bail!("--row is for the suites start, meta, crossdir and data");
+            bail!("--row is for the suites start, meta, crossdir, data and time");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");

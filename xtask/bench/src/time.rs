@@ -38,7 +38,9 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
     cluster.settle().await;
     let client = cluster.client().await?;
-    create(setup, report, &client).await?;
+    if setup.wants("create") {
+        create(setup, report, &client).await?;
+    }
     if client.cluster_map().await?.level < LEVEL {
         ensure!(setup.takes_turns, "the new cluster does not use all that its version can do");
         eprintln!("left out: the past, which this cluster cannot read");
@@ -46,7 +48,9 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         return cluster.stop();
     }
     read(setup, report, &client).await?;
-    bring_back(setup, report, &cluster, &client).await?;
+    if setup.wants_any(&["snapshot_20000", "undelete_20000"]) {
+        bring_back(setup, report, &cluster, &client).await?;
+    }
     client.close().await;
     cluster.stop()?;
     let data = setup.scratch.fresh("collecting")?;
@@ -54,7 +58,9 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let secret = Some(secret(&data)?);
     let client = cluster.client_with(|options| Options { secret, ..options }).await?;
     collect(setup, report, &cluster, &client).await?;
-    beside_creates(setup, report, &client).await?;
+    if setup.wants_any(&["create_p99", "create_collecting_p99_ratio"]) {
+        beside_creates(setup, report, &client).await?;
+    }
     client.close().await;
     cluster.stop()
 }
@@ -102,26 +108,39 @@ async fn now(client: &Client) -> Result<Time> {
 
 // ---- reading ----
 
+// Each has the rate of now, that of the past, and their ratio.
+const LISTED_ROWS: [&str; 3] = ["list_now", "list_at", "list_at_ratio"];
+const ABOVE_ROWS: [&str; 3] = ["list_above_million_now", "list_above_million", "list_above_million_ratio"];
+const MILLION_ROWS: [&str; 3] = ["list_million_now", "list_at_million", "list_at_million_ratio"];
+const STAT_ROWS: [&str; 3] = ["stat_now", "stat_at", "stat_at_ratio"];
+
 async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
+    if setup.wants_any(&LISTED_ROWS) {
+        let listed = made(client, "/listed").await?;
+        put(&listed, LISTED, &Bytes::new()).await?;
+        let then = now(client).await?;
+        put(&listed, LISTED, &Bytes::new()).await?;
+        lists(setup, report, &listed, then, LISTED, LISTED_ROWS).await?;
+    }
+    if setup.wants_any(&ABOVE_ROWS) {
+        above_million(setup, report, client).await?;
+    }
+    if setup.wants_any(&MILLION_ROWS) || setup.wants_any(&STAT_ROWS) {
+        first_of_many(setup, report, client).await?;
+    }
+    Ok(())
+}
+
+/// A thousand names have a thousand versions each, the first of which are asked for.
+async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     let empty = Bytes::new();
-    let listed = made(client, "/listed").await?;
-    put(&listed, LISTED, &empty).await?;
-    let then = now(client).await?;
-    put(&listed, LISTED, &empty).await?;
-    let rows = ["list_now", "list_at", "list_at_ratio"];
-    lists(setup, report, &listed, then, LISTED, rows).await?;
-
-    above_million(setup, report, client).await?;
-
-    // A thousand versions of each name, the first of which are asked for.
     let versions = made(client, "/versions").await?;
     put(&versions, CALL, &empty).await?;
     let first = now(client).await?;
     for _ in 0..1000 {
         put(&versions, CALL, &empty).await?;
     }
-    let rows = ["list_million_now", "list_at_million", "list_at_million_ratio"];
-    lists(setup, report, &versions, first, CALL, rows).await?;
+    lists(setup, report, &versions, first, CALL, MILLION_ROWS).await?;
 
     let [mut living, mut past, mut ratios]: [Vec<Sample>; 3] = Default::default();
     for _ in 0..setup.runs {
@@ -131,9 +150,9 @@ async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()>
         past.push(at_first.into());
         ratios.push((at_first / at_now).into());
     }
-    report.row("stat_now", 1, "ops/s", &living);
-    report.row("stat_at", 1, "ops/s", &past);
-    report.row("stat_at_ratio", 1, "of now", &ratios);
+    report.row(STAT_ROWS[0], 1, "ops/s", &living);
+    report.row(STAT_ROWS[1], 1, "ops/s", &past);
+    report.row(STAT_ROWS[2], 1, "of now", &ratios);
     Ok(())
 }
 
@@ -149,8 +168,7 @@ async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> R
     put(&directory, CALL, &empty).await?;
     let then = now(client).await?;
     put(&directory, CALL, &empty).await?;
-    let rows = ["list_above_million_now", "list_above_million", "list_above_million_ratio"];
-    lists(setup, report, &directory, then, CALL, rows).await
+    lists(setup, report, &directory, then, CALL, ABOVE_ROWS).await
 }
 
 /// A directory listed as it is and as it was.
@@ -240,6 +258,9 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
         ("collect_inline_full_speed", 100, true),
         ("collect_blocks_full_speed", 5000, true),
     ] {
+        if !setup.wants(row) {
+            continue;
+        }
         let mut samples = Vec::new();
         for run in 0..setup.runs {
             let directory = made(client, &format!("/{row}-{run}")).await?;

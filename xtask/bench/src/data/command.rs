@@ -31,9 +31,12 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     client.mkdir("/bench-command", None).await?;
     let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
     let [mut puts, mut gets, mut put_ratios, mut get_ratios]: [Vec<Sample>; 4] = Default::default();
+    let paths = |run| ["library", "eggsctl"].map(|name| format!("/bench-command/{name}-{run}"));
+    // No copy is removed between two of these. On a virtual machine, memory that was freed a moment ago is much cheaper than other
+    // memory, and only the first of them would get it.
     for run in 0..setup.runs {
         setup.turn.pass().await;
-        let [ours, theirs] = ["library", "eggsctl"].map(|name| format!("/bench-command/{name}-{run}"));
+        let [ours, theirs] = paths(run);
         let (cluster, client) = (&cluster, &client);
         let library =
             costed(cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
@@ -41,7 +44,11 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         puts.push(command.throughput(GIB));
         put_ratios.push((command.cpu / library.cpu).into());
-
+    }
+    for run in 0..setup.runs {
+        setup.turn.pass().await;
+        let [ours, theirs] = paths(run);
+        let (cluster, client) = (&cluster, &client);
         let library = costed(cluster, async || large::get(client, &ours).await).await?;
         let words = [OsStr::new("get"), OsStr::new(&theirs), copy.as_os_str()];
         let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
