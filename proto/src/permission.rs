@@ -70,7 +70,7 @@ impl registry_request::Op {
     pub fn purpose(&self) -> &'static str {
         match (self, self.needs().role) {
             (Self::PutPin(_), _) => "making snapshots",
-            (Self::DeletePin(_), _) => purpose::KEEP_PAST,
+            (Self::DeletePin(_), _) => "removing snapshots",
             (Self::PutJob(_), Role::Writer) => "collecting deleted files",
             (Self::ListUsers(_), _) => "seeing who has a login",
             (_, Role::Stranger | Role::Reader) => purpose::READ,
