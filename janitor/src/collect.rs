@@ -181,7 +181,8 @@ impl<'a> Round<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(true)
+        // The look at the last one may have been stopped, too.
+        Ok(goes_on(self.context, job))
     }
 
     /// Asks the shards for all places that decide about a directory.
@@ -225,6 +226,7 @@ impl<'a> Round<'a> {
             gone: collect::Sum::default(),
             rested: Duration::ZERO,
             took: *took,
+            is_stopped: false,
         };
         look.rest(began).await;
         let looked = match look.visit.rule().keeps_all(self.now) {
@@ -234,6 +236,8 @@ impl<'a> Round<'a> {
         *took = look.took;
         self.tell(&look);
         match looked {
+            // The directory stays due, so the look is repeated as soon as collection continues.
+            Ok(()) if look.is_stopped => return Ok(look.gone),
             Ok(()) => {}
             // The directory was purged meanwhile.
             Err(error) if error.is_not_found() => return Ok(look.gone),
@@ -270,9 +274,18 @@ struct Look<'a> {
     rested: Duration,
     /// How long the last removal on this host took.
     took: Duration,
+    is_stopped: bool,
 }
 
 impl Look<'_> {
+    /// Whether people have paused collection, or another janitor has taken over. People may pause it because it removes what they
+    /// need, so this is asked before every request.
+    fn stops(&mut self) -> bool {
+        let context = self.round.context;
+        self.is_stopped |= !context.collects() || !context.works();
+        self.is_stopped
+    }
+
     fn is_nearly_full(&self) -> bool {
         is_nearly_full(&self.round.context.map.get())
     }
@@ -294,10 +307,10 @@ impl Look<'_> {
     async fn all(&mut self) -> Result<(), ClientError> {
         let mut entries = self.round.context.upkeep.dead_entries(self.directory);
         let (mut decided, mut due) = (Instant::now(), Vec::new());
-        loop {
+        while !self.stops() {
             if decided.elapsed() > DECIDED_FOR {
                 decided = Instant::now();
-                if !self.goes_on().await? {
+                if !self.has_same_rule().await? {
                     self.visit.postpone();
                     return Ok(());
                 }
@@ -317,17 +330,18 @@ impl Look<'_> {
                 self.remove(std::mem::take(&mut due)).await?;
             }
             if is_last {
-                return Ok(());
+                break;
             }
         }
+        Ok(())
     }
 
-    /// Whether to continue with a large directory. People may have set another policy meanwhile, or paused collection.
-    async fn goes_on(&self) -> Result<bool, ClientError> {
+    /// People may set another policy while a large directory is collected.
+    async fn has_same_rule(&self) -> Result<bool, ClientError> {
         let (round, mut places) = (self.round, Places::default());
         round.learn(&mut places, self.directory).await?;
         let rule = places.rule(self.directory, &round.pins, round.grace_ns);
-        Ok(rule == *self.visit.rule() && round.context.collects() && round.context.works())
+        Ok(rule == *self.visit.rule())
     }
 
     async fn remove(&mut self, due: Vec<pb::Entry>) -> Result<(), ClientError> {
@@ -338,7 +352,7 @@ impl Look<'_> {
         });
         let mut here = Vec::new();
         for entry in due {
-            if self.has_older_name(&entry).await? {
+            if self.stops() || self.has_older_name(&entry).await? {
                 self.leave(&entry);
             } else if takes_transaction(self.directory, &entry) {
                 self.remove_inode(entry).await?;
@@ -347,7 +361,7 @@ impl Look<'_> {
             }
         }
         let mut here = &here[..];
-        while !here.is_empty() {
+        while !here.is_empty() && !self.stops() {
             let (began, nearly_full) = (Instant::now(), self.is_nearly_full());
             let (together, later) =
                 here.split_at(collect::entries_together(nearly_full, self.took).min(here.len()));
@@ -365,6 +379,9 @@ impl Look<'_> {
             }
             self.took = began.elapsed();
             self.rest(began).await;
+        }
+        for entry in here {
+            self.leave(entry);
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use eggs_client::Snapshot;
+use eggs_client::{Replace, SmallFile, Snapshot};
 use eggs_proto::Time;
 use eggs_tests::{Ctl, Up, bytes, runtime, scratch, stored_blocks, until, until_upgraded};
 use serde_json::Value;
@@ -98,6 +98,37 @@ fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
     until("the other one is gone", LIMIT, || (dead(&ctl, "/e/below") == ["/e/below/f"]).then_some(()));
     ctl.refused("snapshot rm before /d", &["/d", "no snapshot before"]);
     ctl.assert_clean();
+    up.stop();
+}
+
+/// People pause collection when it removes what they need.
+#[test]
+fn a_pause_stops_collection_in_the_middle_of_a_directory() {
+    const VERSIONS: usize = 40_000;
+    /// The janitor hears of a pause within about a second. It looks at the policies of a directory again after ten.
+    const STOPS_WITHIN: Duration = Duration::from_secs(8);
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let ctl = up.ctl().with_secret(up.data().join("secret"));
+    ctl.ok("mkdir /d");
+    runtime().block_on(async {
+        let directory = up.client().await.directory("/d").await.unwrap();
+        let file =
+            |n| SmallFile { name: format!("{n}").into(), replace: Replace::File, ..SmallFile::default() };
+        for _ in 0..=VERSIONS / 1000 {
+            assert!(directory.put_many((0..1000).map(file).collect()).await.iter().all(Result::is_ok));
+        }
+    });
+    let status = || ctl.ok("gc status --json").json();
+    ctl.ok("policy set /d keep=0s --now");
+    until("it begins", LIMIT, || (status()["freed_names"] != 0).then_some(()));
+    ctl.ok("gc pause");
+    until("it stops", STOPS_WITHIN, || status()["state"].as_str()?.starts_with("paused").then_some(()));
+    let (stopped, left) = (status(), dead(&ctl, "/d").len());
+    assert!(left > 0, "{stopped}");
+    assert_eq!((&stopped["freed_names"], &stopped["due_names"]), (&(VERSIONS - left).into(), &0.into()));
+    ctl.ok("gc run");
+    until("it continues", LIMIT, || (status()["freed_names"] != stopped["freed_names"]).then_some(()));
     up.stop();
 }
 
