@@ -33,6 +33,10 @@ const COLLECTED: u32 = 20_000;
 const TURNS: u32 = 3;
 /// Longer than the grace of the cluster that collects.
 const GRACE: Duration = Duration::from_secs(2);
+/// For how long the cluster is watched to see whether the collector works.
+const WATCHED: Duration = Duration::from_millis(500);
+/// The collector must have paused or begun by then.
+const OBEYS_MAX: Duration = Duration::from_secs(30);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
@@ -59,7 +63,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let client = cluster.client_with(|options| Options { secret, ..options }).await?;
     collect(setup, report, &cluster, &client).await?;
     if setup.wants_any(&["create_p99", "create_collecting_p99_ratio"]) {
-        beside_creates(setup, report, &client).await?;
+        beside_creates(setup, report, &cluster, &client).await?;
     }
     client.close().await;
     cluster.stop()
@@ -313,7 +317,12 @@ async fn collect_all(
 }
 
 /// How long one client waits for a new file while the collector works at its own pace, beside a time when it does not.
-async fn beside_creates(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
+async fn beside_creates(
+    setup: &Setup,
+    report: &mut Report,
+    cluster: &Cluster,
+    client: &Client,
+) -> Result<()> {
     let dead = made(client, "/dead").await?;
     // More than it takes while this is measured.
     for _ in 0..10 {
@@ -331,8 +340,9 @@ async fn beside_creates(setup: &Setup, report: &mut Report, client: &Client) -> 
         for turn in 0..TURNS {
             for (paused, took) in [true, false].into_iter().zip(&mut took) {
                 client.pause_collection(paused).await?;
-                tokio::time::sleep(GRACE).await;
+                until_collector(cluster, !paused).await?;
                 took.extend(creates(setup, &new, &format!("{run}-{turn}-{paused}")).await?);
+                ensure!(is_collecting(cluster).await? != paused, "the collector did not stay as it was");
             }
         }
         let mut p99 = [0.0; 2];
@@ -349,6 +359,27 @@ async fn beside_creates(setup: &Setup, report: &mut Report, client: &Client) -> 
     report.row("create_collecting_p99", 1, "ms", &busy);
     report.row("create_collecting_p99_ratio", 1, "of quiet", &ratios);
     Ok(())
+}
+
+/// Waits until the collector works, or until it does not.
+async fn until_collector(cluster: &Cluster, works: bool) -> Result<()> {
+    let began = Instant::now();
+    while is_collecting(cluster).await? != works {
+        ensure!(
+            began.elapsed() < OBEYS_MAX,
+            "the collector does not {}",
+            if works { "begin" } else { "pause" }
+        );
+    }
+    Ok(())
+}
+
+/// Whether the cluster changes its metadata by itself. At rest, it does that once in a few seconds.
+async fn is_collecting(cluster: &Cluster) -> Result<bool> {
+    let commands = || cluster.counter("eggs_consensus_commands_total");
+    let before = commands()?;
+    tokio::time::sleep(WATCHED).await;
+    Ok(commands()? - before > 5.0)
 }
 
 /// Makes new files for the time of a run, one after the other. Returns how long each took.
