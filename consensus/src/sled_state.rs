@@ -37,6 +37,9 @@ const GROUP_BYTES_MAX: usize = 256 << 10;
 /// deleted row seldom comes back. So waiting saves nothing, and deleting many rows at once takes the consensus
 /// thread too long.
 const GROUP_DELETIONS_MAX: usize = 32;
+/// A change that deletes this many rows is written after its turn. Such changes come in a row, as those of the collector do, and
+/// other callers would wait longer for one write of several of them.
+const MANY_DELETIONS: usize = 8;
 /// A group with less than `1 / ROOM_SHARE` of its rows or bytes left is written after the turn. By then its callers have their
 /// answers, and go on while sled writes. At the limit itself it is written in the middle of a turn, and they wait for that.
 const ROOM_SHARE: usize = 8;
@@ -57,8 +60,8 @@ pub(crate) struct SledState {
     applied: SledTable,
     /// Groups with changes in memory, by the time of their first change. Those written since are still in it.
     changed: VecDeque<(Instant, GroupId)>,
-    /// Groups that are written after this turn ([`ROOM_SHARE`]).
-    nearly_full: BTreeSet<GroupId>,
+    /// Groups that are written after this turn ([`ROOM_SHARE`], [`MANY_DELETIONS`]).
+    after_turn: BTreeSet<GroupId>,
     /// Set while the disk is full: nothing is written before this time.
     full_until: Option<Instant>,
     /// Bytes of all changes in memory.
@@ -79,18 +82,8 @@ impl SledState {
         };
         let applied = SledTable::new(db.tree(), APPLIED);
         let nothing = RecentRows::new(applied.clone(), None);
-        let (tables, changed, nearly_full) = (BTreeMap::new(), VecDeque::new(), BTreeSet::new());
-        Ok(SledState {
-            db,
-            tables,
-            nothing,
-            applied,
-            changed,
-            nearly_full,
-            full_until: None,
-            bytes: 0,
-            right,
-        })
+        let (tables, changed, after_turn) = (BTreeMap::new(), VecDeque::new(), BTreeSet::new());
+        Ok(SledState { db, tables, nothing, applied, changed, after_turn, full_until: None, bytes: 0, right })
     }
 
     /// When [`SledState::write_due`] has something to do, unless a turn comes before.
@@ -100,10 +93,10 @@ impl SledState {
         write.into_iter().chain(self.db.due()).min()
     }
 
-    /// Call this after every turn. Writes the groups that are nearly full, and the one whose changes have been in memory
+    /// Call this after every turn. Writes the groups that wait for its end, and the one whose changes have been in memory
     /// the longest, if that is long enough. Also looks after sled's file.
     pub(crate) fn write_due(&mut self, now: Instant) -> Result<(), StorageError> {
-        while let Some(group) = self.nearly_full.pop_first() {
+        while let Some(group) = self.after_turn.pop_first() {
             self.write(group)?;
         }
         self.forget_written();
@@ -150,7 +143,7 @@ impl SledState {
 
     /// Writes a group's changes to sled, unless the disk is full.
     fn write(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.nearly_full.remove(&group);
+        self.after_turn.remove(&group);
         let may_wait = self.bytes <= FULL_BYTES_MAX;
         if may_wait && self.full_until.is_some() {
             return Ok(());
@@ -240,14 +233,18 @@ impl StateStore for SledState {
                 return Err(StorageError::new(format!("{group} was never added to the state")));
             };
             self.bytes -= table.bytes();
+            let deletions = table.deletions();
             if table.commit(commit, now) {
                 self.changed.push_back((now, group));
             }
             self.bytes += table.bytes();
             if table.bytes() > GROUP_BYTES_MAX || table.deletions() > GROUP_DELETIONS_MAX {
                 self.write(group)?;
-            } else if is_near(table.rows(), GROUP_ROWS_MAX) || is_near(table.bytes(), GROUP_BYTES_MAX) {
-                self.nearly_full.insert(group);
+            } else if is_near(table.rows(), GROUP_ROWS_MAX)
+                || is_near(table.bytes(), GROUP_BYTES_MAX)
+                || table.deletions() >= deletions + MANY_DELETIONS
+            {
+                self.after_turn.insert(group);
             }
         }
         if self.bytes > BYTES_MAX {
@@ -418,6 +415,27 @@ mod tests {
     }
 
     /// More waited while the disk was full than fits one batch.
+    #[test]
+    fn a_change_with_many_deletions_is_written_after_its_turn() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut state = open(directory.path());
+        let (group, start) = (GroupId(0), Instant::now());
+        let change = |index, rows: std::ops::Range<usize>, value: Option<Bytes>| {
+            let mut commit = commit(group, index);
+            commit.batch.changes = rows.map(|row| (Bytes::from(row.to_string()), value.clone())).collect();
+            vec![commit]
+        };
+        state.commit(change(1, 0..100, Some(Bytes::new()))).unwrap();
+        state.write_all().unwrap();
+        // Rows in memory after the change, and after its turn. The first two changes together are not one with many.
+        for (index, rows, waiting) in [(2, 0..7, (7, 7)), (3, 7..14, (14, 14)), (4, 14..22, (22, 0))] {
+            state.commit(change(index, rows, None)).unwrap();
+            let in_turn = state.table(group).rows();
+            state.write_due(start).unwrap();
+            assert_eq!((in_turn, state.table(group).rows()), waiting);
+        }
+    }
+
     #[test]
     fn many_rows_are_written_in_parts_that_count_together() {
         let directory = tempfile::tempdir().unwrap();

@@ -281,20 +281,22 @@ pub fn page_entries(nearly_full: bool) -> u32 {
 
 /// The most entries that the collector removes with one request, for the same reason.
 pub fn batch_entries(nearly_full: bool) -> usize {
-    if nearly_full { BATCH_OPS_MAX } else { 8 }
+    if nearly_full { BATCH_OPS_MAX } else { 4 }
 }
 
 /// How many entries the collector removes with requests that wait for the log together, if the last removal took `last`.
 /// On a slow disk the shards are idle for most of that time, so more entries go at once: at most those that keep a shard
 /// busy for a quarter of it.
 pub fn entries_together(nearly_full: bool, last: Duration) -> usize {
-    /// What a shard needs for one entry.
-    const WORK: Duration = Duration::from_micros(50);
+    /// What a shard on a slow processor needs for one entry. If this is far too low, the shard's own work passes for a slow log, and
+    /// every removal makes the next one longer.
+    const WORK: Duration = Duration::from_micros(100);
     if nearly_full {
         return BATCH_OPS_MAX;
     }
-    let entries = last.as_micros() / (4 * WORK.as_micros());
-    usize::try_from(entries).unwrap_or(usize::MAX).clamp(batch_entries(false), BATCH_OPS_MAX)
+    let batch = batch_entries(false);
+    let entries = usize::try_from(last.as_micros() / (4 * WORK.as_micros())).unwrap_or(usize::MAX);
+    (entries / batch * batch).clamp(batch, BATCH_OPS_MAX)
 }
 
 #[cfg(test)]
@@ -475,7 +477,10 @@ mod tests {
     #[test]
     fn more_entries_go_together_where_the_log_is_slow() {
         let together = |micros| entries_together(false, Duration::from_micros(micros));
-        assert_eq!([0, 700, 12_000].map(together), [8, 8, 60]);
+        assert_eq!([0, 700, 12_000].map(together), [4, 4, 28]);
+        // A quick log and a processor that needs 170 µs for an entry: after one slow removal, they get short again.
+        let after = |entries| together(1000 + 170 * entries as u64);
+        assert_eq!((0..8).fold(BATCH_OPS_MAX, |entries, _| after(entries)), batch_entries(false));
         assert_eq!(together(u64::MAX), BATCH_OPS_MAX);
         assert_eq!(entries_together(true, Duration::ZERO), BATCH_OPS_MAX);
     }
