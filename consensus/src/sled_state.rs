@@ -414,7 +414,6 @@ mod tests {
         }
     }
 
-    /// More waited while the disk was full than fits one batch.
     #[test]
     fn a_change_with_many_deletions_is_written_after_its_turn() {
         let directory = tempfile::tempdir().unwrap();
@@ -436,6 +435,7 @@ mod tests {
         }
     }
 
+    /// More waited while the disk was full than fits one batch.
     #[test]
     fn many_rows_are_written_in_parts_that_count_together() {
         let directory = tempfile::tempdir().unwrap();

@@ -254,6 +254,10 @@ impl<'a> Round<'a> {
             metrics::counter!("eggs_janitor_collected_entries_total").increment(gone.entries);
             metrics::counter!("eggs_janitor_collected_bytes_total").increment(gone.bytes);
         }
+        // It has not seen all that is pinned.
+        if look.is_stopped {
+            return;
+        }
         let mut pinned = self.context.pinned.lock().unwrap_or_else(PoisonError::into_inner);
         let pinned = pinned.set(look.directory, look.visit.pinned);
         self.context.board.update(Collect, 0, self.context.now(), |task| {
@@ -282,6 +286,8 @@ impl Look<'_> {
     /// need, so this is asked before every request.
     fn stops(&mut self) -> bool {
         let context = self.round.context;
+        // Otherwise the map is some seconds old.
+        context.map.refresh();
         self.is_stopped |= !context.collects() || !context.works();
         self.is_stopped
     }
@@ -344,16 +350,32 @@ impl Look<'_> {
         Ok(rule == *self.visit.rule())
     }
 
+    /// The entries count as due until they are removed, or until it is clear that they are not removed now.
     async fn remove(&mut self, due: Vec<pb::Entry>) -> Result<(), ClientError> {
-        let bytes = due.iter().map(size).sum::<u64>();
+        let (entries, bytes, before) = (due.len() as u64, due.iter().map(size).sum::<u64>(), self.gone);
         self.count(|task| {
-            task.spans_total += due.len() as u64;
+            task.spans_total += entries;
             task.bytes_total = task.bytes_total.saturating_add(bytes);
         });
+        let removed = self.remove_each(due).await;
+        self.count(|task| {
+            task.spans_total =
+                (task.spans_total + self.gone.entries - before.entries).saturating_sub(entries);
+            task.bytes_total =
+                task.bytes_total.saturating_add(self.gone.bytes - before.bytes).saturating_sub(bytes);
+        });
+        removed
+    }
+
+    /// The look is repeated soon if an entry cannot be removed yet.
+    async fn remove_each(&mut self, due: Vec<pb::Entry>) -> Result<(), ClientError> {
         let mut here = Vec::new();
         for entry in due {
-            if self.stops() || self.has_older_name(&entry).await? {
-                self.leave(&entry);
+            if self.stops() {
+                return Ok(());
+            }
+            if self.has_older_name(&entry).await? {
+                self.visit.postpone();
             } else if takes_transaction(self.directory, &entry) {
                 self.remove_inode(entry).await?;
             } else {
@@ -372,16 +394,13 @@ impl Look<'_> {
             for (batch, reply) in batches.zip(replies) {
                 for (index, entry) in (0..).zip(batch) {
                     match reply.left.binary_search(&index) {
-                        Ok(_) => self.leave(entry),
+                        Ok(_) => self.visit.postpone(),
                         Err(_) => self.went(size(entry)),
                     }
                 }
             }
             self.took = began.elapsed();
             self.rest(began).await;
-        }
-        for entry in here {
-            self.leave(entry);
         }
         Ok(())
     }
@@ -414,7 +433,7 @@ impl Look<'_> {
     async fn remove_inode(&mut self, entry: pb::Entry) -> Result<(), ClientError> {
         // A snapshot keeps its directory itself, too, even if that was empty.
         if self.round.pins.iter().any(|pin| pin.directory == entry.target) {
-            self.leave(&entry);
+            self.visit.postpone();
             return Ok(());
         }
         let (began, upkeep, target) = (Instant::now(), &self.round.context.upkeep, InodeId(entry.target));
@@ -422,7 +441,7 @@ impl Look<'_> {
         if !target.is_directory() {
             let attributes = upkeep.attributes_of(target).await?.unwrap_or_default();
             if attributes.held_until > self.round.context.now().0 {
-                self.leave(&entry);
+                self.visit.postpone();
                 return Ok(());
             }
             bytes = attributes.size;
@@ -437,14 +456,10 @@ impl Look<'_> {
         let removed = upkeep.collect_inode(op).await;
         self.rest(began).await;
         match removed {
-            Ok(()) => {
-                // `remove` did not know the size, since the file is on another shard.
-                self.count(|task| task.bytes_total = task.bytes_total.saturating_add(bytes));
-                self.went(bytes);
-            }
+            Ok(()) => self.went(bytes),
             // The directory is not empty, or the entry was undeleted or is locked.
             Err(error) if error.refusal().is_some_and(|kind| kind != Refusal::PermissionDenied) => {
-                self.leave(&entry);
+                self.visit.postpone();
             }
             Err(error) => return Err(error),
         }
@@ -457,15 +472,6 @@ impl Look<'_> {
         self.count(|task| {
             task.spans_done += 1;
             task.bytes_done = task.bytes_done.saturating_add(bytes);
-        });
-    }
-
-    /// Notes that an entry could not be removed yet.
-    fn leave(&mut self, entry: &pb::Entry) {
-        self.visit.postpone();
-        self.count(|task| {
-            task.spans_total = task.spans_total.saturating_sub(1);
-            task.bytes_total = task.bytes_total.saturating_sub(size(entry));
         });
     }
 

@@ -105,7 +105,7 @@ fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
 #[test]
 fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     const VERSIONS: usize = 40_000;
-    /// The janitor hears of a pause within about a second. It looks at the policies of a directory again after ten.
+    /// The janitor hears of a pause at once, and reports within two seconds. It looks at the policies of a directory again after ten.
     const STOPS_WITHIN: Duration = Duration::from_secs(8);
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
@@ -127,7 +127,9 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     let (stopped, left) = (status(), dead(&ctl, "/d").len());
     assert!(left > 0, "{stopped}");
     assert_eq!((&stopped["freed_names"], &stopped["due_names"]), (&(VERSIONS - left).into(), &0.into()));
-    ctl.ok("gc run");
+    // `gc run` would also begin a new look at every directory.
+    let resumed = runtime().block_on(async { up.client().await.pause_collection(false).await });
+    resumed.unwrap();
     until("it continues", LIMIT, || (status()["freed_names"] != stopped["freed_names"]).then_some(()));
     up.stop();
 }

@@ -62,7 +62,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let secret = Some(secret(&data)?);
     let client = cluster.client_with(|options| Options { secret, ..options }).await?;
     collect(setup, report, &cluster, &client).await?;
-    if setup.wants_any(&["create_p99", "create_collecting_p99_ratio"]) {
+    if setup.wants_any(&["create_p99", "create_collecting_p99_ratio", "create_collecting_ratio"]) {
         beside_creates(setup, report, &cluster, &client).await?;
     }
     client.close().await;
@@ -334,7 +334,7 @@ async fn beside_creates(
     client.set_retention("/dead", nothing, &[], true).await?;
     Upkeep::new(client).put_collection(dead.inode(), "/dead").await?;
     let new = made(client, "/new").await?;
-    let [mut quiet, mut busy, mut ratios]: [Vec<Sample>; 3] = Default::default();
+    let [mut quiet, mut busy, mut ratios, mut rates]: [Vec<Sample>; 4] = Default::default();
     for run in 0..setup.runs {
         let mut took: [Vec<Duration>; 2] = Default::default();
         for turn in 0..TURNS {
@@ -354,10 +354,12 @@ async fn beside_creates(
         quiet.push(p99[0].into());
         busy.push(p99[1].into());
         ratios.push((p99[1] / p99[0]).into());
+        rates.push((took[1].len() as f64 / took[0].len() as f64).into());
     }
     report.row("create_p99", 1, "ms", &quiet);
     report.row("create_collecting_p99", 1, "ms", &busy);
     report.row("create_collecting_p99_ratio", 1, "of quiet", &ratios);
+    report.row("create_collecting_ratio", 1, "of quiet", &rates);
     Ok(())
 }
 

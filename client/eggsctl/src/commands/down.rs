@@ -28,7 +28,7 @@ impl Down {
         if !data.try_exists().map_err(on_data)? {
             return Err(Failure::refused(data.display(), "no cluster is running here: no such directory"));
         }
-        let started = Instant::now();
+        let began = Instant::now();
         let running = loop {
             if let Some(running) = Running::find(&data).map_err(on_data)? {
                 break running;
@@ -37,7 +37,7 @@ impl Down {
                 return Err(Failure::refused(data.display(), "no cluster is running here"));
             };
             // A cluster that starts gets its pid file soon. One that stops, or was killed, lets go of the directory.
-            if started.elapsed() > context.global.timeout() {
+            if began.elapsed() > context.global.timeout() {
                 let reason = format!(
                     "process {pid} has it open, but is still starting or stopping, or is not `eggsctl up`"
                 );
@@ -45,6 +45,7 @@ impl Down {
             }
             tokio::time::sleep(LOOKED_EVERY).await;
         };
+        let started = Instant::now();
         running.terminate().map_err(on_data)?;
         while !running.is_gone().map_err(on_data)? {
             if started.elapsed() > context.global.timeout() {
