@@ -37,9 +37,10 @@ const GROUP_BYTES_MAX: usize = 256 << 10;
 /// deleted row seldom comes back. So waiting saves nothing, and deleting many rows at once takes the consensus
 /// thread too long.
 const GROUP_DELETIONS_MAX: usize = 32;
-/// A change that deletes this many rows is written after its turn. Such changes come in a row, as those of the collector do, and
-/// other callers would wait longer for one write of several of them.
-const MANY_DELETIONS: usize = 8;
+/// Commands that delete this many rows each are written after their turn. They come in a row, as those of the collector do, and other
+/// callers would wait longer for one write of several of them. Many commands that delete a row each, as renames do, are not meant: they
+/// get slower if every turn writes the rows that all of them change.
+const MANY_DELETIONS: u64 = 6;
 /// A group with less than `1 / ROOM_SHARE` of its rows or bytes left is written after the turn. By then its callers have their
 /// answers, and go on while sled writes. At the limit itself it is written in the middle of a turn, and they wait for that.
 const ROOM_SHARE: usize = 8;
@@ -233,7 +234,8 @@ impl StateStore for SledState {
                 return Err(StorageError::new(format!("{group} was never added to the state")));
             };
             self.bytes -= table.bytes();
-            let deletions = table.deletions();
+            let commands = commit.applied.index.saturating_sub(table.applied().map_or(0, |row| row.index));
+            let many_deletions = table.deletions() as u64 + MANY_DELETIONS * commands.max(1);
             if table.commit(commit, now) {
                 self.changed.push_back((now, group));
             }
@@ -242,7 +244,7 @@ impl StateStore for SledState {
                 self.write(group)?;
             } else if is_near(table.rows(), GROUP_ROWS_MAX)
                 || is_near(table.bytes(), GROUP_BYTES_MAX)
-                || table.deletions() >= deletions + MANY_DELETIONS
+                || table.deletions() as u64 >= many_deletions
             {
                 self.after_turn.insert(group);
             }
@@ -415,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_with_many_deletions_is_written_after_its_turn() {
+    fn a_command_with_many_deletions_is_written_after_its_turn() {
         let directory = tempfile::tempdir().unwrap();
         let mut state = open(directory.path());
         let (group, start) = (GroupId(0), Instant::now());
@@ -426,8 +428,8 @@ mod tests {
         };
         state.commit(change(1, 0..100, Some(Bytes::new()))).unwrap();
         state.write_all().unwrap();
-        // Rows in memory after the change, and after its turn. The first two changes together are not one with many.
-        for (index, rows, waiting) in [(2, 0..7, (7, 7)), (3, 7..14, (14, 14)), (4, 14..22, (22, 0))] {
+        // Rows in memory after the change, and after its turn. The second change is one of nine commands.
+        for (index, rows, waiting) in [(2, 0..5, (5, 5)), (11, 5..14, (14, 14)), (12, 14..20, (20, 0))] {
             state.commit(change(index, rows, None)).unwrap();
             let in_turn = state.table(group).rows();
             state.write_due(start).unwrap();
