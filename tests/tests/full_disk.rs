@@ -77,8 +77,10 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     }
     drop(ctl.run(["purge", "/", "--yes"]).code(0));
     until("room, and all three hosts", TOO_LONG, || {
-        let put = ctl.run(["put", "-r", "tree", "/again"]);
-        (put.code == Some(0) && ctl.run(["status", "--check"]).code == Some(0)).then_some(())
+        let (put, status) = (ctl.run(["put", "-r", "tree", "/again"]), ctl.run(["status", "--check"]));
+        // Seen if the test fails.
+        eprintln!("{}{}", put.stderr, status.text());
+        (put.code == Some(0) && status.code == Some(0)).then_some(())
     });
     up.stop();
 }

@@ -197,6 +197,9 @@ fn an_undelete_names_the_directory_that_lacks_names_of_then() {
     assert_eq!((&report["files"], &report["refused"]), (&3.into(), &1.into()), "{report}");
     assert_eq!(ctl.names("/d"), ["below", "f", "whole"]);
     assert_eq!((ctl.names("/d/below"), ctl.names("/d/whole")), (vec!["g".into()], vec!["h".into()]));
+    // It also fails if the reader of its output has left, as `head` does.
+    let (_, closed) = std::io::pipe().unwrap();
+    assert_eq!(ctl.command(words.split(' ')).stdout(closed).status().unwrap().code(), Some(1));
     up.stop();
 }
 

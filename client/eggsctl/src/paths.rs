@@ -158,10 +158,15 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
-/// A path to paste into a shell.
-pub fn quoted(path: &str) -> String {
+/// A path to paste into a shell. One that cannot be printed as it is gets the `$'…'` of bash and zsh.
+pub fn quoted(path: impl AsRef<[u8]>) -> String {
+    let path = path.as_ref();
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-+,:@%".contains(letter);
-    if path.chars().all(plain) { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    match std::str::from_utf8(path) {
+        Ok(text) if text.chars().all(plain) => text.to_owned(),
+        Ok(text) if !text.contains(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => format!("$'{}'", path.escape_ascii()),
+    }
 }
 
 #[cfg(test)]
@@ -218,6 +223,13 @@ mod tests {
     #[test]
     fn paths_can_be_pasted() {
         assert_eq!(quoted("/a/b-c.d"), "/a/b-c.d");
+        for path in
+            [&b"/\xff\xfea"[..], b"/new\nline", b"/\\x41'\"\t$HOME", br"/\x41", "/é\u{1b}1".as_bytes()]
+        {
+            let script = format!("printf %s {}", quoted(path));
+            let shell = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(shell.stdout, path, "{script}");
+        }
         assert_eq!(quoted("/it's"), r"'/it'\''s'");
     }
 

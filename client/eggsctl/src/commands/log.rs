@@ -215,7 +215,7 @@ fn unread(path: &ClusterPath, error: ClientError) -> Failure {
 
 /// The command that reads a former version or brings it back. `is_free`: nothing has the name now.
 fn command(path: &ClusterPath, version: &Version, is_free: bool, is_newest: bool) -> Option<String> {
-    let path = quoted(&path.to_string());
+    let path = quoted(path.as_bytes());
     let at = times::rfc3339(version.last_there()?);
     Some(match version.target.kind() {
         // The contents of the directory were deleted before it. `undelete -r` finds out when that began.

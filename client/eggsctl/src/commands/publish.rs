@@ -149,7 +149,7 @@ impl Publish {
 
     /// STAGING has been exchanged with DST, and the old tree did not get its own name.
     fn exchanged_before(&self, there: &Resolved) -> Failure {
-        let (since, remove) = (since(there), quoted(&self.staging.to_string()));
+        let (since, remove) = (since(there), quoted(self.staging.as_bytes()));
         let reason = format!(
             "an interrupted command exchanged this with {} at {since}: it is the old tree, and what was put into it since. \
              `eggsctl rm -r {remove}` makes room for a new one",

@@ -49,7 +49,7 @@ struct SnapshotCreate {
     #[command(flatten)]
     at: AtArg,
     /// Remove the snapshot after this time: 7d, 12h
-    #[arg(long = "for", value_name = "TIME", value_parser = times::typed_duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = lifetime)]
     lasts: Option<Duration>,
     #[command(flatten)]
     json: JsonFlag,
@@ -166,6 +166,16 @@ impl SnapshotRemove {
         let directory = found.only_one(&name).map_err(|reason| Failure::refused(&place, reason))?;
         client.remove_snapshot(directory, &name).await.map_err(|error| failure(&place, error))?;
         past::collect_soon(client, directory, &place).await
+    }
+}
+
+/// The value of `--for`.
+fn lifetime(text: &str) -> Result<Duration, String> {
+    /// A hundred years. Times are printed up to the year 2262.
+    const MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
+    match times::typed_duration(text)? {
+        lasts if lasts <= MAX => Ok(lasts),
+        _ => Err("at most 100 years; without --for, a snapshot stays until you remove it".to_owned()),
     }
 }
 
@@ -359,6 +369,13 @@ impl SnapshotList {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_end_of_a_snapshot_can_be_printed() {
+        let until = times::now().saturating_add(lifetime("100y").unwrap());
+        assert!(times::rfc3339(until).starts_with("21"));
+        assert!(lifetime("300y").unwrap_err().contains("at most 100 years"));
+    }
 
     #[test]
     fn directories_can_be_typed_as_they_are_printed() {

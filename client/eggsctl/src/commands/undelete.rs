@@ -127,7 +127,7 @@ impl Undelete {
         };
         let mut out = context.out();
         let count = |counter: &AtomicU64| counter.load(Relaxed);
-        if self.json.json {
+        let printed = if self.json.json {
             out.json(&JsonReport {
                 path: JsonPath::of(path.as_bytes()),
                 inode: root.inode.to_string(),
@@ -137,7 +137,7 @@ impl Undelete {
                 elsewhere: count(&counts.elsewhere),
                 copied: count(&counts.copied),
                 what: what.map(What::json),
-            })?;
+            })
         } else if let Some(what) = what {
             let (directories, files) = (count(&counts.directories), count(&counts.files));
             let copied = match count(&counts.copied) {
@@ -147,10 +147,12 @@ impl Undelete {
             let are = if self.dry_run { "would be" } else { "are" };
             out.line(format_args!(
                 "{path}: {directories} directories and {files} files {are} back{copied}, {what}"
-            ))?;
-        }
-        out.finish()?;
-        outcome
+            ))
+        } else {
+            Ok(())
+        };
+        // A closed pipe is no failure, and must not hide one.
+        outcome.and(printed.and_then(|()| out.finish()))
     }
 
     /// With -r: the directory that has the name now, if there is one. Without --at, only one that was undeleted,

@@ -316,7 +316,7 @@ fn ready(
     };
     let down = match place::data(None) {
         Ok(default) if default == data => format!("{program} down"),
-        _ => format!("{program} down --data {}", quoted(&data.display().to_string())),
+        _ => format!("{program} down --data {}", quoted(data.as_os_str().as_encoded_bytes())),
     };
     let stop = if background { down } else { format!("Ctrl-C, or {down}") };
     let hosts: String =

@@ -73,7 +73,7 @@ impl HostJoin {
 
 /// What people do next.
 fn next_steps(cluster: &str, path: &Path, addresses: &[String]) -> String {
-    let file = quoted(&path.display().to_string());
+    let file = quoted(path.as_os_str().as_encoded_bytes());
     format!(
         "{file} has the secret of cluster {cluster}\n\
          next, on this host:\n  \
