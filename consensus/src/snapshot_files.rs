@@ -18,7 +18,7 @@ mod format;
 mod sealing;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, ErrorKind, Seek, Write};
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -37,15 +37,19 @@ use crate::state_files::sync_directory;
 type At = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
-/// A snapshot up to this size is taken even on the fullest disk: cutting the log behind it gives more space
-/// back.
+/// A snapshot up to this size may use the last bytes of the disk, which are kept for logs, if it frees more than it
+/// takes.
 const SMALL_BYTES: u64 = 1 << 20;
+/// A snapshot of a group that has next to no rows is shorter than this. It is always received.
+const EMPTY_BYTES: u64 = 32 << 10;
 /// Snapshots that are made durable at the same time. Each has a file open.
 const SEALING_MAX: usize = 64;
 
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
     begun: Option<(GroupId, BufWriter<File>)>,
+    /// How many more bytes of rows the snapshot that was begun may get on a full disk.
+    small_left: u64,
     sealing: Sealing,
     /// The incoming file that is being appended to.
     receiving: Option<(PathBuf, File)>,
@@ -61,6 +65,7 @@ impl SnapshotFiles {
         let files = SnapshotFiles {
             directory,
             begun: None,
+            small_left: 0,
             sealing: Sealing::default(),
             receiving: None,
             installing: None,
@@ -100,6 +105,11 @@ impl SnapshotFiles {
 
     fn incoming_path(&self, group: GroupId, (index, term): At) -> PathBuf {
         self.directory.join(format!("{:05}.{term}-{index}.incoming", group.0))
+    }
+
+    /// The most that is received of a group's snapshot on a full disk: as much as the one that it replaces.
+    fn small_incoming(&self, group: GroupId) -> u64 {
+        fs::metadata(self.path(group)).map_or(0, |own| own.len()).clamp(EMPTY_BYTES, SMALL_BYTES)
     }
 
     /// Removes what was received of a group's snapshots, except for `but`.
@@ -180,7 +190,7 @@ impl SnapshotStore for SnapshotFiles {
         }
     }
 
-    fn begin(&mut self, group: GroupId) -> Result<(), StorageError> {
+    fn begin(&mut self, group: GroupId, freeing_bytes: u64) -> Result<(), StorageError> {
         self.give_up()?;
         // One of the same group may be left, of a replica that was opened again since.
         self.sealing.forget(group)?;
@@ -189,6 +199,7 @@ impl SnapshotStore for SnapshotFiles {
         let mut writer = BufWriter::with_capacity(1 << 20, File::create(&path).map_err(io_error)?);
         writer.write_all(&format::encode_header(group)).map_err(io_error)?;
         self.begun = Some((group, writer));
+        self.small_left = freeing_bytes.min(SMALL_BYTES);
         Ok(())
     }
 
@@ -200,8 +211,10 @@ impl SnapshotStore for SnapshotFiles {
         let path = self.taking_path(group);
         let Some((_, writer)) = &mut self.begun else { return Err(none_begun()) };
         let page = format::encode_page(rows);
-        let written = writer.stream_position().map_err(|error| failed(&path, &error))?;
-        if written > SMALL_BYTES && !space::has_room(&self.directory, page.len() as u64) {
+        let bytes: u64 = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+        let is_small = bytes <= self.small_left;
+        self.small_left = self.small_left.saturating_sub(bytes);
+        if !is_small && !space::has_room(&self.directory, page.len() as u64) {
             self.give_up()?;
             return Err(StorageError::new("no room for a snapshot"));
         }
@@ -269,7 +282,10 @@ impl SnapshotStore for SnapshotFiles {
     fn receive(&mut self, group: GroupId, at: At, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let path = self.incoming_path(group, at);
         let io_error = |error: io::Error| failed(&path, &error);
-        if offset > SMALL_BYTES && !space::has_room(&self.directory, bytes.len() as u64) {
+        let length = bytes.len() as u64;
+        if !space::has_room(&self.directory, length)
+            && offset.saturating_add(length) > self.small_incoming(group)
+        {
             return Err(StorageError::new("no room for a snapshot"));
         }
         if offset == 0 {

@@ -85,6 +85,32 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     up.stop();
 }
 
+/// Another program has taken nearly all of the reserve. What is left is needed for the log of the removals.
+#[test]
+fn a_disk_with_only_the_room_for_logs_is_freed_by_a_purge() {
+    const LEFT_BYTES: u64 = 7 << 20;
+    let folder = scratch();
+    tree(folder.path());
+    let disk = folder.path().join("disk");
+    let Some(_disk) = SlowDisk::mount(&disk, DISK_BYTES) else { return };
+    let up = Up::start(&disk.join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    for tree in 0..20 {
+        ctl.ok(&format!("put -r tree /{tree}"));
+    }
+    let taken = eggs_daemon::space::free_and_capacity(&disk).unwrap().0 - LEFT_BYTES;
+    let mut other = Command::new("fallocate");
+    assert!(other.args(["-l", &taken.to_string()]).arg(disk.join("other")).status().unwrap().success());
+    for tree in ctl.names("/") {
+        drop(ctl.run(["rm", "-r", &format!("/{tree}")]).code(0));
+    }
+    // Snapshots are tried within a second of the removals, and none of them can free space yet.
+    std::thread::sleep(Duration::from_secs(3));
+    drop(ctl.run(["purge", "/", "--yes"]).code(0));
+    until("room", TOO_LONG, || (ctl.run(["put", "-r", "tree", "/again"]).code == Some(0)).then_some(()));
+    up.stop();
+}
+
 #[test]
 fn what_is_purged_from_a_full_disk_can_be_written_again() {
     let folder = scratch();

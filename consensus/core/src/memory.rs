@@ -465,7 +465,7 @@ impl SnapshotStore for MemorySnapshots {
         self.sealing.len() < SEALING_MAX
     }
 
-    fn begin(&mut self, group: GroupId) -> Result<(), StorageError> {
+    fn begin(&mut self, group: GroupId, _freeing_bytes: u64) -> Result<(), StorageError> {
         if let Some(why) = self.fail_next.take() {
             return Err(StorageError::new(why));
         }

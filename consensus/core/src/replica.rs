@@ -17,7 +17,7 @@ use crate::membership::Membership;
 use crate::peers::Peers;
 use crate::replicas::{
     Answer, ELECTION_TICKS, LEASE, Progress, ProposalId, ReadTicket, Role, SLEEP_AFTER_TICKS,
-    SNAPSHOT_LOG_FACTOR,
+    SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR,
 };
 use crate::storage::{AppliedRow, GroupCommit, GroupId, LogChange, LogStore, SnapshotMeta, StorageError};
 use crate::wanted::Change;
@@ -45,8 +45,8 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) applied: AppliedRow,
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log_bytes: u64,
-    /// After a snapshot failed, it is not tried again before the log has this many bytes.
-    pub(crate) retry_at: u64,
+    /// The bytes of the log when the last snapshot failed. The next try waits for more.
+    pub(crate) failed_at: Option<u64>,
     /// (index, term, proposal), in rising order.
     pub(crate) waiting: VecDeque<(u64, u64, ProposalId)>,
     /// Proposals whose place in the log was taken by another entry.
@@ -114,7 +114,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             applied,
             snapshot: None,
             log_bytes: 0,
-            retry_at: 0,
+            failed_at: None,
             waiting: VecDeque::new(),
             lost: Vec::new(),
             change: None,
@@ -210,14 +210,21 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         let enough = bytes_min.max(snapshot_bytes.saturating_mul(SNAPSHOT_LOG_FACTOR) / times.max(1));
         // A snapshot on its way to a follower is replaced only when the log gets far too long.
         let enough = if sending { enough.saturating_mul(4) } else { enough };
-        self.log_bytes > enough.max(self.retry_at)
+        self.log_bytes > enough.max(self.failed_at.map_or(0, |at| at + SNAPSHOT_LOG_BYTES_MIN))
     }
 
     /// Whether the log since the last snapshot may have removed much of what the snapshot holds. Removing a
-    /// file takes some dozen bytes of log; the file takes up to some thousand bytes of the snapshot.
+    /// file takes some dozen bytes of log; the file takes up to some thousand bytes of the snapshot. After a
+    /// snapshot that found no room, the log since then counts: what is left may fit now.
     pub(crate) fn may_have_shrunk(&self) -> bool {
         let snapshot_bytes = self.snapshot.as_ref().map_or(0, |meta| meta.bytes);
-        self.log_bytes > REMOVING_LOG_BYTES.max(snapshot_bytes / REMOVING_SHARE).max(self.retry_at)
+        let since = self.log_bytes.saturating_sub(self.failed_at.unwrap_or(0));
+        since > REMOVING_LOG_BYTES.max(snapshot_bytes / REMOVING_SHARE)
+    }
+
+    /// A new snapshot of at most this size gives back more space than it takes: that of the last one, and of the log.
+    pub(crate) fn freeing_bytes(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |meta| meta.bytes) + self.log_bytes / 2
     }
 
     // ---- time ----

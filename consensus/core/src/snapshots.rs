@@ -5,7 +5,7 @@ use eggs_machine::Machine;
 use raft::Storage;
 
 use crate::open::Restoring;
-use crate::replicas::{GroupError, Replicas, SNAPSHOT_LOG_BYTES_MIN};
+use crate::replicas::{GroupError, Replicas};
 use crate::storage::{AppliedRow, GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
 use crate::taking::Taking;
 
@@ -145,7 +145,7 @@ where
                 self.taking.take_if(|taking| taking.group == id);
                 self.outgrown.remove(id);
                 if let Some(replica) = self.replicas.get_mut(&id) {
-                    replica.retry_at = replica.log_bytes + SNAPSHOT_LOG_BYTES_MIN;
+                    replica.failed_at = Some(replica.log_bytes);
                 }
                 self.snapshot_failed = Some(GroupError { group: id, error });
                 Ok(())
@@ -164,7 +164,7 @@ where
             if replica.snapshot.as_ref().is_some_and(|meta| meta.index >= index) {
                 return Ok(0);
             }
-            self.snapshots.begin(id)?;
+            self.snapshots.begin(id, replica.freeing_bytes())?;
             self.taking = Some(Taking::new(id, SnapshotMeta { index, term, hash, bytes: 0, membership }));
         }
         let Some(taking) = &mut self.taking else { return Ok(0) };
@@ -191,7 +191,7 @@ where
         let share = last.saturating_sub(meta.index);
         let whole = last.saturating_sub(replica.node.store().before()).max(1);
         replica.log_bytes = replica.log_bytes / whole * share;
-        replica.retry_at = 0;
+        replica.failed_at = None;
         replica.node.mut_store().truncated(meta.index, meta.term);
         replica.node.mut_store().set_snapshot(meta.clone());
         replica.snapshot = Some(meta);

@@ -220,8 +220,9 @@ pub trait SnapshotStore {
     /// Whether another snapshot can be begun while those that were sealed become durable.
     fn takes_more(&self) -> bool;
 
-    /// Begins a new snapshot. Only one can be open: an unfinished one is dropped.
-    fn begin(&mut self, group: GroupId) -> Result<(), StorageError>;
+    /// Begins a new snapshot. Only one can be open: an unfinished one is dropped. With up to `freeing_bytes` of
+    /// keys and values it frees space, so it is worth taking even on a full disk.
+    fn begin(&mut self, group: GroupId, freeing_bytes: u64) -> Result<(), StorageError>;
 
     /// Adds rows to the open snapshot.
     fn add(&mut self, rows: &[Row]) -> Result<(), StorageError>;

@@ -263,6 +263,26 @@ fn snapshots_that_found_no_room_are_taken_when_there_is_some() {
     assert_eq!(finish(&mut host), 3);
 }
 
+/// Removals write far less log than what they remove had written.
+#[test]
+fn a_snapshot_that_found_no_room_is_tried_again_when_rows_may_have_been_removed() {
+    let mut snapshots = MemorySnapshots::default();
+    snapshots.fail_next("no space left on device");
+    let mut host = open(MemoryLog::default(), MemoryState::default(), snapshots);
+    let mut renewed = |command: String, number| {
+        propose(&mut host, 0, command, number);
+        turn(&mut host);
+        let renewed = host.renew_snapshots();
+        while host.has_work() {
+            turn(&mut host);
+        }
+        (renewed, host.status(GroupId(0)).unwrap().snapshot_index)
+    };
+    assert_eq!(renewed(format!("a={}", "x".repeat(1 << 20)), 1), (1, 0));
+    assert_eq!(renewed("b=1".into(), 2), (0, 0));
+    assert_eq!(renewed(format!("a={}", "x".repeat(5000)), 3), (1, 5));
+}
+
 #[test]
 fn a_busy_group_is_snapshotted_once_per_growth() {
     let mut host = new();

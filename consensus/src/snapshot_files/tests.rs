@@ -33,7 +33,7 @@ fn seal(files: &mut SnapshotFiles, meta: &SnapshotMeta) -> Result<(), StorageErr
 
 fn take(files: &mut SnapshotFiles, index: u64, rows: &[Row]) -> SnapshotMeta {
     let meta = meta(index, rows);
-    files.begin(GROUP).unwrap();
+    files.begin(GROUP, 0).unwrap();
     for page in rows.chunks(200) {
         files.add(page).unwrap();
     }
@@ -78,7 +78,7 @@ fn a_sealed_snapshot_reads_back_and_replaces_the_older() {
         assert_eq!(read(&files), rows);
     }
     // This one took longer to seal than another store's took to arrive.
-    files.begin(GROUP).unwrap();
+    files.begin(GROUP, 0).unwrap();
     assert!(seal(&mut files, &meta(15, &[])).is_err());
     assert_eq!(files.latest(GROUP).unwrap().unwrap().index, 20);
     files.remove(GROUP).unwrap();
@@ -92,7 +92,7 @@ fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
     let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
     let meta_of = |group: u16| meta(u64::from(group) + 1, &rows(u32::from(group)));
     for group in 0..100 {
-        files.begin(GroupId(group)).unwrap();
+        files.begin(GroupId(group), 0).unwrap();
         files.add(&rows(u32::from(group))).unwrap();
         files.seal(meta_of(group)).unwrap();
     }
@@ -118,7 +118,7 @@ fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
 fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
-    files.begin(GROUP).unwrap();
+    files.begin(GROUP, 0).unwrap();
     files.add(&rows(3000)).unwrap();
     let few = rows(5);
     let meta = take(&mut files, 10, &few);

@@ -40,8 +40,8 @@ pub(crate) struct LogSpace {
     disk_looked: (Instant, u64),
     /// The disk was almost full, and the snapshots that failed because of it have not been tried again.
     short_of_room: bool,
-    /// When the disk last had room again.
-    emptied: Option<Instant>,
+    /// When snapshots that found no room were last tried again, and how many times logs had been cut by then.
+    retried: Option<(Instant, u64)>,
     purging: Option<JoinHandle<()>>,
     /// Bytes written, and how many times logs had been cut, when space was last given back.
     purged_at: (u64, u64),
@@ -58,7 +58,7 @@ impl LogSpace {
             directory,
             disk_looked: (Instant::now(), 0),
             short_of_room: false,
-            emptied: None,
+            retried: None,
             purging: None,
             purged_at: (0, 0),
             started: Instant::now(),
@@ -78,13 +78,7 @@ impl LogSpace {
         let truncations = replicas.truncations();
         if self.due(replicas).is_some_and(|at| at <= Instant::now()) {
             self.disk_looked = (Instant::now(), written);
-            if space::is_almost_full(&self.directory) {
-                self.short_of_room = true;
-                replicas.renew_snapshots();
-            } else if self.short_of_room && self.emptied.is_none_or(|at| at.elapsed() >= ROOM_INTERVAL) {
-                (self.short_of_room, self.emptied) = (false, Some(Instant::now()));
-                replicas.has_room();
-            }
+            self.look_at_disk(replicas);
         }
         let times = replicas.log().times_long();
         let (since, cut) = self.shortened_at.unwrap_or_default();
@@ -108,6 +102,19 @@ impl LogSpace {
         });
         if let Ok(purging) = purging {
             (self.purging, self.purged_at) = (Some(purging), (written, truncations));
+        }
+    }
+
+    fn look_at_disk<M: Machine>(&mut self, replicas: &mut FileReplicas<M>) {
+        let (is_full, truncations) = (space::is_almost_full(&self.directory), replicas.truncations());
+        // The snapshots of some groups may have made room for those of others.
+        let may_fit = !is_full || self.retried.is_none_or(|(_, then)| then != truncations);
+        if self.short_of_room && may_fit && self.retried.is_none_or(|(at, _)| at.elapsed() >= ROOM_INTERVAL) {
+            (self.short_of_room, self.retried) = (is_full, Some((Instant::now(), truncations)));
+            replicas.has_room();
+        } else if is_full {
+            self.short_of_room = true;
+            replicas.renew_snapshots();
         }
     }
 
