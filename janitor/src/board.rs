@@ -63,7 +63,7 @@ impl Board {
             .lock()
             .values_mut()
             .map(|entry| pb::JanitorTask {
-                bytes_per_second: Some(entry.rate.bytes_per_second(now))
+                bytes_per_second: Some(entry.rate.per_second(now))
                     .filter(|&rate| rate >= RATE_MIN)
                     .unwrap_or(0),
                 ..entry.task.clone()

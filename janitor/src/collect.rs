@@ -6,20 +6,24 @@
 //! below one. Each host works on one directory at a time. Its requests are short, and pauses follow them, so that clients are not
 //! slowed down.
 
+pub(crate) mod count;
+mod pace;
+
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::collect::{self, Verdict, Visit, size};
 use eggs_janitor_core::places::Places;
-use eggs_janitor_core::throttle::rest_after;
-use eggs_proto::limits::{BATCH_OPS_MAX, DISK_RESERVE_SHARE};
-use eggs_proto::{InodeId, ShardId, Time, flags, pb};
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
+use self::pace::Pace;
 use crate::context::Context;
 use crate::jobs;
 
@@ -33,61 +37,92 @@ const DIRECTORIES: u32 = 256;
 const HOSTS_IN_FLIGHT: usize = 16;
 /// Policies are read again after this time, because people may have changed them.
 const DECIDED_FOR: Duration = Duration::from_secs(10);
+const PAUSED: &str = "paused: `eggsctl gc run` continues it";
 const WAITS: &str = "waits for a directory operation that does not finish (`eggsctl txn list`)";
-/// The longest pause after a request, however long the request took.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Timers end a pause up to this much too late, which is as long as the pause after a short request.
-const TIMER_LATE_MAX: Duration = Duration::from_millis(2);
 
 pub(crate) async fn run(context: &Context) {
     let interval = context.settings.collect_interval.max(INTERVAL_MIN);
-    let (mut wait, mut last) = (interval, Instant::now());
+    let (mut wait, mut last, mut is_behind) = (interval, Instant::now(), false);
     loop {
         tokio::time::sleep(LOOK.min(interval)).await;
+        if !context.works() {
+            // Another janitor continues the work.
+            context.backlog().end();
+        }
         context.until_it_works().await;
         if !context.collects() {
-            let paused = context.map.get().collection_paused;
-            if paused {
-                context.board.say(Collect, 0, context.now(), "paused: `eggsctl gc run` continues it");
+            context.backlog().pause();
+            if context.map.get().collection_paused {
+                context.board.say(Collect, 0, context.now(), PAUSED);
             }
             continue;
         }
         let open = jobs::open(context, Collect);
         context.board.retain(Collect, |about| about == 0 || open.iter().any(|job| job.directory == about));
         if let Some(job) = open.first() {
+            begin(context);
             work(context, job).await;
         }
-        if last.elapsed() < wait {
-            continue;
+        if last.elapsed() >= wait {
+            let (due, more) = due(context).await;
+            last = Instant::now();
+            wait = match (due.is_empty(), more) {
+                (true, _) => (wait * 2).clamp(interval, interval * AT_REST),
+                (false, false) => interval,
+                (false, true) => Duration::ZERO,
+            };
+            is_behind = !due.is_empty() && (!round(context, due).await || more);
         }
-        let due = due(context).await;
-        wait = if due.is_empty() { (wait * 2).min(interval * AT_REST) } else { interval };
-        last = Instant::now();
-        if !due.is_empty() {
-            match Round::begin(context).await {
-                Ok(Some(round)) => round.all(due).await,
-                Ok(None) => context.board.say(Collect, 0, context.now(), WAITS),
-                Err(error) => tracing::debug!(%error, "nothing is collected yet"),
-            }
+        if !is_behind && context.collects() && jobs::open(context, Collect).is_empty() {
+            context.backlog().end();
         }
     }
 }
 
-/// The directories that are due, for each host that has some. The question wakes no sleeping group.
-async fn due(context: &Context) -> Vec<Vec<InodeId>> {
-    let until = Time(context.now().0.saturating_sub(context.grace_ns()));
-    let asked = stream::iter(context.upkeep.shard_hosts()).map(|host| async move {
-        match context.upkeep.due_directories(host, until, DIRECTORIES).await {
-            Ok(due) => due.directories.into_iter().map(InodeId).collect(),
-            Err(error) => {
-                tracing::debug!(%error, "a host did not say which directories are due");
-                Vec::new()
-            }
+/// Notes that there is work.
+fn begin(context: &Context) {
+    context.backlog().begin(context.now());
+    context.board.update(Collect, 0, context.now(), |task| {
+        if task.state == PAUSED {
+            task.state.clear();
         }
     });
-    let mut due: Vec<Vec<InodeId>> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
-    due.retain(|directories| !directories.is_empty());
-    due
+}
+
+/// Looks at directories that are due. Returns false if that must wait.
+async fn round(context: &Context, due: Vec<Vec<InodeId>>) -> bool {
+    begin(context);
+    match Round::begin(context).await {
+        Ok(Some(round)) => {
+            round.all(due).await;
+            return true;
+        }
+        Ok(None) => context.board.say(Collect, 0, context.now(), WAITS),
+        Err(error) => tracing::debug!(%error, "nothing is collected yet"),
+    }
+    false
+}
+
+/// The request for the first directories of a host that are due.
+fn first_due(context: &Context) -> pb::ListDue {
+    let until = context.now().0.saturating_sub(context.grace_ns());
+    pb::ListDue { until, limit: DIRECTORIES, ..pb::ListDue::default() }
+}
+
+/// The directories that are due, for each host that has some, and whether there are more. The question wakes no sleeping
+/// group.
+async fn due(context: &Context) -> (Vec<Vec<InodeId>>, bool) {
+    let asked = stream::iter(context.upkeep.shard_hosts()).map(|host| async move {
+        context.upkeep.due_directories(host, first_due(context)).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "a host did not say which directories are due");
+            pb::ListDueReply::default()
+        })
+    });
+    let mut replies: Vec<pb::ListDueReply> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
+    replies.retain(|reply| !reply.directories.is_empty());
+    let more = replies.iter().any(|reply| reply.more);
+    let due = replies.into_iter().map(|reply| reply.directories.into_iter().map(InodeId).collect());
+    (due.collect(), more)
 }
 
 /// The places that were read a moment ago. Older ones are read again, because people may have changed policies.
@@ -121,12 +156,17 @@ struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
+    /// Reads the snapshots.
+    async fn read(context: &'a Context) -> Result<Round<'a>, ClientError> {
+        let pb::ListPinsReply { pins, read_at } = context.upkeep.pins().await?;
+        let (pinned, now) = (collect::instants(&pins), Time(read_at));
+        Ok(Round { context, pins, pinned, now, grace_ns: context.grace_ns() })
+    }
+
     /// Returns `None` if the round must wait, because a move is under way for so long that directories may be elsewhere
     /// than their rows say.
     async fn begin(context: &'a Context) -> Result<Option<Round<'a>>, ClientError> {
-        let pb::ListPinsReply { pins, read_at } = context.upkeep.pins().await?;
-        let (pinned, now) = (collect::instants(&pins), Time(read_at));
-        let round = Round { context, pins, pinned, now, grace_ns: context.grace_ns() };
+        let round = Round::read(context).await?;
         let transactions = context.client.transactions().await?;
         Ok((!collect::has_to_wait(&transactions, round.now, round.grace_ns)).then_some(round))
     }
@@ -224,11 +264,11 @@ impl<'a> Round<'a> {
             },
             visit: Visit::new(rule, self.now),
             gone: collect::Sum::default(),
-            rested: Duration::ZERO,
+            pace: Pace::new(self.context),
             took: *took,
             is_stopped: false,
         };
-        look.rest(began).await;
+        look.pace.rest(began).await;
         let looked = match look.visit.rule().keeps_all(self.now) {
             true => Ok(()),
             false => look.all().await,
@@ -274,8 +314,7 @@ struct Look<'a> {
     order: pb::Removal,
     visit: Visit,
     gone: collect::Sum,
-    /// How much the last pause was too long. The next ones are shorter by this.
-    rested: Duration,
+    pace: Pace<'a>,
     /// How long the last removal on this host took.
     took: Duration,
     is_stopped: bool,
@@ -292,24 +331,6 @@ impl Look<'_> {
         self.is_stopped
     }
 
-    fn is_nearly_full(&self) -> bool {
-        is_nearly_full(&self.round.context.map.get())
-    }
-
-    /// Pauses after a request, so that clients have the shards most of the time. Nearly full disks make the pause
-    /// shorter.
-    async fn rest(&mut self, began: Instant) {
-        let percent = collect::busy_percent(self.is_nearly_full());
-        let rest = rest_after(began.elapsed(), percent).min(PAUSE_MAX);
-        let pause = rest.saturating_sub(self.rested);
-        self.rested = self.rested.saturating_sub(rest);
-        if !pause.is_zero() {
-            let began = Instant::now();
-            tokio::time::sleep(pause).await;
-            self.rested = began.elapsed().saturating_sub(pause).min(TIMER_LATE_MAX);
-        }
-    }
-
     async fn all(&mut self) -> Result<(), ClientError> {
         let mut entries = self.round.context.upkeep.dead_entries(self.directory);
         let (mut decided, mut due) = (Instant::now(), Vec::new());
@@ -322,14 +343,14 @@ impl Look<'_> {
                 }
             }
             let began = Instant::now();
-            let page = entries.next_page(collect::page_entries(self.is_nearly_full())).await?;
+            let page = entries.next_page(collect::page_entries(self.pace.is_nearly_full())).await?;
             let is_last = page.is_none();
             let mut judged: Vec<(pb::Entry, Verdict)> =
                 page.into_iter().flatten().flat_map(|entry| self.visit.entry(entry)).collect();
             if is_last {
                 judged.extend(self.visit.end());
             }
-            self.rest(began).await;
+            self.pace.rest(began).await;
             let goes = judged.into_iter().filter(|(_, verdict)| *verdict == Verdict::Goes);
             due.extend(goes.map(|(entry, _)| entry));
             if is_last || due.len() >= BATCH_OPS_MAX {
@@ -350,25 +371,8 @@ impl Look<'_> {
         Ok(rule == *self.visit.rule())
     }
 
-    /// The entries count as due until they are removed, or until it is clear that they are not removed now.
-    async fn remove(&mut self, due: Vec<pb::Entry>) -> Result<(), ClientError> {
-        let (entries, bytes, before) = (due.len() as u64, due.iter().map(size).sum::<u64>(), self.gone);
-        self.count(|task| {
-            task.spans_total += entries;
-            task.bytes_total = task.bytes_total.saturating_add(bytes);
-        });
-        let removed = self.remove_each(due).await;
-        self.count(|task| {
-            task.spans_total =
-                (task.spans_total + self.gone.entries - before.entries).saturating_sub(entries);
-            task.bytes_total =
-                task.bytes_total.saturating_add(self.gone.bytes - before.bytes).saturating_sub(bytes);
-        });
-        removed
-    }
-
     /// The look is repeated soon if an entry cannot be removed yet.
-    async fn remove_each(&mut self, due: Vec<pb::Entry>) -> Result<(), ClientError> {
+    async fn remove(&mut self, due: Vec<pb::Entry>) -> Result<(), ClientError> {
         let mut here = Vec::new();
         for entry in due {
             if self.stops() {
@@ -384,7 +388,7 @@ impl Look<'_> {
         }
         let mut here = &here[..];
         while !here.is_empty() && !self.stops() {
-            let (began, nearly_full) = (Instant::now(), self.is_nearly_full());
+            let (began, nearly_full) = (Instant::now(), self.pace.is_nearly_full());
             let (together, later) =
                 here.split_at(collect::entries_together(nearly_full, self.took).min(here.len()));
             here = later;
@@ -400,7 +404,7 @@ impl Look<'_> {
                 }
             }
             self.took = began.elapsed();
-            self.rest(began).await;
+            self.pace.rest(began).await;
         }
         Ok(())
     }
@@ -438,7 +442,14 @@ impl Look<'_> {
         }
         let (began, upkeep, target) = (Instant::now(), &self.round.context.upkeep, InodeId(entry.target));
         let mut bytes = 0;
-        if !target.is_directory() {
+        if target.is_directory() {
+            // Its own entries go first (GC-7). To ask costs far less than a transaction that is refused.
+            if has_dead_entries(upkeep, target).await? {
+                self.pace.rest(began).await;
+                self.visit.postpone();
+                return Ok(());
+            }
+        } else {
             let attributes = upkeep.attributes_of(target).await?.unwrap_or_default();
             if attributes.held_until > self.round.context.now().0 {
                 self.visit.postpone();
@@ -454,7 +465,7 @@ impl Look<'_> {
             removal: Some(self.order.clone()),
         };
         let removed = upkeep.collect_inode(op).await;
-        self.rest(began).await;
+        self.pace.rest(began).await;
         match removed {
             Ok(()) => self.went(bytes),
             // The directory is not empty, or the entry was undeleted or is locked.
@@ -469,35 +480,27 @@ impl Look<'_> {
     /// Counts a removed entry.
     fn went(&mut self, bytes: u64) {
         self.gone.add(bytes);
-        self.count(|task| {
+        let (context, now) = (self.round.context, self.round.context.now());
+        context.backlog().went(bytes, now);
+        context.board.update(Collect, 0, now, |task| {
             task.spans_done += 1;
             task.bytes_done = task.bytes_done.saturating_add(bytes);
         });
     }
+}
 
-    fn count(&self, change: impl FnOnce(&mut pb::JanitorTask)) {
-        let context = self.round.context;
-        context.board.update(Collect, 0, context.now(), change);
+/// False also if the shard refuses the question.
+async fn has_dead_entries(upkeep: &Upkeep, directory: InodeId) -> Result<bool, ClientError> {
+    match upkeep.dead_entries(directory).next_page(1).await {
+        Ok(page) => Ok(page.is_some_and(|page| !page.is_empty())),
+        Err(error) if error.refusal().is_some() => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
 fn takes_transaction(directory: InodeId, entry: &pb::Entry) -> bool {
     let target = InodeId(entry.target);
     entry.owned && (target.is_directory() || target.shard() != directory.shard())
-}
-
-/// Whether a class of disks has less free space than the reserve for blocks of lost disks, or a disk with metadata is almost full.
-fn is_nearly_full(map: &pb::ClusterMapReply) -> bool {
-    if map.stores.iter().any(|store| store.alive && store.full) {
-        return true;
-    }
-    let mut classes = std::collections::BTreeMap::<u32, (u64, u64)>::new();
-    for disk in map.block_services.iter().filter(|disk| flags::writable(disk.flags)) {
-        let (available, capacity) = classes.entry(disk.storage_class).or_default();
-        *available = available.saturating_add(disk.available_bytes);
-        *capacity = capacity.saturating_add(disk.capacity_bytes);
-    }
-    classes.values().any(|(available, capacity)| *available < capacity / DISK_RESERVE_SHARE)
 }
 
 /// Continues a job: looks at every directory with dead entries that is or was below the job's directory. The cursor is
@@ -552,27 +555,4 @@ async fn page(
         }
     }
     Ok((listed.looked_at != 0).then_some(InodeId(listed.looked_at)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_class_of_disks_without_reserve_is_nearly_full() {
-        let disk = |storage_class, available_bytes, flags| pb::BlockServiceInfo {
-            storage_class,
-            available_bytes,
-            capacity_bytes: 1000,
-            flags,
-            ..Default::default()
-        };
-        let map = |disks: &[pb::BlockServiceInfo]| pb::ClusterMapReply {
-            block_services: disks.to_vec(),
-            ..Default::default()
-        };
-        assert!(!is_nearly_full(&map(&[disk(2, 10, 0), disk(2, 90, 0)])));
-        assert!(is_nearly_full(&map(&[disk(2, 900, 0), disk(3, 49, 0)])));
-        assert!(!is_nearly_full(&map(&[disk(2, 900, 0), disk(3, 0, flags::NO_WRITE)])));
-    }
 }

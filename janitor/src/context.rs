@@ -1,14 +1,16 @@
 //! What all parts of the janitor have in common.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::Disks;
+use eggs_janitor_core::backlog::Backlog;
 use eggs_janitor_core::collect::Pinned;
 use eggs_proto::limits::{GRACE, LEVEL_MOVES_IN_WRITING, LEVEL_PAST};
+use eggs_proto::pb::JanitorTaskKind::JanitorTaskCollect;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
@@ -43,6 +45,8 @@ pub(crate) struct Context {
     at_risk: Mutex<pb::FilesAtRisk>,
     /// What only snapshots keep.
     pub pinned: Mutex<Pinned>,
+    /// What the collector has still to remove.
+    backlog: Mutex<Backlog>,
     /// The progress of jobs, until the registry has it.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
 }
@@ -65,6 +69,7 @@ impl Context {
             empty: Mutex::default(),
             at_risk: Mutex::default(),
             pinned: Mutex::default(),
+            backlog: Mutex::default(),
             jobs: Mutex::default(),
         }
     }
@@ -142,6 +147,10 @@ impl Context {
         *self.at_risk.lock().unwrap_or_else(PoisonError::into_inner) = files;
     }
 
+    pub fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Removes reports about blocks that are right now, and returns the others.
     pub async fn bad_blocks(
         &self,
@@ -156,7 +165,11 @@ impl Context {
     /// Makes a heartbeat. A janitor that does not work has nothing to report.
     pub fn heartbeat(&self, host: &str, address: &str) -> Op {
         let works = self.works();
-        let tasks = if works { self.board.tasks(self.now()) } else { Vec::new() };
+        let mut tasks = if works { self.board.tasks(self.now()) } else { Vec::new() };
+        let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
+        if let Some(task) = collecting.find(|task| task.about == 0) {
+            self.backlog().tell(task, self.now());
+        }
         let jobs = to_tell(&mut self.jobs.lock().unwrap_or_else(PoisonError::into_inner), works);
         Op::RegisterJanitor(pb::RegisterJanitor {
             boot: self.boot,

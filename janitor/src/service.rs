@@ -80,7 +80,7 @@ impl Service {
                 || tracing::info!("registered"),
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 10] = [
+            let kinds: [BoxFuture<'_, ()>; 11] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
@@ -90,6 +90,7 @@ impl Service {
                 Box::pin(restripe::run(&context)),
                 Box::pin(spread::run(&context)),
                 Box::pin(collect::run(&context)),
+                Box::pin(collect::count::run(&context)),
                 Box::pin(snapshots::run(&context)),
             ];
             // All get their turn. `join_all` always polls them in this order, and tokio limits how much a task does in one

@@ -9,6 +9,8 @@ use serde_json::Value;
 
 /// Of the collector and the eraser, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
+/// The count of some ten thousand names pauses for four times as long as each of its requests took.
+const COUNT_LIMIT: Duration = Duration::from_secs(180);
 
 fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
     ctl.run_with(["put", "-", path], contents).ok();
@@ -101,6 +103,66 @@ fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
     up.stop();
 }
 
+fn until_due(ctl: &Ctl, directory: &str, names: usize) {
+    until("all are due", LIMIT, || {
+        let due = ctl.ok(&format!("gc run --dry-run {directory}")).text();
+        due.contains(&format!("\n{names} deleted names")).then_some(())
+    });
+}
+
+/// What is removed during the count may be missed or counted.
+fn assert_about(counted: &Value, exact: usize, status: &Value) {
+    let missed = counted.as_u64().unwrap().abs_diff(exact as u64);
+    assert!(missed <= exact as u64 / 10, "{exact} are due: {status}");
+}
+
+/// The collector takes 256 directories of a host at a time.
+#[test]
+fn what_is_due_is_counted_in_all_directories() {
+    const DIRECTORIES: usize = 600;
+    const FILES: usize = 60;
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let (ctl, runtime) = (up.ctl().with_secret(up.data().join("secret")), runtime());
+    let status = || ctl.ok("gc status --json").json();
+    ctl.ok("mkdir /d");
+    ctl.ok("policy set /d keep=0s --now");
+    until("the job of the policy is done", LIMIT, || {
+        let map = runtime.block_on(async { up.client().await.cluster_map().await.unwrap() });
+        map.jobs.first()?.progress.as_ref()?.done.then_some(())
+    });
+    ctl.ok("gc pause");
+    let client = runtime.block_on(up.client());
+    runtime.block_on(async {
+        let file = |n| SmallFile {
+            name: format!("{n}").into(),
+            contents: "ten bytes.".into(),
+            replace: Replace::File,
+            ..SmallFile::default()
+        };
+        for path in (0..DIRECTORIES).map(|n| format!("/d/{n}")) {
+            client.mkdir_all(&path).await.unwrap();
+            let directory = client.directory(&path).await.unwrap();
+            for _ in 0..2 {
+                assert!(directory.put_many((0..FILES).map(file).collect()).await.iter().all(Result::is_ok));
+            }
+        }
+    });
+    let all = DIRECTORIES * FILES;
+    until_due(&ctl, "/d", all);
+    // `gc run` would begin a job.
+    runtime.block_on(client.pause_collection(false)).unwrap();
+    let counted =
+        until("it has counted", COUNT_LIMIT, || Some(status()).filter(|now| now["seconds_left"].is_u64()));
+    let left = all - usize::try_from(counted["freed_names"].as_u64().unwrap()).unwrap();
+    assert_about(&counted["due_names"], left, &counted);
+    assert_about(&counted["due_bytes"], 10 * left, &counted);
+    // The collector finds nothing of what was counted.
+    drop(ctl.run(["purge", "/d", "--yes"]).code(0));
+    until("nothing is due", LIMIT, || (status()["due_names"] == 0).then_some(()));
+    up.stop();
+}
+
 /// People pause collection when it removes what they need.
 #[test]
 fn a_pause_stops_collection_in_the_middle_of_a_directory() {
@@ -120,13 +182,17 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
         }
     });
     let status = || ctl.ok("gc status --json").json();
+    ctl.ok("gc pause");
     ctl.ok("policy set /d keep=0s --now");
-    until("it begins", LIMIT, || (status()["freed_names"] != 0).then_some(()));
+    until_due(&ctl, "/d", VERSIONS);
+    ctl.ok("gc run /d");
+    until("it has counted what is due", COUNT_LIMIT, || status()["seconds_left"].as_u64());
     ctl.ok("gc pause");
     until("it stops", STOPS_WITHIN, || status()["state"].as_str()?.starts_with("paused").then_some(()));
     let (stopped, left) = (status(), dead(&ctl, "/d").len());
     assert!(left > 0, "{stopped}");
-    assert_eq!((&stopped["freed_names"], &stopped["due_names"]), (&(VERSIONS - left).into(), &0.into()));
+    assert_eq!(stopped["freed_names"], VERSIONS - left);
+    assert_about(&stopped["due_names"], left, &stopped);
     // `gc run` would also begin a new look at every directory.
     let resumed = runtime().block_on(async { up.client().await.pause_collection(false).await });
     resumed.unwrap();

@@ -95,10 +95,9 @@ impl Upkeep {
         hosts.into_values().collect()
     }
 
-    /// Directories that the collector should look at by `until`, of all shards that the leader of this one leads.
-    pub async fn due_directories(&self, host: ShardId, until: Time, limit: u32) -> Result<pb::ListDueReply> {
-        let op = shard_request::Op::ListDue(pb::ListDue { until: until.0, limit });
-        match self.ask_shard(host, op).await? {
+    /// Directories that the collector should look at, of all shards that the leader of this one leads.
+    pub async fn due_directories(&self, host: ShardId, op: pb::ListDue) -> Result<pb::ListDueReply> {
+        match self.ask_shard(host, shard_request::Op::ListDue(op)).await? {
             shard_reply::Result::ListDue(reply) => Ok(reply),
             _ => Err(ClientError::other_reply("directories that are due")),
         }

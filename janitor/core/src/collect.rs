@@ -125,6 +125,12 @@ impl Sum {
         self.entries += 1;
         self.bytes = self.bytes.saturating_add(bytes);
     }
+
+    /// Takes one entry away, if there is one.
+    pub fn subtract(&mut self, bytes: u64) {
+        self.entries = self.entries.saturating_sub(1);
+        self.bytes = if self.entries == 0 { 0 } else { self.bytes.saturating_sub(bytes) };
+    }
 }
 
 /// Directories whose sums are remembered (JA-5).

@@ -5,7 +5,8 @@
 //!
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order),
 //! [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
-//! [`spread`] and its [`rounds`]; [`places`] and [`collect`] (what of the past goes), [`snapshots`] (which the janitor makes).
+//! [`spread`] and its [`rounds`]; [`places`] and [`collect`] (what of the past goes), [`backlog`] (how much that is),
+//! [`snapshots`] (which the janitor makes).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -48,6 +49,7 @@
 //! - **GC-7** A deleted directory is removed after its last entry.
 //! - **GC-8** Every step can be repeated, and a second pass finds nothing.
 
+pub mod backlog;
 pub mod collect;
 pub mod disks;
 pub mod lost;

@@ -71,10 +71,10 @@ pub fn time_left(bytes_left: u64, bytes_per_second: u64) -> Option<Duration> {
     (bytes_per_second > 0).then(|| Duration::from_secs(bytes_left.div_ceil(bytes_per_second)))
 }
 
-/// Bytes per second, from what was moved lately: half of what counts is not older than `HALF_LIFE`.
+/// Bytes or entries per second, from what was done lately: half of what counts is not older than `HALF_LIFE`.
 #[derive(Debug, Clone, Default)]
 pub struct Rate {
-    bytes: f64,
+    amount: f64,
     seconds: f64,
     at: Time,
 }
@@ -84,20 +84,20 @@ const HALF_LIFE: f64 = 5.0;
 impl Rate {
     /// Since `now`.
     pub fn new(now: Time) -> Rate {
-        Rate { bytes: 0.0, seconds: 0.0, at: now }
+        Rate { amount: 0.0, seconds: 0.0, at: now }
     }
 
-    pub fn add(&mut self, bytes: u64, now: Time) {
+    pub fn add(&mut self, amount: u64, now: Time) {
         let passed = now.since(self.at).as_secs_f64();
         let keep = 0.5f64.powf(passed / HALF_LIFE);
-        self.bytes = self.bytes * keep + bytes as f64;
+        self.amount = self.amount * keep + amount as f64;
         self.seconds = self.seconds * keep + passed;
         self.at = self.at.max(now);
     }
 
-    pub fn bytes_per_second(&mut self, now: Time) -> u64 {
+    pub fn per_second(&mut self, now: Time) -> u64 {
         self.add(0, now);
-        if self.seconds > 0.0 { (self.bytes / self.seconds) as u64 } else { 0 }
+        if self.seconds > 0.0 { (self.amount / self.seconds) as u64 } else { 0 }
     }
 }
 
@@ -138,8 +138,8 @@ mod tests {
         for second in 1..=100 {
             rate.add(1000, Time(second * SECOND));
         }
-        assert!(rate.bytes_per_second(Time(100 * SECOND)).abs_diff(1000) < 10);
-        assert!(rate.bytes_per_second(Time(160 * SECOND)) < 10);
+        assert!(rate.per_second(Time(100 * SECOND)).abs_diff(1000) < 10);
+        assert!(rate.per_second(Time(160 * SECOND)) < 10);
         assert_eq!(time_left(1001, 1000), Some(Duration::from_secs(2)));
         assert_eq!(time_left(1, 0), None);
     }

@@ -794,6 +794,11 @@ pub struct ListDue {
     pub until: u64,
     #[prost(uint32, tag = "2")]
     pub limit: u32,
+    /// To continue: the last directory of the reply before, and its `last_visit`.
+    #[prost(fixed64, tag = "3")]
+    pub after_directory: u64,
+    #[prost(fixed64, tag = "4")]
+    pub after_visit: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDueReply {
@@ -802,6 +807,9 @@ pub struct ListDueReply {
     /// There are others.
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// The visit of the last directory.
+    #[prost(fixed64, tag = "3")]
+    pub last_visit: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEden {
@@ -3807,6 +3815,9 @@ pub struct JanitorTask {
     /// Snapshots that policies ask for, and the registry has refused because there are too many.
     #[prost(uint64, tag = "16")]
     pub snapshots_missing: u64,
+    /// Of collection, whose time depends on names and not on bytes. 0: not known.
+    #[prost(uint64, tag = "17")]
+    pub seconds_left: u64,
 }
 /// Work somebody asked for. The last few that are done are kept, to be looked at.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

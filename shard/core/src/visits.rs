@@ -59,10 +59,14 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
         limit => limit.min(PAGE_ENTRIES_MAX),
     } as usize;
     let until = Time(op.until);
+    let from = after(&schema::visit_key(Time(op.after_visit), InodeId(op.after_directory)));
     let (to, mut due) = (after(&schema::visit_key(until, InodeId(u64::MAX))), Vec::new());
+    if from >= to {
+        return Ok(pb::ListDueReply::default());
+    }
     for view in ShardId::all().filter_map(views) {
         let mut found = 0;
-        scan(view, &[schema::VISIT], &to, |key, _| {
+        scan(view, &from, &to, |key, _| {
             let Some(Key::Visit(at, directory)) = Key::parse(key) else {
                 return Err(TableError("a key of the visits is not one".to_owned()));
             };
@@ -79,7 +83,9 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     due.sort_unstable();
     let more = due.len() > limit;
     due.truncate(limit);
-    Ok(pb::ListDueReply { directories: due.into_iter().map(|(_, directory)| directory.0).collect(), more })
+    let last_visit = due.last().map_or(0, |(at, _)| at.0);
+    let directories = due.into_iter().map(|(_, directory)| directory.0).collect();
+    Ok(pb::ListDueReply { directories, more, last_visit })
 }
 
 /// Whether nothing is left in the dead map of a directory.

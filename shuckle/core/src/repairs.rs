@@ -178,6 +178,9 @@ pub fn task_kind(kind: pb::JanitorTaskKind) -> &'static str {
 
 /// The remaining time of a task at its present rate.
 pub fn left(task: &pb::JanitorTask) -> Option<Duration> {
+    if task.kind() == pb::JanitorTaskKind::JanitorTaskCollect {
+        return (task.seconds_left > 0).then(|| Duration::from_secs(task.seconds_left));
+    }
     let bytes = task.bytes_total.checked_sub(task.bytes_done).filter(|&left| left > 0)?;
     (task.bytes_per_second > 0).then(|| Duration::from_secs(bytes.div_ceil(task.bytes_per_second)))
 }

@@ -110,7 +110,9 @@ impl Collector {
         for shard in (0..self.client.common.shards).map(|shard| ShardId(shard as u8)) {
             let op = match all {
                 true => Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true }),
-                false => Read::ListDue(pb::ListDue { until: due_until, limit: PAGE }),
+                false => {
+                    Read::ListDue(pb::ListDue { until: due_until, limit: PAGE, ..pb::ListDue::default() })
+                }
             };
             match self.client.calls.shard(shard, op, None, until).await? {
                 Ok(ShardAnswer::ListDue(reply)) => {

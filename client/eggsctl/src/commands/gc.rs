@@ -203,7 +203,8 @@ impl GcStatus {
             return out.finish();
         }
         out.line(collection.line())?;
-        if !collection.state.is_empty() && !collection.paused {
+        // The line above says whether it is paused. The janitor's own report is some seconds late.
+        if !collection.state.is_empty() && !collection.paused && !collection.state.starts_with("paused") {
             out.line(escape(collection.state.as_bytes()))?;
         }
         for path in old_policies(client, &map).await {
@@ -303,7 +304,7 @@ mod tests {
             kind: Collect.into(),
             bytes_done: 5 << 20,
             bytes_total: 6 << 20,
-            bytes_per_second: 1 << 20,
+            seconds_left: 1,
             bytes_pinned: 2 << 20,
             ..pb::JanitorTask::default()
         };

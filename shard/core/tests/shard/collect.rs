@@ -328,7 +328,7 @@ fn the_first_death_calls_the_collector() {
     let mut shard = Shard::raised();
     let due = |shard: &Shard, until| {
         let views = |other: ShardId| (other == shard.shard).then_some(&shard.table);
-        let due = pb::ListDue { until, limit: 0 };
+        let due = pb::ListDue { until, ..pb::ListDue::default() };
         eggs_shard_core::list_due(views, &due).unwrap().directories
     };
     shard.put(ROOT, "f", b"1");
@@ -350,6 +350,28 @@ fn the_first_death_calls_the_collector() {
     shard.ok(visited(died_at + 99 * HOUR));
     assert_eq!((due(&shard, u64::MAX), row(&shard).visit), (vec![], 0));
     shard.verify();
+}
+
+#[test]
+fn the_directories_that_are_due_can_be_listed_in_pages() {
+    let mut shard = Shard::raised();
+    let made: Vec<u64> = (0..5).map(|n| shard.mkdir(n + 1, ROOT, &format!("{n}"))).collect();
+    for &directory in made.iter().rev() {
+        shard.put(directory, "f", b"1");
+        shard.ok(unlink(directory, "f"));
+    }
+    let views = |other: ShardId| (other == shard.shard).then_some(&shard.table);
+    let (mut op, mut listed) =
+        (pb::ListDue { until: shard.now, limit: 2, ..Default::default() }, Vec::<u64>::new());
+    for more in [true, true, false] {
+        let page = eggs_shard_core::list_due(views, &op).unwrap();
+        assert_eq!(page.more, more);
+        listed.extend(&page.directories);
+        (op.after_visit, op.after_directory) = (page.last_visit, *page.directories.last().unwrap());
+    }
+    assert_eq!(listed, made.into_iter().rev().collect::<Vec<u64>>());
+    let beyond = pb::ListDue { until: 1, ..op };
+    assert_eq!(eggs_shard_core::list_due(views, &beyond).unwrap(), pb::ListDueReply::default());
 }
 
 // ---- policies ----

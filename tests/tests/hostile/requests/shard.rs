@@ -347,7 +347,12 @@ impl Requests {
                 after_directory: self.u64(),
                 with_dead: self.rng.random(),
             }),
-            10 => Op::ListDue(pb::ListDue { until: self.u64(), limit: self.u32() }),
+            10 => Op::ListDue(pb::ListDue {
+                until: self.u64(),
+                limit: self.u32(),
+                after_directory: self.u64(),
+                after_visit: self.u64(),
+            }),
             _ => Op::Write(pb::Write { ops: self.many(Self::write_op) }),
         };
         pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op) }

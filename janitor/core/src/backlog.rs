@@ -1,0 +1,205 @@
+//! How much the collector has still to remove, and how long that takes.
+//!
+//! The collector holds only some hundred entries at a time. So when its work lasts, all that is due is counted beside
+//! it, which is much faster than removing. What is removed is subtracted, and the count is repeated from time to time.
+//! The result is an estimate for people, and decides nothing.
+
+use std::time::Duration;
+
+use eggs_proto::{Time, pb};
+
+use crate::collect::Sum;
+use crate::throttle::Rate;
+
+/// Work that ends sooner is not counted, so that the entries of a cluster that keeps up are read only once.
+const COUNT_AFTER: Duration = Duration::from_secs(2);
+/// The next count waits this many times as long as the last one took …
+const RECOUNT_FACTOR: u32 = 32;
+/// … and at least this long.
+const RECOUNT_MIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub struct Backlog {
+    /// When the next count begins. `None` while the collector has no work.
+    count_at: Option<Time>,
+    /// The last whole count, less what was removed since.
+    counted: Option<Sum>,
+    counting: Option<Count>,
+    /// Entries per second, since the work began or continued.
+    rate: Option<Rate>,
+}
+
+/// A count that is under way.
+#[derive(Debug, Default)]
+struct Count {
+    began: Time,
+    /// What it has found so far, less what was removed.
+    due: Sum,
+}
+
+impl Backlog {
+    /// The collector has found work, or continues it.
+    pub fn begin(&mut self, now: Time) {
+        self.count_at.get_or_insert(now.saturating_add(COUNT_AFTER));
+        self.rate.get_or_insert_with(|| Rate::new(now));
+    }
+
+    /// The collector has done all that was due.
+    pub fn end(&mut self) {
+        *self = Backlog::default();
+    }
+
+    /// People have paused the collector. What was found stays due, and is counted anew after the pause.
+    pub fn pause(&mut self) {
+        *self = Backlog { counted: self.counted, counting: self.counting.take(), ..Backlog::default() };
+    }
+
+    /// More may be due than was counted, for example because a policy keeps less now.
+    pub fn outdate(&mut self, now: Time) {
+        let soon = now.saturating_add(COUNT_AFTER);
+        self.count_at = self.count_at.map(|at| at.min(soon));
+    }
+
+    /// Begins a count, if it is time for one.
+    pub fn begin_count(&mut self, now: Time) -> bool {
+        let begins = self.count_at.is_some_and(|at| at <= now);
+        if begins {
+            self.counting = Some(Count { began: now, ..Count::default() });
+        }
+        begins
+    }
+
+    /// Whether the count should continue: the work has neither ended nor paused.
+    pub fn is_counting(&self) -> bool {
+        self.counting.is_some() && self.count_at.is_some()
+    }
+
+    /// The count has found an entry that is due.
+    pub fn found(&mut self, bytes: u64) {
+        if let Some(count) = &mut self.counting {
+            count.due.add(bytes);
+        }
+    }
+
+    /// The count has ended. If it `is_whole`, it has seen all entries.
+    pub fn end_count(&mut self, is_whole: bool, now: Time) {
+        let (Some(count), Some(count_at)) = (&self.counting, &mut self.count_at) else { return };
+        let took = now.since(count.began);
+        *count_at = now.saturating_add(took.saturating_mul(RECOUNT_FACTOR).max(RECOUNT_MIN));
+        if is_whole {
+            self.counted = Some(count.due);
+            self.counting = None;
+        }
+    }
+
+    /// The collector has removed an entry.
+    pub fn went(&mut self, bytes: u64, now: Time) {
+        let counting = self.counting.as_mut().map(|count| &mut count.due);
+        self.counted.iter_mut().chain(counting).for_each(|due| due.subtract(bytes));
+        if let Some(rate) = &mut self.rate {
+            rate.add(1, now);
+        }
+    }
+
+    /// Adds what is due, and the time that it takes, to a task that says what is done.
+    pub fn tell(&mut self, task: &mut pb::JanitorTask, now: Time) {
+        let so_far = self.counting.as_ref().map(|count| count.due).unwrap_or_default();
+        let whole = self.counted.filter(|counted| counted.entries >= so_far.entries);
+        let due = whole.unwrap_or(so_far);
+        task.spans_total = task.spans_done.saturating_add(due.entries);
+        task.bytes_total = task.bytes_done.saturating_add(due.bytes);
+        let Some(rate) = &mut self.rate else { return };
+        match (whole, rate.per_second(now)) {
+            (Some(due), rate @ 1..) => task.seconds_left = due.entries.div_ceil(rate),
+            (None, _) if task.state.is_empty() => "still counting what is due".clone_into(&mut task.state),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn second(second: u64) -> Time {
+        Time((1000 + second) * 1_000_000_000)
+    }
+
+    /// The entries and bytes that are due, and the seconds that are left.
+    fn told(backlog: &mut Backlog, now: Time) -> (u64, u64, u64) {
+        let mut task = pb::JanitorTask { spans_done: 7, bytes_done: 9, ..pb::JanitorTask::default() };
+        backlog.tell(&mut task, now);
+        (task.spans_total - 7, task.bytes_total - 9, task.seconds_left)
+    }
+
+    fn find(backlog: &mut Backlog, entries: u64) {
+        (0..entries).for_each(|_| backlog.found(10));
+    }
+
+    fn remove(backlog: &mut Backlog, entries: u64, now: Time) {
+        (0..entries).for_each(|_| backlog.went(10, now));
+    }
+
+    /// Has removed 100 entries a second for three seconds, and has 900 left.
+    fn counted() -> Backlog {
+        let mut backlog = Backlog::default();
+        backlog.begin(second(0));
+        remove(&mut backlog, 100, second(1));
+        remove(&mut backlog, 100, second(2));
+        assert!(backlog.begin_count(second(2)));
+        find(&mut backlog, 1000);
+        remove(&mut backlog, 100, second(3));
+        assert_eq!(told(&mut backlog, second(3)), (900, 9000, 0), "no time until all is counted");
+        backlog.end_count(true, second(3));
+        backlog
+    }
+
+    #[test]
+    fn work_that_ends_soon_is_not_counted() {
+        let mut backlog = Backlog::default();
+        assert!(!backlog.begin_count(second(0)));
+        backlog.begin(second(0));
+        assert!(!backlog.begin_count(second(1)));
+        backlog.end();
+        assert!(!backlog.begin_count(second(9)));
+    }
+
+    #[test]
+    fn the_time_left_is_that_of_all_entries_that_are_due() {
+        let mut backlog = counted();
+        assert!(matches!(told(&mut backlog, second(3)), (900, 9000, 9 | 10)));
+        remove(&mut backlog, 100, second(4));
+        assert!(matches!(told(&mut backlog, second(4)), (800, 8000, 8 | 9)));
+        remove(&mut backlog, 2000, second(5));
+        assert_eq!(told(&mut backlog, second(5)), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_new_count_replaces_the_last_one_when_it_is_whole_or_has_found_more() {
+        let mut backlog = counted();
+        assert!(!backlog.begin_count(second(34)) && backlog.begin_count(second(35)));
+        find(&mut backlog, 500);
+        assert_eq!(told(&mut backlog, second(35)).0, 900);
+        backlog.end_count(true, second(35));
+        assert_eq!(told(&mut backlog, second(35)).0, 500);
+        backlog.outdate(second(36));
+        assert!(backlog.begin_count(second(38)));
+        find(&mut backlog, 600);
+        backlog.end_count(false, second(38));
+        assert_eq!(told(&mut backlog, second(38)), (600, 6000, 0));
+    }
+
+    #[test]
+    fn what_was_found_stays_due_during_a_pause() {
+        let mut backlog = counted();
+        backlog.pause();
+        assert_eq!(told(&mut backlog, second(99)), (900, 9000, 0));
+        assert!(!backlog.begin_count(second(99)));
+        backlog.begin(second(100));
+        assert!(backlog.begin_count(second(102)));
+        backlog.end();
+        find(&mut backlog, 5);
+        backlog.end_count(true, second(103));
+        assert_eq!(told(&mut backlog, second(103)), (0, 0, 0));
+    }
+}
