@@ -10,12 +10,15 @@ use bytes::Bytes;
 use eggs_client::CreateOptions;
 
 use super::large::{self, GIB};
-use super::{costed, raw};
+use super::{Cost, costed, raw};
 use crate::Setup;
+use crate::cluster::Cluster;
 use crate::report::{Report, Sample};
 
 pub const ROWS: [&str; 4] =
     ["eggsctl_put_1gib", "eggsctl_put_1gib_cpu_ratio", "eggsctl_get_1gib", "eggsctl_get_1gib_cpu_ratio"];
+/// More than the page cache grows by in one run.
+const WARM_BYTES: usize = 2 << 30;
 
 pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
     let [source, copy] = ["source", "copy"].map(|name| setup.scratch.path().join(name));
@@ -32,16 +35,14 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
     let [mut puts, mut gets, mut put_ratios, mut get_ratios]: [Vec<Sample>; 4] = Default::default();
     let paths = |run| ["library", "eggsctl"].map(|name| format!("/bench-command/{name}-{run}"));
-    // No copy is removed between two of these. On a virtual machine, memory that was freed a moment ago is much cheaper than other
-    // memory, and only the first of them would get it.
     for run in 0..setup.runs {
         setup.turn.pass().await;
         let [ours, theirs] = paths(run);
         let (cluster, client) = (&cluster, &client);
         let library =
-            costed(cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
+            costed_warm(cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
         let words = [OsStr::new("put"), source.as_os_str(), OsStr::new(&theirs)];
-        let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
+        let command = costed_warm(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         puts.push(command.throughput(GIB));
         put_ratios.push((command.cpu / library.cpu).into());
     }
@@ -49,9 +50,12 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         setup.turn.pass().await;
         let [ours, theirs] = paths(run);
         let (cluster, client) = (&cluster, &client);
-        let library = costed(cluster, async || large::get(client, &ours).await).await?;
+        // Both are read from the page cache, whatever it has lost since they were written.
+        large::get(client, &ours).await?;
+        let library = costed_warm(cluster, async || large::get(client, &ours).await).await?;
+        large::get(client, &theirs).await?;
         let words = [OsStr::new("get"), OsStr::new(&theirs), copy.as_os_str()];
-        let command = costed(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
+        let command = costed_warm(cluster, async || setup.run_eggsctl(cluster, &words)).await?;
         gets.push(command.throughput(GIB));
         get_ratios.push((command.cpu / library.cpu).into());
         ensure!(copy.metadata()?.len() == GIB, "eggsctl get wrote another file");
@@ -65,4 +69,12 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     report.row(ROWS[2], 1, "MB/s", &gets);
     report.row(ROWS[3], 1, "of library", &get_ratios);
     Ok(())
+}
+
+/// A virtual machine may give free memory back to its host after a few seconds. The page cache then grows at a quarter of the speed, and
+/// a build differs from itself by a factor of two. So every run begins with memory that was just in use.
+async fn costed_warm(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
+    rustix::fs::sync();
+    drop(std::hint::black_box(vec![1_u8; WARM_BYTES]));
+    costed(cluster, work).await
 }
