@@ -86,9 +86,7 @@ impl FileReader {
         progress: &'a mut (dyn FnMut(u64) + Send),
     ) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let end = beginning.bytes();
-            let cut = output.set_len(end).and_then(|()| output.seek(SeekFrom::Start(end)));
-            cut.map_err(|error| self.on_output(error))?;
+            cut_at(&mut output, beginning.bytes()).map_err(|error| self.on_output(error))?;
             self.copy_after(beginning.sum, output, progress).await
         })
     }
@@ -116,6 +114,15 @@ impl FileReader {
     fn on_output(&self, error: std::io::Error) -> ClientError {
         ClientError::local(format_args!("output of {}", self.open.reading.what), error)
     }
+}
+
+/// Makes `end` the end of the file and its position.
+fn cut_at(file: &mut File, end: u64) -> std::io::Result<()> {
+    // If a file was cut to nothing, ext4 writes all of it to the disk when it is closed, also if it was empty before.
+    if file.metadata()?.len() != end {
+        file.set_len(end)?;
+    }
+    file.seek(SeekFrom::Start(end)).map(drop)
 }
 
 /// False also when the span cannot be read.
