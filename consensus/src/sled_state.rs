@@ -38,7 +38,7 @@ const GROUP_BYTES_MAX: usize = 256 << 10;
 /// thread too long.
 const GROUP_DELETIONS_MAX: usize = 32;
 /// Commands that delete this many rows each are written after their turn. They come in a row, as those of the collector do, and other
-/// callers would wait longer for one write of several of them. Many commands that delete a row each, as renames do, are not meant: they
+/// callers would wait longer for one write of several of them. Many commands that delete a row each, as renames do, are excluded: they
 /// get slower if every turn writes the rows that all of them change.
 const MANY_DELETIONS: u64 = 6;
 /// A group with less than `1 / ROOM_SHARE` of its rows or bytes left is written after the turn. By then its callers have their

@@ -37,19 +37,19 @@ use crate::state_files::sync_directory;
 type At = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
-/// A snapshot up to this size may use the last bytes of the disk, which are kept for logs, if it frees more than it
-/// takes.
+/// A snapshot up to this size may use half of the bytes that are kept for logs. One that is taken here must also
+/// free more than it takes.
 const SMALL_BYTES: u64 = 1 << 20;
-/// A snapshot of a group that has next to no rows is shorter than this. It is always received.
-const EMPTY_BYTES: u64 = 32 << 10;
+/// Up to this size, it may use all of them: its group has next to no rows left.
+const TINY_BYTES: u64 = 32 << 10;
 /// Snapshots that are made durable at the same time. Each has a file open.
 const SEALING_MAX: usize = 64;
 
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
     begun: Option<(GroupId, BufWriter<File>)>,
-    /// How many more bytes of rows the snapshot that was begun may get on a full disk.
-    small_left: u64,
+    /// The bytes of rows that the snapshot that was begun has, and up to which it frees space.
+    taken: (u64, u64),
     sealing: Sealing,
     /// The incoming file that is being appended to.
     receiving: Option<(PathBuf, File)>,
@@ -65,7 +65,7 @@ impl SnapshotFiles {
         let files = SnapshotFiles {
             directory,
             begun: None,
-            small_left: 0,
+            taken: (0, 0),
             sealing: Sealing::default(),
             receiving: None,
             installing: None,
@@ -107,9 +107,12 @@ impl SnapshotFiles {
         self.directory.join(format!("{:05}.{term}-{index}.incoming", group.0))
     }
 
-    /// The most that is received of a group's snapshot on a full disk: as much as the one that it replaces.
-    fn small_incoming(&self, group: GroupId) -> u64 {
-        fs::metadata(self.path(group)).map_or(0, |own| own.len()).clamp(EMPTY_BYTES, SMALL_BYTES)
+    /// Whether `more` bytes may be written, with which a snapshot has `total`. `frees`: it gives back more space.
+    fn has_room(&self, more: u64, total: u64, frees: bool) -> bool {
+        let may_use_reserve = || {
+            total <= TINY_BYTES || (total <= SMALL_BYTES && space::has_room_to_free(&self.directory, more))
+        };
+        space::has_room(&self.directory, more) || (frees && may_use_reserve())
     }
 
     /// Removes what was received of a group's snapshots, except for `but`.
@@ -199,7 +202,7 @@ impl SnapshotStore for SnapshotFiles {
         let mut writer = BufWriter::with_capacity(1 << 20, File::create(&path).map_err(io_error)?);
         writer.write_all(&format::encode_header(group)).map_err(io_error)?;
         self.begun = Some((group, writer));
-        self.small_left = freeing_bytes.min(SMALL_BYTES);
+        self.taken = (0, freeing_bytes);
         Ok(())
     }
 
@@ -209,15 +212,14 @@ impl SnapshotStore for SnapshotFiles {
         }
         let group = self.begun.as_ref().map(|(group, _)| *group).ok_or_else(none_begun)?;
         let path = self.taking_path(group);
-        let Some((_, writer)) = &mut self.begun else { return Err(none_begun()) };
         let page = format::encode_page(rows);
-        let bytes: u64 = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        let is_small = bytes <= self.small_left;
-        self.small_left = self.small_left.saturating_sub(bytes);
-        if !is_small && !space::has_room(&self.directory, page.len() as u64) {
+        self.taken.0 += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
+        let (total, freeing) = self.taken;
+        if !self.has_room(page.len() as u64, total, total <= freeing) {
             self.give_up()?;
             return Err(StorageError::new("no room for a snapshot"));
         }
+        let Some((_, writer)) = &mut self.begun else { return Err(none_begun()) };
         let length =
             u32::try_from(page.len()).map_err(|_| StorageError::new("a page of a snapshot is too long"))?;
         let written = writer
@@ -282,15 +284,15 @@ impl SnapshotStore for SnapshotFiles {
     fn receive(&mut self, group: GroupId, at: At, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let path = self.incoming_path(group, at);
         let io_error = |error: io::Error| failed(&path, &error);
-        let length = bytes.len() as u64;
-        if !space::has_room(&self.directory, length)
-            && offset.saturating_add(length) > self.small_incoming(group)
-        {
-            return Err(StorageError::new("no room for a snapshot"));
-        }
+        // This comes first: what was received of an older snapshot may be what fills the disk.
         if offset == 0 {
             self.receiving = None;
             self.remove_incoming(group, None)?;
+        }
+        // Only a snapshot can tell a replica that is behind of what was removed.
+        let more = bytes.len() as u64;
+        if !self.has_room(more, offset.saturating_add(more), true) {
+            return Err(StorageError::new("no room for a snapshot"));
         }
         if self.receiving.as_ref().is_none_or(|(of, _)| *of != path) {
             let file = OpenOptions::new().append(true).create(offset == 0).open(&path);

@@ -99,8 +99,20 @@ impl Space {
 /// Whether there is room for this many bytes that can be rebuilt from logs: states and snapshots. Logs need the last
 /// bytes, because a service stops when its log cannot be written.
 pub fn has_room(directory: &Path, bytes: u64) -> bool {
+    leaves_for_logs(directory, bytes, 1)
+}
+
+/// The same for bytes that free more space than they take, but later. They may use half of what is kept for logs.
+pub fn has_room_to_free(directory: &Path, bytes: u64) -> bool {
+    leaves_for_logs(directory, bytes, 2)
+}
+
+/// Whether `1 / share` of what is kept for logs stays free.
+fn leaves_for_logs(directory: &Path, bytes: u64, share: u64) -> bool {
     let room = free_and_capacity(directory);
-    room.is_ok_and(|(free, capacity)| free > bytes.saturating_add(LOG_BYTES.min(capacity / LOG_SHARE)))
+    room.is_ok_and(|(free, capacity)| {
+        free > bytes.saturating_add(LOG_BYTES.min(capacity / LOG_SHARE) / share)
+    })
 }
 
 /// Whether so little is free that services refuse to add data. `directory` has the files of the service.

@@ -37,12 +37,12 @@ const DIRECTORIES: u32 = 256;
 const HOSTS_IN_FLIGHT: usize = 16;
 /// Policies are read again after this time, because people may have changed them.
 const DECIDED_FOR: Duration = Duration::from_secs(10);
-const PAUSED: &str = "paused: `eggsctl gc run` continues it";
 const WAITS: &str = "waits for a directory operation that does not finish (`eggsctl txn list`)";
 
 pub(crate) async fn run(context: &Context) {
     let interval = context.settings.collect_interval.max(INTERVAL_MIN);
-    let (mut wait, mut last, mut is_behind) = (interval, Instant::now(), false);
+    let (mut wait, mut last) = (interval, Instant::now());
+    let (mut is_behind, mut was_paused) = (false, false);
     loop {
         tokio::time::sleep(LOOK.min(interval)).await;
         if !context.works() {
@@ -53,14 +53,18 @@ pub(crate) async fn run(context: &Context) {
         if !context.collects() {
             context.backlog().pause();
             if context.map.get().collection_paused {
-                context.board.say(Collect, 0, context.now(), PAUSED);
+                context.board.say(Collect, 0, context.now(), "paused: `eggsctl gc run` continues it");
+                was_paused = true;
             }
             continue;
+        }
+        if std::mem::take(&mut was_paused) {
+            context.board.say(Collect, 0, context.now(), "");
         }
         let open = jobs::open(context, Collect);
         context.board.retain(Collect, |about| about == 0 || open.iter().any(|job| job.directory == about));
         if let Some(job) = open.first() {
-            begin(context);
+            context.backlog().begin(context.now());
             work(context, job).await;
         }
         if last.elapsed() >= wait {
@@ -79,19 +83,9 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// Notes that there is work.
-fn begin(context: &Context) {
-    context.backlog().begin(context.now());
-    context.board.update(Collect, 0, context.now(), |task| {
-        if task.state == PAUSED {
-            task.state.clear();
-        }
-    });
-}
-
 /// Looks at directories that are due. Returns false if that must wait.
 async fn round(context: &Context, due: Vec<Vec<InodeId>>) -> bool {
-    begin(context);
+    context.backlog().begin(context.now());
     match Round::begin(context).await {
         Ok(Some(round)) => {
             round.all(due).await;
@@ -399,7 +393,7 @@ impl Look<'_> {
                 for (index, entry) in (0..).zip(batch) {
                     match reply.left.binary_search(&index) {
                         Ok(_) => self.visit.postpone(),
-                        Err(_) => self.went(size(entry)),
+                        Err(_) => self.went(entry, size(entry)),
                     }
                 }
             }
@@ -467,7 +461,7 @@ impl Look<'_> {
         let removed = upkeep.collect_inode(op).await;
         self.pace.rest(began).await;
         match removed {
-            Ok(()) => self.went(bytes),
+            Ok(()) => self.went(&entry, bytes),
             // The directory is not empty, or the entry was undeleted or is locked.
             Err(error) if error.refusal().is_some_and(|kind| kind != Refusal::PermissionDenied) => {
                 self.visit.postpone();
@@ -477,11 +471,11 @@ impl Look<'_> {
         Ok(())
     }
 
-    /// Counts a removed entry.
-    fn went(&mut self, bytes: u64) {
+    /// Counts a removed entry. `bytes` is the size of its file, which the entry does not have if that is on another shard.
+    fn went(&mut self, entry: &pb::Entry, bytes: u64) {
         self.gone.add(bytes);
         let (context, now) = (self.round.context, self.round.context.now());
-        context.backlog().went(bytes, now);
+        context.backlog().removed(size(entry), now);
         context.board.update(Collect, 0, now, |task| {
             task.spans_done += 1;
             task.bytes_done = task.bytes_done.saturating_add(bytes);

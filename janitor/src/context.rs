@@ -168,7 +168,7 @@ impl Context {
         let mut tasks = if works { self.board.tasks(self.now()) } else { Vec::new() };
         let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
         if let Some(task) = collecting.find(|task| task.about == 0) {
-            self.backlog().tell(task, self.now());
+            self.backlog().report(task, self.now());
         }
         let jobs = to_tell(&mut self.jobs.lock().unwrap_or_else(PoisonError::into_inner), works);
         Op::RegisterJanitor(pb::RegisterJanitor {

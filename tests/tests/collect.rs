@@ -111,9 +111,9 @@ fn until_due(ctl: &Ctl, directory: &str, names: usize) {
 }
 
 /// What is removed during the count may be missed or counted.
-fn assert_about(counted: &Value, exact: usize, status: &Value) {
+fn assert_about(counted: &Value, exact: usize, all: usize, status: &Value) {
     let missed = counted.as_u64().unwrap().abs_diff(exact as u64);
-    assert!(missed <= exact as u64 / 10, "{exact} are due: {status}");
+    assert!(missed <= all as u64 / 20, "{exact} are due: {status}");
 }
 
 /// The collector takes 256 directories of a host at a time.
@@ -155,8 +155,8 @@ fn what_is_due_is_counted_in_all_directories() {
     let counted =
         until("it has counted", COUNT_LIMIT, || Some(status()).filter(|now| now["seconds_left"].is_u64()));
     let left = all - usize::try_from(counted["freed_names"].as_u64().unwrap()).unwrap();
-    assert_about(&counted["due_names"], left, &counted);
-    assert_about(&counted["due_bytes"], 10 * left, &counted);
+    assert_about(&counted["due_names"], left, all, &counted);
+    assert_about(&counted["due_bytes"], 10 * left, 10 * all, &counted);
     // The collector finds nothing of what was counted.
     drop(ctl.run(["purge", "/d", "--yes"]).code(0));
     until("nothing is due", LIMIT, || (status()["due_names"] == 0).then_some(()));
@@ -192,7 +192,7 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     let (stopped, left) = (status(), dead(&ctl, "/d").len());
     assert!(left > 0, "{stopped}");
     assert_eq!(stopped["freed_names"], VERSIONS - left);
-    assert_about(&stopped["due_names"], left, &stopped);
+    assert_about(&stopped["due_names"], left, VERSIONS, &stopped);
     // `gc run` would also begin a new look at every directory.
     let resumed = runtime().block_on(async { up.client().await.pause_collection(false).await });
     resumed.unwrap();

@@ -93,7 +93,7 @@ fn a_disk_with_only_the_room_for_logs_is_freed_by_a_purge() {
     tree(folder.path());
     let disk = folder.path().join("disk");
     let Some(_disk) = SlowDisk::mount(&disk, DISK_BYTES) else { return };
-    let up = Up::start(&disk.join("data"));
+    let mut up = Up::start(&disk.join("data"));
     let ctl = up.ctl().in_folder(folder.path());
     for tree in 0..20 {
         ctl.ok(&format!("put -r tree /{tree}"));
@@ -104,8 +104,8 @@ fn a_disk_with_only_the_room_for_logs_is_freed_by_a_purge() {
     for tree in ctl.names("/") {
         drop(ctl.run(["rm", "-r", &format!("/{tree}")]).code(0));
     }
-    // Snapshots are tried within a second of the removals, and none of them can free space yet.
-    std::thread::sleep(Duration::from_secs(3));
+    // No snapshot can free space yet. Seldom, a log that was cut a moment ago makes room for all of them.
+    up.process().try_wait_for(Duration::from_secs(20), |said| said.find("a snapshot could not be taken"));
     drop(ctl.run(["purge", "/", "--yes"]).code(0));
     until("room", TOO_LONG, || (ctl.run(["put", "-r", "tree", "/again"]).code == Some(0)).then_some(()));
     up.stop();

@@ -551,9 +551,9 @@ where
         self.request_snapshots(|replica, sending| !sending && replica.may_have_shrunk())
     }
 
-    /// The disk has more room, so snapshots that could not be written for lack of space need not wait any
+    /// The disk may have room, so snapshots that could not be written for lack of space need not wait any
     /// longer.
-    pub fn has_room(&mut self) {
+    pub fn retry_snapshots(&mut self) {
         self.replicas.values_mut().for_each(|replica| replica.failed_at = None);
         self.renew_snapshots();
     }

@@ -259,7 +259,7 @@ fn snapshots_that_found_no_room_are_taken_when_there_is_some() {
     assert_eq!(finish(&mut host), 0);
     assert!(host.take_snapshot_failure().is_some());
     assert_eq!(host.renew_snapshots(), 0, "while there is no room, each try costs as much as the last");
-    host.has_room();
+    host.retry_snapshots();
     assert_eq!(finish(&mut host), 3);
 }
 

@@ -30,18 +30,20 @@ const SHORTEN_AFTER: Duration = Duration::from_secs(60);
 /// little.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Snapshots that found no room are tried again at most this often: one that fills the disk and is dropped
-/// makes room itself.
+/// Snapshots that found no room are tried again this often while the disk is almost full, and at most this often
+/// because it is not any more: one that fills the disk and is dropped makes room itself. A group that may have
+/// shrunk does not wait for that.
 const ROOM_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct LogSpace {
     directory: PathBuf,
     /// When the disk was last checked, and how many bytes had been written by then.
     disk_looked: (Instant, u64),
-    /// The disk was almost full, and the snapshots that failed because of it have not been tried again.
-    short_of_room: bool,
-    /// When snapshots that found no room were last tried again, and how many times logs had been cut by then.
-    retried: Option<(Instant, u64)>,
+    /// Set while the disk is almost full, and until the snapshots that failed because of it have been tried with
+    /// room: when that began, or when they were last tried.
+    short_since: Option<Instant>,
+    /// When the disk last had room again.
+    emptied: Option<Instant>,
     purging: Option<JoinHandle<()>>,
     /// Bytes written, and how many times logs had been cut, when space was last given back.
     purged_at: (u64, u64),
@@ -57,8 +59,8 @@ impl LogSpace {
         LogSpace {
             directory,
             disk_looked: (Instant::now(), 0),
-            short_of_room: false,
-            retried: None,
+            short_since: None,
+            emptied: None,
             purging: None,
             purged_at: (0, 0),
             started: Instant::now(),
@@ -69,7 +71,8 @@ impl LogSpace {
     /// When [`LogSpace::look`] has something to do without a turn.
     pub(crate) fn due<M: Machine>(&self, replicas: &FileReplicas<M>) -> Option<Instant> {
         let (looked, written) = self.disk_looked;
-        (self.short_of_room || replicas.log().written_bytes() != written).then(|| looked + DISK_INTERVAL)
+        (self.short_since.is_some() || replicas.log().written_bytes() != written)
+            .then(|| looked + DISK_INTERVAL)
     }
 
     /// Call this after a turn, and when it is due.
@@ -106,14 +109,16 @@ impl LogSpace {
     }
 
     fn look_at_disk<M: Machine>(&mut self, replicas: &mut FileReplicas<M>) {
-        let (is_full, truncations) = (space::is_almost_full(&self.directory), replicas.truncations());
-        // The snapshots of some groups may have made room for those of others.
-        let may_fit = !is_full || self.retried.is_none_or(|(_, then)| then != truncations);
-        if self.short_of_room && may_fit && self.retried.is_none_or(|(at, _)| at.elapsed() >= ROOM_INTERVAL) {
-            (self.short_of_room, self.retried) = (is_full, Some((Instant::now(), truncations)));
-            replicas.has_room();
-        } else if is_full {
-            self.short_of_room = true;
+        let is_long_ago = |at: Instant| at.elapsed() >= ROOM_INTERVAL;
+        if !space::is_almost_full(&self.directory) {
+            if self.short_since.is_some() && self.emptied.is_none_or(is_long_ago) {
+                (self.short_since, self.emptied) = (None, Some(Instant::now()));
+                replicas.retry_snapshots();
+            }
+        } else if is_long_ago(*self.short_since.get_or_insert_with(Instant::now)) {
+            self.short_since = Some(Instant::now());
+            replicas.retry_snapshots();
+        } else {
             replicas.renew_snapshots();
         }
     }

@@ -15,6 +15,8 @@ use crate::throttle::Rate;
 const COUNT_AFTER: Duration = Duration::from_secs(2);
 /// The next count waits this many times as long as the last one took …
 const RECOUNT_FACTOR: u32 = 32;
+/// … or this many times, if it has failed …
+const RETRY_FACTOR: u32 = 2;
 /// … and at least this long.
 const RECOUNT_MIN: Duration = Duration::from_secs(10);
 
@@ -49,7 +51,7 @@ impl Backlog {
         *self = Backlog::default();
     }
 
-    /// People have paused the collector. What was found stays due, and is counted anew after the pause.
+    /// People have paused the collector. What was found stays due, and is counted again after the pause.
     pub fn pause(&mut self) {
         *self = Backlog { counted: self.counted, counting: self.counting.take(), ..Backlog::default() };
     }
@@ -85,7 +87,8 @@ impl Backlog {
     pub fn end_count(&mut self, is_whole: bool, now: Time) {
         let (Some(count), Some(count_at)) = (&self.counting, &mut self.count_at) else { return };
         let took = now.since(count.began);
-        *count_at = now.saturating_add(took.saturating_mul(RECOUNT_FACTOR).max(RECOUNT_MIN));
+        let factor = if is_whole { RECOUNT_FACTOR } else { RETRY_FACTOR };
+        *count_at = now.saturating_add(took.saturating_mul(factor).max(RECOUNT_MIN));
         if is_whole {
             self.counted = Some(count.due);
             self.counting = None;
@@ -93,7 +96,11 @@ impl Backlog {
     }
 
     /// The collector has removed an entry.
-    pub fn went(&mut self, bytes: u64, now: Time) {
+    pub fn removed(&mut self, bytes: u64, now: Time) {
+        if self.counted.is_some_and(|counted| counted.entries == 1) {
+            // If the work continues, more has become due since the count.
+            self.outdate(now);
+        }
         let counting = self.counting.as_mut().map(|count| &mut count.due);
         self.counted.iter_mut().chain(counting).for_each(|due| due.subtract(bytes));
         if let Some(rate) = &mut self.rate {
@@ -102,7 +109,7 @@ impl Backlog {
     }
 
     /// Adds what is due, and the time that it takes, to a task that says what is done.
-    pub fn tell(&mut self, task: &mut pb::JanitorTask, now: Time) {
+    pub fn report(&mut self, task: &mut pb::JanitorTask, now: Time) {
         let so_far = self.counting.as_ref().map(|count| count.due).unwrap_or_default();
         let whole = self.counted.filter(|counted| counted.entries >= so_far.entries);
         let due = whole.unwrap_or(so_far);
@@ -128,7 +135,7 @@ mod tests {
     /// The entries and bytes that are due, and the seconds that are left.
     fn told(backlog: &mut Backlog, now: Time) -> (u64, u64, u64) {
         let mut task = pb::JanitorTask { spans_done: 7, bytes_done: 9, ..pb::JanitorTask::default() };
-        backlog.tell(&mut task, now);
+        backlog.report(&mut task, now);
         (task.spans_total - 7, task.bytes_total - 9, task.seconds_left)
     }
 
@@ -137,7 +144,7 @@ mod tests {
     }
 
     fn remove(backlog: &mut Backlog, entries: u64, now: Time) {
-        (0..entries).for_each(|_| backlog.went(10, now));
+        (0..entries).for_each(|_| backlog.removed(10, now));
     }
 
     /// Has removed 100 entries a second for three seconds, and has 900 left.
@@ -172,6 +179,7 @@ mod tests {
         assert!(matches!(told(&mut backlog, second(4)), (800, 8000, 8 | 9)));
         remove(&mut backlog, 2000, second(5));
         assert_eq!(told(&mut backlog, second(5)), (0, 0, 0));
+        assert!(backlog.begin_count(second(7)), "more was removed than was counted");
     }
 
     #[test]
@@ -185,8 +193,9 @@ mod tests {
         backlog.outdate(second(36));
         assert!(backlog.begin_count(second(38)));
         find(&mut backlog, 600);
-        backlog.end_count(false, second(38));
-        assert_eq!(told(&mut backlog, second(38)), (600, 6000, 0));
+        backlog.end_count(false, second(48));
+        assert_eq!(told(&mut backlog, second(48)), (600, 6000, 0));
+        assert!(!backlog.begin_count(second(67)) && backlog.begin_count(second(68)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn has_room(&mut self, kernel: &mut Kernel, me: &Me) {
         self.set_full(false);
         if let Some(replicas) = &mut self.replicas {
-            replicas.has_room();
+            replicas.retry_snapshots();
         }
         self.go_on(kernel, me);
     }
