@@ -261,13 +261,26 @@ pub(crate) mod tests {
     }
 
     /// Whether the kernel has the beginning of a file in memory.
-    pub(crate) fn is_cached(path: &Path) -> bool {
+    fn is_cached(path: &Path) -> bool {
         let file = File::open(path).unwrap();
         match preadv2(file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT) {
             Ok(read) => read == 1,
             Err(Errno::AGAIN) => false,
             Err(error) => panic!("{error}"),
         }
+    }
+
+    /// Whether a file that was just written is not in memory after `forget`. The question itself makes the kernel read
+    /// the file, and sometimes that ends before the answer. So this tries several times.
+    pub(crate) fn is_forgotten(path: &Path, forget: impl Fn()) -> bool {
+        (0..20).any(|_| {
+            fs::write(path, "written").unwrap();
+            assert!(is_cached(path));
+            forget();
+            let is_forgotten = !is_cached(path);
+            assert_eq!(fs::read(path).unwrap(), b"written");
+            is_forgotten
+        })
     }
 
     /// A directory on a disk, where the kernel can read again what it forgot. /tmp may be in memory.
@@ -282,13 +295,7 @@ pub(crate) mod tests {
         let paths = ["state/blobs/1", "state.1/db", "snapshots/1"].map(|path| directory.path().join(path));
         for path in &paths {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, "written").unwrap();
-            assert!(is_cached(path));
-        }
-        read_from_disk(directory.path()).unwrap();
-        for path in &paths {
-            assert!(!is_cached(path), "{}", path.display());
-            assert_eq!(fs::read(path).unwrap(), b"written");
+            assert!(is_forgotten(path, || read_from_disk(directory.path()).unwrap()), "{}", path.display());
         }
     }
 }
