@@ -119,6 +119,9 @@ impl JsonCollection {
     /// The same in one line.
     pub fn line(&self) -> String {
         let mut line = format!("{} freed, {} due", size(self.freed_bytes), size(self.due_bytes));
+        if self.due_names > 0 {
+            line.push_str(&format!(" in {}", count(self.due_names, "name", "names")));
+        }
         if let Some(seconds) = self.seconds_left.filter(|_| !self.paused) {
             let left = humantime::format_duration(std::time::Duration::from_secs(seconds));
             line.push_str(&format!(" (done in {left})"));
@@ -304,6 +307,7 @@ mod tests {
             kind: Collect.into(),
             bytes_done: 5 << 20,
             bytes_total: 6 << 20,
+            spans_total: 20,
             seconds_left: 1,
             bytes_pinned: 2 << 20,
             ..pb::JanitorTask::default()
@@ -311,10 +315,13 @@ mod tests {
         let janitor = Some(pb::JanitorInfo { tasks: vec![task], ..pb::JanitorInfo::default() });
         let mut map = pb::ClusterMapReply { janitor, ..pb::ClusterMapReply::default() };
         let line = JsonCollection::of(&map).line();
-        assert_eq!(line, "5.0 MiB freed, 1.0 MiB due (done in 1s), 2.0 MiB kept only by snapshots");
+        assert_eq!(
+            line,
+            "5.0 MiB freed, 1.0 MiB due in 20 names (done in 1s), 2.0 MiB kept only by snapshots"
+        );
         map.collection_paused = true;
         let line = JsonCollection::of(&map).line();
-        let figures = "5.0 MiB freed, 1.0 MiB due, 2.0 MiB kept only by snapshots";
+        let figures = "5.0 MiB freed, 1.0 MiB due in 20 names, 2.0 MiB kept only by snapshots";
         assert_eq!(line, format!("{figures}; paused: `eggsctl gc run` continues it"));
     }
 
