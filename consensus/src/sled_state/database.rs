@@ -34,8 +34,11 @@ const COPY_FACTOR: u64 = 4;
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 /// … and at a copy that is under way, or while the disk is almost full.
 const SOON: Duration = Duration::from_secs(1);
-/// Time before a copy that failed is tried again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// A copy that failed is tried again after this many times as long as it took, within these limits. It may have come a
+/// moment before the removals that make room for it.
+const RETRY_FACTOR: u32 = 4;
+const RETRY_MIN: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Rows copied at once. It takes about two milliseconds, for which the consensus thread may have to wait with a
 /// change. It can read meanwhile.
 const PAGE_ROWS: usize = 128;
@@ -57,6 +60,7 @@ pub(crate) struct StateDb {
 
 /// A thread that counts the rows in the file, and copies them if they are a small part of it.
 struct Copying {
+    began: Instant,
     shared: Arc<Shared>,
     thread: JoinHandle<Result<Counted, StorageError>>,
 }
@@ -188,7 +192,7 @@ impl StateDb {
         let thread = std::thread::Builder::new().name("state-copy".to_owned());
         match thread.spawn(move || copy_if_worth(&from, length, &directory, number, &theirs)) {
             Ok(thread) => {
-                self.copying = Some(Copying { shared, thread });
+                self.copying = Some(Copying { began: Instant::now(), shared, thread });
                 self.row_count.begin();
             }
             Err(error) => tracing::warn!(%error, "no thread to copy the state with"),
@@ -196,7 +200,7 @@ impl StateDb {
     }
 
     fn take_copy(&mut self) -> Option<sled::Db> {
-        let Copying { shared, thread } = self.copying.take()?;
+        let Copying { began, shared, thread } = self.copying.take()?;
         // Look again, even if nothing changes from here on: much may have changed meanwhile.
         self.changed = true;
         let result = thread.join().unwrap_or_else(|_| Err(StorageError::of_state("the thread panicked")));
@@ -208,7 +212,7 @@ impl StateDb {
                 let error = error.map(|error| error.to_string()).unwrap_or_default();
                 tracing::warn!(path = %self.directory.display(), error, "the state could not be copied to a shorter file");
                 remove_copy(&self.directory, self.number + 1);
-                self.look_at += RETRY_INTERVAL;
+                self.look_at += began.elapsed().saturating_mul(RETRY_FACTOR).clamp(RETRY_MIN, RETRY_MAX);
                 self.row_count.end(None);
                 return None;
             }
@@ -314,7 +318,7 @@ fn copy_if_worth(
     *shared.copied() = Some(Copied { into: (*copy).clone(), next: Some(Vec::new()), failed: None });
     while copy_page(from, shared)? {
         shared.goes_on()?;
-        if !space::has_room(directory, 0) {
+        if !space::has_room_to_free(directory, 0) {
             return Err(StorageError::of_state("no room for it"));
         }
     }
