@@ -261,26 +261,27 @@ pub(crate) mod tests {
     }
 
     /// Whether the kernel has the beginning of a file in memory.
-    fn is_cached(path: &Path) -> bool {
-        let file = File::open(path).unwrap();
-        match preadv2(file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT) {
-            Ok(read) => read == 1,
+    pub(crate) fn is_cached(path: &Path) -> bool {
+        let ask = |path: &Path| {
+            let (file, before) = (File::open(path).unwrap(), read_from_disks());
+            let read = preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+            // The question itself makes the kernel read the file, and a fast disk answers in time.
+            (read, read_from_disks() != before)
+        };
+        // The first time, the code that asks may be read from the disk, too.
+        let _ = ask(&std::env::current_exe().unwrap());
+        let (read, was_read_from_disk) = ask(path);
+        match read {
+            Ok(read) => read == 1 && !was_read_from_disk,
             Err(Errno::AGAIN) => false,
             Err(error) => panic!("{error}"),
         }
     }
 
-    /// Whether a file that was just written is not in memory after `forget`. The question itself makes the kernel read
-    /// the file, and sometimes that ends before the answer. So this tries several times.
-    pub(crate) fn is_forgotten(path: &Path, forget: impl Fn()) -> bool {
-        (0..20).any(|_| {
-            fs::write(path, "written").unwrap();
-            assert!(is_cached(path));
-            forget();
-            let is_forgotten = !is_cached(path);
-            assert_eq!(fs::read(path).unwrap(), b"written");
-            is_forgotten
-        })
+    /// The line that says how many bytes this thread has read from disks, if the kernel counts them.
+    fn read_from_disks() -> Option<String> {
+        let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counts.lines().find(|line| line.starts_with("read_bytes:")).map(str::to_owned)
     }
 
     /// A directory on a disk, where the kernel can read again what it forgot. /tmp may be in memory.
@@ -295,7 +296,13 @@ pub(crate) mod tests {
         let paths = ["state/blobs/1", "state.1/db", "snapshots/1"].map(|path| directory.path().join(path));
         for path in &paths {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
-            assert!(is_forgotten(path, || read_from_disk(directory.path()).unwrap()), "{}", path.display());
+            fs::write(path, "written").unwrap();
+            assert!(is_cached(path));
+        }
+        read_from_disk(directory.path()).unwrap();
+        for path in &paths {
+            assert!(!is_cached(path), "{}", path.display());
+            assert_eq!(fs::read(path).unwrap(), b"written");
         }
     }
 }

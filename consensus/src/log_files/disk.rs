@@ -125,7 +125,7 @@ mod tests {
     use raft_engine::{Config, Engine, LogBatch, ReadableSize};
 
     use super::*;
-    use crate::last_run::tests::{is_forgotten, on_disk};
+    use crate::last_run::tests::{is_cached, on_disk};
     use crate::log_check;
 
     #[test]
@@ -167,6 +167,10 @@ mod tests {
     fn the_kernel_is_made_to_forget_the_log() {
         let log = on_disk();
         let path = log.path().join("0000000000000001.raftlog");
-        assert!(is_forgotten(&path, || forget_cached(log.path()).unwrap()));
+        fs::write(&path, "written").unwrap();
+        assert!(is_cached(&path));
+        forget_cached(log.path()).unwrap();
+        assert!(!is_cached(&path));
+        assert_eq!(fs::read(path).unwrap(), b"written");
     }
 }
