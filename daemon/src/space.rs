@@ -24,7 +24,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// The sizes of the stored files are added up at most this often, since there are hundreds of them.
 const STORED_INTERVAL_MS: u64 = 1000;
 
-/// The last bytes are for logs only. What can be rebuilt from them is written only while more than this is free …
+/// The last bytes are kept for logs. What can be rebuilt from logs, and frees no space, is written only while more than
+/// this is free …
 const LOG_BYTES: u64 = 16 << 20;
 /// … or on a small file system more than this share.
 const LOG_SHARE: u64 = 32;
