@@ -2,7 +2,7 @@
 //! more CPU than a step.
 //!
 //! No step waits for another one: neither for one that is not ready yet, nor for the answer to one in the same call. If a joint call
-//! ends without the answer to a step, that step is sent alone. Hosts of f7b2a9d refuse all joint calls, so until they are upgraded,
+//! ends without the answer to a step, that step is sent alone. Hosts of 0.1.0 refuse all joint calls, so until they are upgraded,
 //! steps take one round trip more there.
 
 use std::mem::take;
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// Has the services of f7b2a9d. The time in each reply is the shard of its request.
+    /// Has the services of 0.1.0. The time in each reply is the shard of its request.
     struct EarlierHost;
 
     #[tonic::async_trait]

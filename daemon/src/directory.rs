@@ -13,7 +13,7 @@
 //!
 //! `FORMAT` is replaced as a whole (written under another name, synced, renamed), so it is never incomplete.
 //!
-//! A new directory has version 2, which programs since f7b2a9d read. It gets version 3 once it may have contents that
+//! A new directory has version 2, which programs since 0.1.0 read. It gets version 3 once it may have contents that
 //! the older ones of these programs do not understand ([`DataDirectory::close_to_older`]).
 //!
 //! A store whose log is damaged is put aside ([`DataDirectory::put_aside`]): its files move to `damaged-<store>/`, and
@@ -559,7 +559,7 @@ mod tests {
         }
     }
 
-    /// Programs up to f7b2a9d read version 2 and no later one, as the test above shows for this build.
+    /// Programs up to 0.1.0 read version 2 and no later one, as the test above shows for this build.
     #[test]
     fn a_directory_that_is_closed_to_older_programs_stays_closed() {
         let root = tempfile::tempdir().unwrap();

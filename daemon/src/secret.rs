@@ -2,7 +2,7 @@
 //!
 //! The file has 64 hexadecimal digits and a newline, and mode 0600. It also says whether the cluster is closed: then the first letter
 //! among the digits has another case than the second, as in `5Ea0…`. So every copy says it, and no process that has the secret is led to
-//! plain text (WI-11). To programs of f7b2a9d the digits are the same.
+//! plain text (WI-11). To programs of 0.1.0 the digits are the same.
 //!
 //! An empty file beside it, with `.closed` after its name, says the same. It stays when people replace the secret by a new one, and it is
 //! enough where the secret cannot be written.
@@ -320,7 +320,7 @@ mod tests {
             let marked = std::fs::read_to_string(&path).unwrap();
             let copy = Secret::load(&written(second.path(), &marked)).unwrap();
             assert!(copy.gate().is_closed() && copy == secret);
-            // Programs of f7b2a9d expect 64 digits, and nothing else but blanks.
+            // Programs of 0.1.0 expect 64 digits, and nothing else but blanks.
             assert_eq!(marked.to_lowercase(), text.to_lowercase());
             // It is not marked twice, which would take the mark away.
             assert_eq!(std::fs::read_to_string(second.path().join("secret")).unwrap(), marked);

@@ -1,5 +1,5 @@
 //! Makes the snapshots that policies ask for (`daily=7`) when a day or a week begins, and when people have set a policy.
-//! The same round finds policies that f7b2a9d has stored. Their directories keep everything until the policies are set
+//! The same round finds policies that 0.1.0 has stored. Their directories keep everything until the policies are set
 //! again.
 
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const NAMED_MAX: usize = 32;
 /// What a round tells people.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Found {
-    /// Directories whose policy f7b2a9d has stored, at most [`NAMED_MAX`], and the number of all of them.
+    /// Directories whose policy 0.1.0 has stored, at most [`NAMED_MAX`], and the number of all of them.
     old: Vec<u64>,
     old_total: u64,
     /// Snapshots that policies ask for and that could not be made.

@@ -66,7 +66,7 @@ impl Needs {
     pub const STRANGER: Needs = Needs { role: Role::Stranger, secret: false };
     pub const READER: Needs = Needs { role: Role::Reader, secret: false };
     pub const WRITER: Needs = Needs { role: Role::Writer, secret: false };
-    /// Everybody in an open cluster, as in commit f7b2a9d.
+    /// Everybody in an open cluster, as in 0.1.0.
     pub const ADMIN: Needs = Needs { role: Role::Admin, secret: false };
     /// Whoever runs the cluster.
     pub const OPERATOR: Needs = Needs { role: Role::Admin, secret: true };

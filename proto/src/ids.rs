@@ -80,7 +80,7 @@ impl InodeId {
         InodeId(self.0 | ((special as u64) << COUNTER_BITS))
     }
 
-    /// `None` when the type bits are none we know (hostile or newer bytes). No other bits are looked at, as in f7b2a9d: its replicas keep
+    /// `None` when the type bits are none we know (hostile or newer bytes). No other bits are looked at, as in 0.1.0: its replicas keep
     /// what they answer, and those of this version must answer the same (SH-21).
     pub fn kind(self) -> Option<InodeType> {
         match self.0 >> TYPE_AT {
@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(InodeId(u64::MAX).kind(), None);
     }
 
-    /// f7b2a9d looks at the three highest bits only.
+    /// 0.1.0 looks at the three highest bits only.
     #[test]
     fn special_files_are_files_to_older_programs() {
         let file = InodeId::new(InodeType::File, ShardId(7), 9);

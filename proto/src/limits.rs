@@ -8,7 +8,7 @@ pub const PROTOCOL_VERSION: u32 = 3;
 /// 2, and have version 3 once the cluster can switch to [`LEVEL_PAST`]: programs that do not know that level read version 2 only.
 /// Disks and snapshot files have versions of their own.
 pub const FORMAT_VERSION: u32 = 3;
-/// What the replicas of a store can apply, as it tells the registry; stores of commit f7b2a9d tell nothing, which is 0. Replicas
+/// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which is 0. Replicas
 /// that apply a command differently are no copies any more: a command is sent only when the cluster has switched to its level
 /// ([`crate::level`]).
 pub const LEVEL: u32 = LEVEL_PAST;

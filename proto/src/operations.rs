@@ -127,7 +127,7 @@ macro_rules! needs {
     (by_state $op:ident) => {
         if $op.in_writing { Needs::DAEMON } else { Needs::READER }
     };
-    // Programs of f7b2a9d set in this way how long the past is kept, which is otherwise `SetRetention`.
+    // Programs of 0.1.0 set in this way how long the past is kept, which is otherwise `SetRetention`.
     (of_its_kind $op:ident) => {
         if $op.kind() == PolicyKind::PolicySnapshot { Needs::ADMIN } else { Needs::WRITER }
     };

@@ -27,7 +27,7 @@ pub enum Word {
 
 impl Word {
     pub const ALL: [Word; 4] = [Word::Keep, Word::Versions, Word::Daily, Word::Weekly];
-    /// What f7b2a9d's policy `snapshot` says. To set or unset it leaves the other words as they are.
+    /// What 0.1.0's policy `snapshot` says. To set or unset it leaves the other words as they are.
     pub const OF_SNAPSHOT: [Word; 2] = [Word::Keep, Word::Versions];
 
     pub fn from_number(number: u32) -> Option<Word> {
@@ -64,7 +64,7 @@ impl Word {
     }
 }
 
-/// Whether a directory has a policy that f7b2a9d stored, and no other. It had no effect then, so everything is kept until the policy
+/// Whether a directory has a policy that 0.1.0 stored, and no other. It had no effect then, so everything is kept until the policy
 /// is set again.
 pub fn keeps_all(own: &Policies) -> bool {
     own.snapshot.is_some() && own.retention.is_none()
@@ -157,7 +157,7 @@ pub fn changed(
     Ok((!says_nothing).then_some(Retention { kept: Some(kept), before }))
 }
 
-/// The policy as f7b2a9d's programs say it: `None` keeps everything there.
+/// The policy as 0.1.0's programs say it: `None` keeps everything there.
 pub fn of_snapshot(policy: SnapshotPolicy) -> Kept {
     Kept {
         keep_ns: Some(policy.keep_ns.unwrap_or(ALL_TIME)),
@@ -166,7 +166,7 @@ pub fn of_snapshot(policy: SnapshotPolicy) -> Kept {
     }
 }
 
-/// The policy as f7b2a9d's programs read it; `None`: it is inherited.
+/// The policy as 0.1.0's programs read it; `None`: it is inherited.
 pub fn to_snapshot(kept: &Kept) -> Option<SnapshotPolicy> {
     let says_something = kept.keep_ns.is_some() || kept.versions.is_some();
     says_something.then_some(SnapshotPolicy {

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// What mknod(2) makes, other than a regular file.
 ///
-/// It has the id of a file, with this number in bits 52–49. Programs of f7b2a9d refuse a whole listing if they do not know the type of one
+/// It has the id of a file, with this number in bits 52–49. Programs of 0.1.0 refuse a whole listing if they do not know the type of one
 /// entry, so to them it is an empty file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]

@@ -126,7 +126,7 @@ pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime")
 }
 
-/// Waits until every host knows that all of them can do what has come since f7b2a9d. In a new cluster that takes a moment.
+/// Waits until every host knows that all of them can do what has come since 0.1.0. In a new cluster that takes a moment.
 ///
 /// # Panics
 /// When it takes too long.

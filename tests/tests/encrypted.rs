@@ -61,7 +61,7 @@ fn nobody_on_the_network_reads_what_hosts_say() {
     let seen = tap.finish();
     assert_eq!(seen[0], BTreeSet::new(), "a client with the secret encrypts, and so do the hosts");
     assert_eq!(seen[2], BTreeSet::new(), "the secret itself");
-    // A client without the secret is one of those that f7b2a9d knows.
+    // A client without the secret is one of those that 0.1.0 knows.
     let hosts = (0..HOSTS).map(|host| network.address(host)).collect::<BTreeSet<Ipv4Addr>>();
     assert!(!seen[1].is_empty());
     assert!(seen[1].iter().all(|(from, to)| !hosts.contains(from) || !hosts.contains(to)), "{:?}", seen[1]);

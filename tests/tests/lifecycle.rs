@@ -136,7 +136,7 @@ fn a_newer_format() {
     for part in ["shuckle", "shard", "crossdir"] {
         let file = data.join(part).join("FORMAT");
         let format = fs::read_to_string(&file).unwrap();
-        // f7b2a9d refuses it as this version refuses the next one: it would ignore a part of what is in the rows.
+        // 0.1.0 refuses it as this version refuses the next one: it would ignore a part of what is in the rows.
         assert!(format.starts_with("eggsfs 3\n"), "{part}: {format}");
         fs::write(&file, format.replacen("eggsfs 3", "eggsfs 4", 1)).unwrap();
         let before = without_locks(&data);

@@ -1,6 +1,6 @@
 //! Encrypted connections to other hosts, and by what those are recognised.
 //!
-//! Which ports speak TLS is found out by greeting them in TLS. A port of f7b2a9d answers that in plain text at once, and then
+//! Which ports speak TLS is found out by greeting them in TLS. A port of 0.1.0 answers that in plain text at once, and then
 //! gets a second connection without TLS. No list is asked for it, since a list is older than the program that has just been
 //! started there, and the first connections of a host, which show its secret already, are made before it has any.
 
@@ -144,7 +144,7 @@ impl Trust {
         Ok(config)
     }
 
-    /// Encrypts a connection to another host. If the port there turns out to be one of f7b2a9d, the result is a new connection
+    /// Encrypts a connection to another host. If the port there turns out to be one of 0.1.0, the result is a new connection
     /// in plain text, unless the cluster is closed.
     async fn protect<F>(
         &self,
@@ -270,7 +270,7 @@ mod tests {
     const OTHER: [u8; 32] = [8; 32];
     const PROTOCOL: &[u8] = b"test";
 
-    /// A port that sends back what it receives, in TLS. A port of f7b2a9d takes TLS for an HTTP request that is malformed.
+    /// A port that sends back what it receives, in TLS. A port of 0.1.0 takes TLS for an HTTP request that is malformed.
     async fn echo(identity: Option<Identity>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

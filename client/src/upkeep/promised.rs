@@ -1,5 +1,5 @@
-//! The calls of [`Upkeep`] that f7b2a9d had on [`Client`]. They are hidden from the documentation, and stay so that
-//! programs written for f7b2a9d compile.
+//! The calls of [`Upkeep`] that 0.1.0 had on [`Client`]. They are hidden from the documentation, and stay so that
+//! programs written for 0.1.0 compile.
 
 use std::time::Duration;
 

@@ -208,7 +208,7 @@ pub(crate) fn done(result: pb::WriteResult, file: u64) -> Result<()> {
     }
 }
 
-/// For the janitor. They are hidden, and stay on this type so that programs written for f7b2a9d compile.
+/// For the janitor. They are hidden, and stay on this type so that programs written for 0.1.0 compile.
 #[doc(hidden)]
 impl Directory {
     /// The number of spans that a new file of `size` bytes would have here.

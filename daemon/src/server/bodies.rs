@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::connections::Guest;
 
-/// The longest request of a stranger. A greeting, a login and an invitation have less than 1 KiB. Programs of f7b2a9d that show the cluster
+/// The longest request of a stranger. A greeting, a login and an invitation have less than 1 KiB. Programs of 0.1.0 that show the cluster
 /// secret in a message are strangers to the port, too, and may name many disks.
 const STRANGER_BYTES_MAX: usize = 16 << 10;
 /// It must have come by then.

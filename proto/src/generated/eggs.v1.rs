@@ -152,7 +152,7 @@ pub struct Policies {
     #[prost(message, optional, tag = "5")]
     pub retention: ::core::option::Option<Retention>,
 }
-/// How long the dead map keeps what died, as f7b2a9d had it. Both unset: for ever. Nothing goes by this: that is said in Retention,
+/// How long the dead map keeps what died, as 0.1.0 had it. Both unset: for ever. Nothing goes by this: that is said in Retention,
 /// which a shard of level 2 writes too when this is set.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPolicy {
@@ -766,7 +766,7 @@ pub struct DirectoryPlaces {
     pub was_in: ::prost::alloc::vec::Vec<FormerParent>,
     #[prost(message, optional, tag = "4")]
     pub retention: ::core::option::Option<Retention>,
-    /// It has a policy of f7b2a9d's and no other: everything is kept.
+    /// It has a policy of 0.1.0's and no other: everything is kept.
     #[prost(bool, tag = "5")]
     pub keeps_all: bool,
 }
@@ -1302,7 +1302,7 @@ pub struct PutSmall {
     pub expected: u64,
     #[prost(message, optional, tag = "8")]
     pub more: ::core::option::Option<MoreAttributes>,
-    /// Not 0: which special file it is (`eggs_proto::SpecialFile`). It has no bytes. A leader of f7b2a9d makes an empty file instead.
+    /// Not 0: which special file it is (`eggs_proto::SpecialFile`). It has no bytes. A leader of 0.1.0 makes an empty file instead.
     #[prost(uint32, tag = "9")]
     pub special_file: u32,
     /// Of a device: its number (`eggs_proto::Device`).
@@ -3652,7 +3652,7 @@ pub struct RegisterBlockServices {
     /// Random at each start of the daemon; 0: it does not say, and is believed wherever it is.
     #[prost(fixed64, tag = "4")]
     pub boot: u64,
-    /// As in RegisterStore; 0: it is f7b2a9d's, and would answer everybody in a closed cluster, too.
+    /// As in RegisterStore; 0: it is 0.1.0's, and would answer everybody in a closed cluster, too.
     #[prost(uint32, tag = "5")]
     pub level: u32,
 }
@@ -3806,7 +3806,7 @@ pub struct JanitorTask {
     pub files_pinned: u64,
     #[prost(uint64, tag = "13")]
     pub bytes_pinned: u64,
-    /// Directories whose policy was set by f7b2a9d: it keeps everything until it is set again. Not more than a few …
+    /// Directories whose policy was set by 0.1.0: it keeps everything until it is set again. Not more than a few …
     #[prost(fixed64, repeated, tag = "14")]
     pub old_policies: ::prost::alloc::vec::Vec<u64>,
     /// … of so many.

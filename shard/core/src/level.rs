@@ -2,7 +2,7 @@
 //!
 //! Hosts are upgraded one by one, and replicas that apply a command differently are no copies any more. So each group has a level
 //! in its M row, and only an entry of its log raises it ([`due`]), once the cluster has switched to that level
-//! ([`eggs_proto::level`]). Below [`LEVEL_PAST`] a command has the effects and the rows that it had in f7b2a9d: the fields that it
+//! ([`eggs_proto::level`]). Below [`LEVEL_PAST`] a command has the effects and the rows that it had in 0.1.0: the fields that it
 //! did not know are taken out first (`as_before`), and new effects ask `Context::has_past`.
 
 use std::mem::take;
@@ -41,7 +41,7 @@ pub(crate) fn known(level: u32) -> Result<(), TableError> {
     )))
 }
 
-/// The operation as f7b2a9d knew it; `None`: it did not.
+/// The operation as 0.1.0 knew it; `None`: it did not.
 pub(crate) fn as_before(mut op: Op) -> Option<Op> {
     match take_news(&mut op) {
         News::Parts(_) => Some(op),
@@ -58,7 +58,7 @@ pub(crate) fn missing(op: &Op) -> Option<&'static str> {
     }
 }
 
-/// What f7b2a9d did not know of an operation.
+/// What 0.1.0 did not know of an operation.
 enum News {
     /// Some fields, if any. It has a name if it must not be ignored.
     Parts(Option<&'static str>),
@@ -66,7 +66,7 @@ enum News {
     All(&'static str),
 }
 
-/// Takes out of an operation the fields that f7b2a9d did not know.
+/// Takes out of an operation the fields that 0.1.0 did not know.
 fn take_news(op: &mut Op) -> News {
     News::Parts(match op {
         Op::StartEden(op) => take_xattrs(&mut op.more),
@@ -144,7 +144,7 @@ fn take_xattrs(more: &mut Option<pb::MoreAttributes>) -> Option<&'static str> {
     given.then_some("extended attributes of a new inode")
 }
 
-/// Takes out a field that f7b2a9d can do without.
+/// Takes out a field that 0.1.0 can do without.
 fn ignore<T>(field: &mut Option<T>) -> Option<&'static str> {
     *field = None;
     None

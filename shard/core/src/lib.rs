@@ -42,7 +42,7 @@
 //! - **SH-19** The blocks of a span are on different block services.
 //! - **SH-20** A holds former attributes of inodes of this shard, at most 16 for each inode.
 //! - **SH-21** What a group does depends on its rows alone: below level 2 a command has the effects and the rows that it had in
-//!   f7b2a9d, and only an entry of the group's own log raises the level.
+//!   0.1.0, and only an entry of the group's own log raises the level.
 //! - **SH-22** G lists every directory that has a time for the collector's next look, once each. K has instants of snapshots before
 //!   the last death that was removed from the directory.
 //!

@@ -63,7 +63,7 @@ pub(crate) fn list<T: Table + ?Sized>(
     } else {
         let is_known = removal::is_known(view, directory, &row, Time(op.at))?;
         if !is_known && !op.goes_on {
-            // Programs of f7b2a9d would not hear which names are missing.
+            // Programs of 0.1.0 would not hear which names are missing.
             return Err(not_kept(format_args!("directory {directory}"), Time(row.removed_until)).into());
         }
         page.at(directory, Time(op.at), is_known)?;

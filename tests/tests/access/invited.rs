@@ -119,7 +119,7 @@ fn plain_text_is_refused(network: &Arc<Network>, hosts: &Hosts) {
     }
 }
 
-/// A port that answers TLS as programs of f7b2a9d do, to which it is a malformed request. In an open cluster these are then asked in
+/// A port that answers TLS as programs of 0.1.0 do, to which it is a malformed request. In an open cluster these are then asked in
 /// plain text.
 struct Forger {
     address: SocketAddr,

@@ -1,4 +1,4 @@
-//! Programs in Python, which has gRPC and no library of ours: the one that docs/programs.md shows, and one that was written for f7b2a9d.
+//! Programs in Python, which has gRPC and no library of ours: the one that docs/programs.md shows, and one that was written for 0.1.0.
 //!
 //! Needs `python3` with its module venv, `openssl`, and PyPI. Where it has none, the test says so and passes; with `EGGS_CI=1` it fails.
 

@@ -87,7 +87,7 @@ impl Close {
     }
 }
 
-/// Whether the cluster was founded by f7b2a9d, which did not encrypt. Later versions store a time for which everything is kept.
+/// Whether the cluster was founded by 0.1.0, which did not encrypt. Later versions store a time for which everything is kept.
 fn is_of_earlier_version(map: &pb::ClusterMapReply) -> bool {
     map.grace_ns == 0
 }

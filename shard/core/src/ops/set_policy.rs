@@ -1,5 +1,5 @@
 //! SetPolicy: one policy of a directory, or inherit it again. How long the past is kept is said by SetRetention; programs of
-//! f7b2a9d say it here.
+//! 0.1.0 say it here.
 
 use eggs_machine::Table;
 use eggs_proto::retention::{self, Word};

@@ -24,7 +24,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     done()
 }
 
-/// Also of a directory whose policy f7b2a9d has stored: it kept everything until now.
+/// Also of a directory whose policy 0.1.0 has stored: it kept everything until now.
 pub(crate) fn change(
     policies: &mut pb::Policies,
     set: &pb::Kept,

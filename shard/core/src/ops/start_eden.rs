@@ -45,7 +45,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
 
 /// Refuses what is neither a directory of this shard nor a published file.
 fn beside<T: Table + ?Sized>(context: &Context<'_, '_, T>, id: u64) -> Result<(), Stop> {
-    // To replicas of f7b2a9d a pipe is a file, too (SH-21).
+    // To replicas of 0.1.0 a pipe is a file, too (SH-21).
     if InodeId(id).kind() != Some(InodeType::File) {
         return context.directory(id).map(drop);
     }

@@ -17,7 +17,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     choices: &Choices,
 ) -> Answer {
     let file = context.local(op.file)?;
-    // To replicas of f7b2a9d a pipe is a file, too (SH-21).
+    // To replicas of 0.1.0 a pipe is a file, too (SH-21).
     if file.kind() != Some(InodeType::File) {
         return Err(ShardError::Malformed.with(format_args!("{file} is no file")).into());
     }

@@ -1,8 +1,8 @@
-//! SH-21: below level 2, commands leave the very bytes that f7b2a9d leaves. One replica that differs is no copy any more.
+//! SH-21: below level 2, commands leave the very bytes that 0.1.0 leaves. One replica that differs is no copy any more.
 //!
-//! `golden_f7b2a9d.txt` was computed by a model of f7b2a9d's operations, written after its sources; the model also gives the rows of
-//! `golden.txt` that it covers, which f7b2a9d made itself. To have f7b2a9d confirm it, run this file there. It uses only what that
-//! version has, too. `cargo xtask old f7b2a9d` finds the commit and builds its programs; the tests need its sources:
+//! `golden_f7b2a9d.txt` was computed by a model of 0.1.0's operations, written after its sources; the model also gives the rows of
+//! `golden.txt` that it covers, which 0.1.0 made itself. To have 0.1.0 confirm it, run this file there. It uses only what that
+//! version has, too. `cargo xtask old 0.1.0` finds the commit and builds its programs; the tests need its sources:
 //!
 //! ```text
 //! git worktree add ../f7b2a9d f7b2a9d

@@ -15,7 +15,7 @@ const AT_ONCE: usize = 32;
 /// many.
 const BYTES_MAX: u64 = 4 << 20;
 const VERSION: &str = "eggs_build_info{version=\"";
-/// Commit f7b2a9d does not describe its metrics. Its version is the same as that of later builds.
+/// 0.1.0 does not describe its metrics. Its version is the same as that of later builds.
 const DESCRIBED: &str = "# HELP eggs_build_info ";
 
 /// What the services said.
@@ -23,7 +23,7 @@ const DESCRIBED: &str = "# HELP eggs_build_info ";
 pub struct Probed {
     /// By address.
     pub versions: BTreeMap<String, String>,
-    /// The addresses of services that run commit f7b2a9d.
+    /// The addresses of services that run 0.1.0.
     pub earlier: BTreeSet<String>,
     /// Why the others did not answer.
     pub silent: BTreeMap<String, String>,
@@ -60,7 +60,7 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
 
 struct Answer {
     version: String,
-    /// It runs commit f7b2a9d.
+    /// It runs 0.1.0.
     is_earlier: bool,
 }
 

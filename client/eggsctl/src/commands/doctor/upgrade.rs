@@ -28,7 +28,7 @@ pub fn is_finished(map: &ClusterMapReply, probed: &Probed) -> bool {
     map.level >= LEVEL_PAST && earlier_hosts(map, probed).is_empty()
 }
 
-/// Versions do not tell them apart, since commit f7b2a9d has the version of later builds. Stores report their level, but a registry
+/// Versions do not tell them apart, since 0.1.0 has the version of later builds. Stores report their level, but a registry
 /// of that commit does not pass it on. Then their answers show it.
 fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo) -> bool {
     let has_level = map.access.is_some() && store.last_seen != 0;
