@@ -1,7 +1,7 @@
 //! What 256 replicated groups cost while there are no requests. The test is alone in its process, because it
 //! measures that.
 
-#[path = "replicas/cluster.rs"]
+#[path = "stores/replicas/cluster.rs"]
 mod cluster;
 
 use std::fs;

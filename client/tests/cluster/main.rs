@@ -1,5 +1,6 @@
 //! The library against a whole cluster in this process.
 
+mod leaders;
 mod past;
 mod promised;
 mod resume;

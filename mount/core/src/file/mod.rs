@@ -15,7 +15,7 @@
 //! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in which steps),
 //! [`handles`] (what a close means), `waiters` (who waits for a version).
 //!
-//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `mount/core/tests/file.rs` checks them.
+//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `mount/core/tests/mount/file.rs` checks them.
 //!
 //! Not here yet: spans that versions share ([`plan`]), and files whose directory this mount holds. Under a hold, a close will be
 //! answered before the publication; that is an answer to [`Event::Flushed`] in [`FileCore::step`] that does not wait.

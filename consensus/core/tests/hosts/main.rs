@@ -1,0 +1,4 @@
+//! The core over stores in memory: one host, and several with a network between them.
+
+mod host;
+mod replicas;

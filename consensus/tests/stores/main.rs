@@ -1,0 +1,5 @@
+//! Stores on real files: one alone, and three over real connections.
+
+mod log_space;
+mod replicas;
+mod thread;

@@ -1,0 +1,239 @@
+//! A refusal by the system is not damage. A start on a full or read-only disk, or with too few descriptors,
+//! ends with an error, and the state stays where it is. A state that cannot be read is rebuilt.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use eggs_consensus::{ConsensusError, spawn};
+
+use super::{crash, machine_of, options, row, start, write};
+
+const GROUPS: [u16; 3] = [0, 3, 255];
+/// For the process that may open only few files.
+const DIRECTORY: &str = "EGGS_TEST_DIRECTORY";
+/// For the process that is root in a namespace of its own.
+const NAMESPACE: &str = "EGGS_TEST_NAMESPACE";
+
+/// A small disk in memory, which exists as long as this value.
+struct Disk(PathBuf);
+
+impl Disk {
+    /// Returns `None` without the right to mount. Then `test`, which asks for the disk, has already run as
+    /// root of a user namespace, if that is possible.
+    fn mount(at: &Path, test: &str) -> Option<Disk> {
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(at).status();
+        if mounted.is_ok_and(|status| status.success()) {
+            return Some(Disk(at.to_owned()));
+        }
+        if std::env::var_os(NAMESPACE).is_some() || !run_as_root(test) {
+            println!("SKIPPED: neither this user nor root of a user namespace may mount a small disk");
+        }
+        None
+    }
+
+    fn remount(&self, options: &str) {
+        let option = format!("remount,{options}");
+        // Threads of the last run may hold a file for a moment.
+        while !Command::new("mount").args(["-o", &option]).arg(&self.0).status().unwrap().success() {
+            std::thread::yield_now();
+        }
+    }
+
+    /// Fills the disk until at most `bytes` are free.
+    fn fill_but(&self, bytes: u64) {
+        let mut filler = File::create(self.filler()).unwrap();
+        let full = loop {
+            if let Err(error) = filler.write_all(&[1; 4096]) {
+                break error;
+            }
+        };
+        assert_eq!(full.kind(), ErrorKind::StorageFull);
+        let length = filler.metadata().unwrap().len();
+        filler.set_len(length.saturating_sub(bytes)).unwrap();
+    }
+
+    fn filler(&self) -> PathBuf {
+        self.0.join("filler")
+    }
+}
+
+/// Runs a test of this file again, as root of a user namespace. Returns false if that is not possible.
+fn run_as_root(test: &str) -> bool {
+    /// The exit status of a process with a failed test.
+    const FAILED: i32 = 101;
+    let output = Command::new("unshare")
+        .args(["--map-root-user", "--mount"])
+        .arg(std::env::current_exe().unwrap())
+        .args([&format!("thread::refused::{test}"), "--exact", "--nocapture"])
+        .env(NAMESPACE, "")
+        .output();
+    let Ok(output) = output else { return false };
+    println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_ne!(output.status.code(), Some(FAILED), "as root of a namespace");
+    output.status.success()
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+/// Writes to some groups and crashes. Returns the inode of the state, which shows later whether it is still
+/// the same.
+async fn used(directory: &Path) -> u64 {
+    fs::create_dir_all(directory).unwrap();
+    let (handle, runner) = start(directory).await;
+    for group in GROUPS {
+        write(&handle, group, 1, b"a").await;
+    }
+    crash(runner, directory);
+    inode(directory)
+}
+
+fn inode(directory: &Path) -> u64 {
+    fs::metadata(directory.join("state")).unwrap().ino()
+}
+
+#[track_caller]
+fn assert_refused(error: &ConsensusError, directory: &Path, why: &str) {
+    let text = error.to_string();
+    assert!(matches!(error, ConsensusError::Storage(_)), "{error:?}");
+    assert!(text.contains(directory.to_str().unwrap()) && text.contains(why), "{text}");
+    assert!(!text.contains('\n'), "{text}");
+}
+
+async fn assert_as_before(directory: &Path, state: u64) {
+    let (handle, runner) = start(directory).await;
+    for group in GROUPS {
+        assert_eq!(row(&handle, group).await, "a");
+    }
+    runner.stop();
+    assert_eq!(inode(directory), state, "the state was made again");
+    assert!(!directory.join("state.damaged").exists());
+}
+
+#[tokio::test]
+async fn a_full_disk_is_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(folder.path(), "a_full_disk_is_no_damage") else { return };
+    let directory = folder.path().join("store");
+    let state = used(&directory).await;
+    let mut refused = 0;
+    for kib in [0, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048] {
+        disk.fill_but(kib << 10);
+        match spawn(&options(&directory), machine_of, |_| {}) {
+            Ok((_, runner)) => runner.stop(),
+            Err(error) => {
+                println!("{kib} KiB free: {error}");
+                assert_refused(&error, &directory, "No space left on device");
+                refused += 1;
+            }
+        }
+        assert_eq!(inode(&directory), state, "{kib} KiB free: the state was put aside");
+        fs::remove_file(disk.filler()).unwrap();
+    }
+    assert!(refused > 0);
+    assert_as_before(&directory, state).await;
+}
+
+/// The damaged state is removed, so that there is room for the one that replaces it.
+#[tokio::test]
+async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(_disk) = Disk::mount(folder.path(), "a_damaged_state_is_not_kept_on_a_disk_it_would_fill")
+    else {
+        return;
+    };
+    let directory = folder.path().join("store");
+    for (bytes, kept) in [(1 << 20, true), (30 << 20, false)] {
+        used(&directory).await;
+        fs::write(directory.join("state/conf"), vec![0xa5; bytes]).unwrap();
+        let (handle, runner) = start(&directory).await;
+        assert!(row(&handle, GROUPS[0]).await.starts_with(b"a"));
+        assert_eq!(directory.join("state.damaged").exists(), kept, "{bytes} bytes");
+        runner.stop();
+    }
+}
+
+#[tokio::test]
+async fn a_read_only_disk_is_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(folder.path(), "a_read_only_disk_is_no_damage") else { return };
+    let directory = folder.path().join("store");
+    let state = used(&directory).await;
+    disk.remount("ro");
+    let error = spawn(&options(&directory), machine_of, |_| {}).unwrap_err();
+    println!("{error}");
+    assert_refused(&error, &directory, "Read-only file system");
+    disk.remount("rw");
+    assert_as_before(&directory, state).await;
+}
+
+/// Opens the store and stops it again, or says why it cannot.
+#[tokio::test]
+#[ignore = "runs in the process that may open few files"]
+async fn open() {
+    let Ok(directory) = std::env::var(DIRECTORY) else { return };
+    println!("opening");
+    match spawn(&options(Path::new(&directory)), machine_of, |_| {}) {
+        Ok((_, runner)) => runner.stop(),
+        Err(error) => println!("refused: {error}"),
+    }
+}
+
+#[tokio::test]
+async fn too_many_open_files_are_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("store");
+    let state = used(&directory).await;
+    let (mut refused, mut opened) = (0, 0);
+    for limit in (8..64).step_by(2) {
+        let output = Command::new("sh")
+            .args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")])
+            .arg(std::env::current_exe().unwrap())
+            .args(["thread::refused::open", "--exact", "--ignored", "--nocapture"])
+            .env(DIRECTORY, &directory)
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        if let Some((_, why)) = said.split_once("refused: ") {
+            let why = why.lines().next().unwrap();
+            println!("{limit} descriptors: {why}");
+            assert!(why.contains(directory.to_str().unwrap()), "{why}");
+            refused += 1;
+        } else if said.contains("opening") && output.status.success() {
+            opened += 1;
+        }
+        assert_eq!(inode(&directory), state, "{limit} descriptors: the state was put aside");
+    }
+    assert!(refused > 0 && opened > 0, "{refused} refused, {opened} opened");
+    assert_as_before(&directory, state).await;
+}
+
+/// A bad block is under the state, and the log is fine.
+#[tokio::test]
+async fn a_state_that_cannot_be_read_is_made_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let before = used(directory.path()).await;
+    // Opening a terminal that is still locked gives an input/output error.
+    let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", terminal.as_raw_fd())).unwrap();
+    let number = info.lines().find_map(|line| line.strip_prefix("tty-index:")).unwrap().trim();
+    let db = directory.path().join("state/db");
+    fs::remove_file(&db).unwrap();
+    symlink(format!("/dev/pts/{number}"), &db).unwrap();
+    assert_eq!(File::open(&db).unwrap_err().raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
+
+    let (handle, runner) = start(directory.path()).await;
+    for group in GROUPS {
+        assert_eq!(row(&handle, group).await, "a");
+    }
+    runner.stop();
+    assert_ne!(inode(directory.path()), before);
+    assert!(directory.path().join("state.damaged").exists());
+}

@@ -1,0 +1,255 @@
+//! Explores everything that can happen to a few transactions on the real cores: every order of all messages, with a
+//! driver that can die at any moment.
+//!
+//! Each pair of operations on one small tree ([`scenario`]) is run in every possible way ([`state`]), from each state
+//! only once ([`canon`], [`search`]). [`judge`] checks that
+//! - at every moment a reader finds one name for a moved inode (XD-12),
+//! - an answer is true when it is given (XD-9) and does not change (XD-2),
+//! - at the end the namespace is whole (XD-11), and everything is forgotten and retired (XD-4),
+//! - messages that come after that change nothing (XD-10),
+//! - answers and tree are those of running the calls in some order, in which a call that was answered before another
+//!   began comes first.
+//!
+//! In each state one of these can happen next:
+//! - a call begins,
+//! - a request is executed,
+//! - an answer reaches the driver,
+//! - a proposal is applied,
+//! - the driver's next timer runs out, if it is a short one or no message is on its way,
+//! - the driver dies and another takes over. The answers on their way are lost. The requests come late or never, and
+//!   all come once more at the end. The proposals are applied before the new driver takes over, or are ignored after
+//!   it.
+//!
+//! Messages are lost in no other case, unless [`Bounds::losses`] says so, and are doubled only by repetition. With
+//! [`Bounds::lives_on`] the driver does not die: it continues with what the shards answer, but learns nothing from the
+//! log.
+//!
+//! An operation of a single shard, such as a rename within a directory, is one step. It can come at any moment at which
+//! it meets no lock ([`local`]). On a tree that is on one shard ([`together`]), most operations are run both ways: by the
+//! coordinator, and by the shard beside it.
+//!
+//! By default this covers, within seconds, all pairs that conflict, with one crash, and a part of everything else.
+//! `EGGS_EXPLORE=full cargo nextest run -p eggs-crossdir-core explore::` covers all pairs without the reductions
+//! of [`Bounds::brief`], triples with a crash, and pairs with two crashes, with a lost message, or with two drivers. It
+//! takes many minutes.
+//!
+//! # Bugs that it found
+//! To test the explorer, these bugs were put into the cores by hand. It found each of them.
+//! - Moves of directories: a move that does not wait for clear ones, or does not read again; clear moves that the next
+//!   driver does not continue, or that are not recorded; a loop that is answered, or whose locks are released, before
+//!   it is recorded; clearances or ends of a replaced driver that count.
+//! - Exchanges: one that claims only one of its two targets, reads only one of its two new parents, or does not lock
+//!   what it moves; a locked name that is reported as gone, or as unchanged, while the exchange is being decided; a
+//!   name that changes at a time of its own.
+//! - Before moves were cleared: no check for loops; a file move answered before its link; a refused move not unlocked;
+//!   an old name that dies at a time of its own; a recovered driver that says "not made"; no locks for mkdir or for
+//!   moves; the target of rmdir locked shared; rmdir not undone; no exclusive lock on a directory that is undeleted or
+//!   purged; a file undeleted into another directory and answered before its dead edge is freed; the newest transaction
+//!   continued first; the floor not raised; transactions above the floor forgotten at once.
+//!
+//! It did not find these two, because no driver can cause harm with them: an UnlockEdge that does not forbid a later
+//! LockEdge, and cleared moves continued in the order they began (an older move that is not clear shares no lock with
+//! them).
+
+mod canon;
+mod judge;
+mod local;
+mod scenario;
+mod search;
+mod state;
+mod together;
+
+use eggs_proto::{CrossdirError, ServiceError};
+use scenario::{Operation, Tree};
+use search::Explored;
+use state::Bounds;
+
+const UNDISTURBED: Bounds =
+    Bounds { crashes: 0, losses: 0, hasty_ms: 0, brief: true, lives_on: false, in_order: false };
+/// Longer than the timers that collect finished transactions …
+const HASTY_MS: u64 = 10;
+/// … and longer than those that collect transactions to forget, but shorter than those that repeat requests.
+const FORGETTING_MS: u64 = 1500;
+const CRASH: Bounds = Bounds { crashes: 1, ..UNDISTURBED };
+
+fn full() -> bool {
+    std::env::var("EGGS_EXPLORE").is_ok_and(|value| value == "full")
+}
+
+/// Explores all sets of operations from `sets`, each within its bounds.
+fn explore<'a>(tree: &Tree, sets: impl IntoIterator<Item = (Vec<&'a Operation>, Bounds)>) -> Explored {
+    let mut all = Explored::default();
+    for (operations, bounds) in sets {
+        let names: Vec<&str> = operations.iter().map(|operation| operation.name).collect();
+        let explored = search::explore(&names, tree.state(&operations, bounds));
+        println!(
+            "{:>8} states {:>8} transitions: {}",
+            explored.states,
+            explored.transitions,
+            names.join(" | ")
+        );
+        all.add(&explored);
+    }
+    println!("{all:?}");
+    all
+}
+
+fn pairs(operations: &[Operation]) -> impl Iterator<Item = (&Operation, &Operation)> {
+    let all = operations.iter().enumerate();
+    all.flat_map(|(n, first)| operations[n..].iter().map(move |second| (first, second)))
+}
+
+#[test]
+fn every_pair_in_every_order() {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let explored = explore(
+        &tree,
+        pairs(&operations).map(|(first, second)| {
+            let bounds = match (full(), first.meets(second)) {
+                (true, _) => Bounds { hasty_ms: HASTY_MS, brief: false, ..CRASH },
+                // Moves of directories have enough states without this.
+                (false, true) => {
+                    let late = first.moves_directory() || second.moves_directory();
+                    Bounds { hasty_ms: if late { 0 } else { HASTY_MS }, ..CRASH }
+                }
+                // Operations that do not conflict meet only in the driver.
+                (false, false) => UNDISTURBED,
+            };
+            (vec![first, second], bounds)
+        }),
+    );
+    // A lower number would mean that the test covers less.
+    assert!(explored.states > 900_000, "{explored:?}");
+    for refusal in
+        [CrossdirError::Exists, CrossdirError::NotEmpty, CrossdirError::Loop, CrossdirError::NotFound]
+    {
+        assert!(explored.codes.contains_key(&refusal.code()), "the operations are too tame: {refusal:?}");
+    }
+}
+
+#[test]
+fn some_triples() {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let bounds = if full() {
+        Bounds { hasty_ms: HASTY_MS, ..CRASH }
+    } else {
+        Bounds { in_order: true, ..UNDISTURBED }
+    };
+    let sets = scenario::TRIPLES.iter().map(|names| (scenario::named(&operations, names), bounds));
+    let explored = explore(&tree, sets);
+    assert!(explored.states > 20_000, "{explored:?}");
+}
+
+/// What a shard does alone beside each transaction, and beside what other clients ask the coordinator for.
+#[test]
+fn a_shard_alone_beside_every_transaction() {
+    let (tree, operations) = together::plant();
+    let beside = pairs(&operations)
+        .filter(|(first, second)| (first.alone || second.alone) && first.meets(second))
+        .map(|(first, second)| {
+            let late = first.moves_directory() || second.moves_directory();
+            let hasty_ms = if late && !full() { 0 } else { HASTY_MS };
+            (vec![first, second], Bounds { hasty_ms, brief: !full(), ..CRASH })
+        });
+    let explored = explore(&tree, beside);
+    assert!(explored.states > 5_000, "{explored:?}");
+    for refusal in [CrossdirError::Exists, CrossdirError::NotEmpty, CrossdirError::NotFound] {
+        assert!(explored.codes.contains_key(&refusal.code()), "the operations are too tame: {refusal:?}");
+    }
+    let triples = together::TRIPLES.iter().map(|names| {
+        let named = |(n, name): (usize, &&str)| together::named(&operations, name, n > 0);
+        let calls: Vec<&Operation> = names.iter().enumerate().map(named).collect();
+        (calls, CRASH)
+    });
+    let explored = explore(&tree, triples);
+    assert!(explored.states > 1_000, "{explored:?}");
+}
+
+/// XD-8: if the first move were decided again after the others, it would find a loop, or no loop any more but a half
+/// removed directory.
+#[test]
+fn a_move_and_those_that_turn_the_tree_round() {
+    let tree = scenario::plant();
+    let mut operations = scenario::operations(&tree.places);
+    operations.push(scenario::below_itself(&tree.places));
+    let bounds = Bounds { in_order: !full(), ..CRASH };
+    let sets = scenario::TURNS.iter().map(|names| (scenario::named(&operations, names), bounds));
+    let explored = explore(&tree, sets);
+    assert!(explored.states > 65_000, "{explored:?}");
+}
+
+/// Pairs that conflict. Only some of them, unless all are asked for.
+fn conflicts(operations: &[Operation]) -> impl Iterator<Item = Vec<&Operation>> {
+    let asked = |names: [&str; 2]| full() || scenario::FEW.contains(&names);
+    pairs(operations)
+        .filter(move |(first, second)| first.meets(second) && asked([first.name, second.name]))
+        .map(|(first, second)| vec![first, second])
+}
+
+#[test]
+fn two_crashes() {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let bounds = Bounds { crashes: 2, ..UNDISTURBED };
+    let explored = explore(&tree, conflicts(&operations).map(|calls| (calls, bounds)));
+    assert!(explored.states > 15_000, "{explored:?}");
+}
+
+/// XD-8: a driver that was replaced without knowing it does no harm.
+#[test]
+fn a_replaced_driver_lives_on() {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let bounds = Bounds { lives_on: true, in_order: !full(), ..CRASH };
+    let sets: Vec<_> = if full() {
+        conflicts(&operations).collect()
+    } else {
+        scenario::LIVING_ON.iter().map(|names| scenario::named(&operations, names)).collect()
+    };
+    let explored = explore(&tree, sets.into_iter().map(|calls| (calls, bounds)));
+    assert!(explored.states > 35_000, "{explored:?}");
+}
+
+/// XD-10: the shards forget a transaction while an older one still runs, and no late step of it runs after that.
+#[test]
+fn forgetting_beside_an_older_one() {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let bounds = Bounds { hasty_ms: FORGETTING_MS, brief: false, in_order: !full(), ..CRASH };
+    let calls = scenario::named(&operations, &["mkdir /a/b/x", "mkdir /c/b"]);
+    let explored = explore(&tree, [(calls, bounds)]);
+    assert!(explored.states > 40_000, "{explored:?}");
+}
+
+#[test]
+fn a_lost_message() {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let bounds = Bounds { losses: 1, crashes: u32::from(full()), ..UNDISTURBED };
+    let explored = explore(&tree, conflicts(&operations).map(|calls| (calls, bounds)));
+    assert!(explored.states > 4_000, "{explored:?}");
+}
+
+/// Checks that the explorer finds a bug: the first run that shows it must panic with `what`.
+fn finds(what: &str, names: &[&str], spoil: impl Fn(&mut state::State)) {
+    let tree = scenario::plant();
+    let operations = scenario::operations(&tree.places);
+    let mut state = tree.state(&scenario::named(&operations, names), CRASH);
+    spoil(&mut state);
+    let run = std::panic::AssertUnwindSafe(|| search::explore(names, state));
+    let panic = std::panic::catch_unwind(run).expect_err("nothing was found");
+    let said = panic.downcast_ref::<String>().expect("a message");
+    assert!(said.contains(what), "{said}");
+}
+
+#[test]
+fn a_shard_that_forgets_its_answers_is_found() {
+    finds("answered otherwise before", &["/c/g to /a/g", "mkdir /c/b"], |state| state.forgetful = true);
+}
+
+#[test]
+fn a_loop_is_found() {
+    finds("is in a loop", &["/a to /c/a", "/c to /a/c"], |state| state.blind = true);
+}

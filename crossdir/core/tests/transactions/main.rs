@@ -1,0 +1,6 @@
+//! Transactions on the real cores of the coordinator and the shards.
+
+mod crash;
+mod explore;
+mod serial;
+mod world;

@@ -1,0 +1,5 @@
+//! The cores of a mount, without a kernel and without a cluster.
+
+mod closes;
+mod file;
+mod names;

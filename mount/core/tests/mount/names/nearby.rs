@@ -1,0 +1,146 @@
+//! Names that are found in a page which was asked for with another one.
+
+use std::time::Duration;
+
+use eggs_mount_core::request::{New, Renaming};
+use eggs_mount_core::{Call, Errno, NodeId, Request};
+use eggs_proto::{InodeId, InodeType};
+
+use super::world::{BELIEVED, World, place};
+
+const ROOT: NodeId = NodeId::ROOT;
+const FILES: u32 = 100;
+
+fn name(n: u32) -> String {
+    format!("file-{n:03}")
+}
+
+/// A directory with files, of which the first ones were looked up one after the other.
+fn world(looked_up: u32) -> World {
+    let mut world = World::new();
+    world.cluster.page = FILES as usize;
+    for n in 0..FILES {
+        world.cluster.put(InodeId::ROOT, &name(n), InodeType::File);
+    }
+    look_up(&mut world, looked_up);
+    world
+}
+
+fn look_up(world: &mut World, files: u32) {
+    for n in 0..files {
+        world.lookup(ROOT, &name(n));
+    }
+}
+
+fn inode(world: &mut World, name: &str) -> Result<InodeId, Errno> {
+    world.try_lookup(ROOT, name).map(|entry| entry.shown.attributes.inode)
+}
+
+#[test]
+fn many_names_are_found_with_few_calls() {
+    let mut world = world(FILES);
+    assert!(world.calls < 20, "{} calls", world.calls);
+    for n in 0..FILES {
+        let there = world.cluster.names[&place(InodeId::ROOT, &name(n))];
+        assert_eq!(inode(&mut world, &name(n)), Ok(there));
+    }
+    // Few names are asked for one by one, also when that goes on for long.
+    let calls = world.calls;
+    world.now += BELIEVED * 5;
+    look_up(&mut world, 10);
+    assert_eq!(world.calls, calls + 10);
+    world.forget_all();
+    assert_eq!(world.names.count(), 1);
+}
+
+#[test]
+fn a_page_answers_for_a_moment() {
+    let mut world = world(20);
+    let calls = world.calls;
+    world.now += BELIEVED / 10;
+    let entry = world.try_lookup(ROOT, &name(50)).unwrap();
+    assert_eq!((entry.believed, entry.shown.believed), (BELIEVED * 9 / 10, BELIEVED * 9 / 10));
+    assert_eq!(world.calls, calls);
+    // The kernel still believes the name, so it must be sure.
+    let saved = world.cluster.put(InodeId::ROOT, &name(50), InodeType::File);
+    assert_eq!(inode(&mut world, &name(50)), Ok(saved));
+    world.now += BELIEVED / 5;
+    let saved = world.cluster.put(InodeId::ROOT, &name(60), InodeType::File);
+    assert_eq!(inode(&mut world, &name(60)), Ok(saved));
+
+    let mut world = World::with(|settings| settings.believed = Duration::ZERO);
+    world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    for _ in 0..100 {
+        world.lookup(ROOT, "f");
+    }
+    assert_eq!(world.calls, 100);
+}
+
+#[test]
+fn what_was_changed_since_is_asked_for() {
+    let mut world = world(20);
+    // Through this mount.
+    let (removed, moved) = (name(70), name(71));
+    world.ask(Request::Remove { parent: ROOT, name: removed.clone().into(), is_directory: false }).unwrap();
+    let (from, to) = ((ROOT, moved.clone().into()), (ROOT, "new".into()));
+    world.ask(Request::Rename { from, to, how: Renaming::Replace }).unwrap();
+    assert_eq!(inode(&mut world, &removed), Err(Errno::NOENT));
+    assert_eq!(inode(&mut world, &moved), Err(Errno::NOENT));
+    let node = world.lookup(ROOT, &name(72));
+    world.chmod(node, 0o600).unwrap();
+    assert_eq!(world.try_lookup(ROOT, &name(72)).unwrap().shown.attributes.mode, 0o600);
+    // The kernel may forget a file in between.
+    let node = world.lookup(ROOT, &name(74));
+    world.chmod(node, 0o600).unwrap();
+    world.forget_all();
+    assert_eq!(world.try_lookup(ROOT, &name(74)).unwrap().shown.attributes.mode, 0o600);
+    // By another host: a new name is found at once, and an open finds the newest version.
+    let made = world.cluster.put(InodeId::ROOT, "file-0505", InodeType::File);
+    assert_eq!(inode(&mut world, "file-0505"), Ok(made));
+    let node = world.lookup(ROOT, &name(73));
+    let saved = world.cluster.put(InodeId::ROOT, &name(73), InodeType::File);
+    assert_eq!(world.open(node), Err(Errno::STALE));
+    let entry = world.try_lookup(ROOT, &name(73)).unwrap();
+    assert_eq!(entry.shown.attributes.inode, saved);
+    world.open(entry.shown.node).unwrap();
+}
+
+#[test]
+fn a_page_on_its_way_is_not_used_after_an_open_has_found_something_newer() {
+    let mut world = world(15);
+    let node = world.lookup(ROOT, &name(50));
+    let id = world.begin(Request::Lookup { parent: ROOT, name: name(20).into(), thread: 0 });
+    let question = world.asked.remove(&id).unwrap();
+    assert!(matches!(question.call, Call::Nearby { .. }));
+    let page = world.cluster.answer(&question.call);
+    let saved = world.cluster.put(InodeId::ROOT, &name(50), InodeType::File);
+    assert_eq!(world.open(node), Err(Errno::STALE));
+    world.forget_all();
+    world.deliver(id, question, page);
+    assert_eq!(inode(&mut world, &name(50)), Ok(saved));
+}
+
+#[test]
+fn names_that_are_about_to_be_made_are_asked_for_alone() {
+    let mut world = world(0);
+    for n in 0..100 {
+        let name = format!("new-{n}");
+        assert_eq!(inode(&mut world, &name), Err(Errno::NOENT));
+        world.make(ROOT, &name, New::File, 0o644).unwrap();
+    }
+    assert!(!world.has_listed);
+}
+
+#[test]
+fn a_page_that_says_too_little_is_followed_by_a_look_up() {
+    let mut world = world(16);
+    // Attributes of a directory are elsewhere.
+    let directory = world.cluster.put(InodeId::ROOT, "directory", InodeType::Directory);
+    assert_eq!(inode(&mut world, "directory"), Ok(directory));
+    assert_eq!(world.calls, 16 + 2);
+    // The page is there all the same. What it does not have is asked for.
+    world.lookup(ROOT, &name(98));
+    assert_eq!(world.calls, 16 + 2);
+    assert_eq!(inode(&mut world, "nothing"), Err(Errno::NOENT));
+    assert_eq!(world.calls, 16 + 3);
+}

@@ -1,0 +1,210 @@
+//! Files that programs of this host write. The test plays the task that owns such a file.
+
+use std::time::Duration;
+
+use eggs_mount_core::attributes::Changes;
+use eggs_mount_core::request::{Opening, Place, Wanted};
+use eggs_mount_core::{Call, Errno, Event, NodeId, Notice, Reply, Request};
+use eggs_proto::{InodeId, InodeType};
+
+use super::world::{World, place};
+
+const ROOT: NodeId = NodeId::ROOT;
+const WRITES: Opening =
+    Opening { write: true, append: false, empty: false, new: false, removes_setid: false, thread: 7 };
+
+fn at(name: &str) -> Place {
+    place(InodeId::ROOT, name)
+}
+
+/// The cluster gets a new version of a file that is open for writing, and the mount hears of it.
+fn publish(world: &mut World, node: NodeId, name: &str) -> InodeId {
+    let version = world.cluster.put(InodeId::ROOT, name, InodeType::File);
+    let found = world.cluster.inodes[&version].clone();
+    world.tell(node, found, true, false);
+    version
+}
+
+fn stat(world: &mut World, node: NodeId) -> (u64, u32) {
+    let Reply::Attributes(shown) = world.ask(Request::Attributes { node }).unwrap() else { panic!() };
+    (shown.attributes.size, shown.links)
+}
+
+#[test]
+fn a_file_is_one_node_from_its_creation_on() {
+    let mut world = World::new();
+    let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
+    let node = entry.shown.node;
+    assert!(opened.flushes && entry.shown.attributes.size == 0);
+    assert_eq!(world.names.written_at(&at("f")), Some(node));
+
+    // What was written is seen at once, by its path too, and without a call.
+    let mut found = world.writable[&node].found.clone();
+    found.attributes.size = 1000;
+    world.tell(node, found, true, false);
+    let id = world.begin(Request::Attributes { node });
+    assert!(world.replies.remove(&id).is_some());
+    assert_eq!(world.try_lookup(ROOT, "f").unwrap().shown.attributes.size, 1000);
+
+    // The cluster has the next version before the mount has heard of it.
+    let version = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    assert_eq!(world.lookup(ROOT, "f"), node);
+    let found = world.cluster.inodes[&version].clone();
+    world.tell(node, found, true, false);
+    assert_eq!(world.lookup(ROOT, "f"), node);
+
+    // A reader shares it, and keeps it open for writing.
+    let (reader, _) = world.open(node).unwrap();
+    world.close(opened.handle);
+    world.release();
+    assert!(world.writable.contains_key(&node));
+    world.close(reader);
+    assert!(world.writable.is_empty() && world.open.is_empty());
+    assert!(world.open(node).unwrap().1, "the kernel has the pages that were written");
+}
+
+#[test]
+fn a_closed_file_is_open_for_writing_until_it_is_published() {
+    let mut world = World::new();
+    let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
+    let node = entry.shown.node;
+    world.close(opened.handle);
+    world.forget_all();
+    assert_eq!(world.names.count(), 2, "MT-13");
+    // Whoever opens it now gets what is on its way.
+    assert_eq!(world.lookup(ROOT, "f"), node);
+    let again = world.open_as(node, WRITES).unwrap();
+    world.release();
+    assert!(world.writable.contains_key(&node));
+    world.close(again.handle);
+    world.release();
+    world.forget_all();
+    assert!(world.writable.is_empty() && world.names.count() == 1);
+}
+
+#[test]
+fn of_two_that_create_a_file_one_is_told() {
+    let mut world = World::new();
+    world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    assert_eq!(world.create(ROOT, "f", Opening { new: true, ..WRITES }).map(drop), Err(Errno::EXIST));
+    // The kernel looks again, and opens it.
+    assert_eq!(world.create(ROOT, "f", WRITES).map(drop), Err(Errno::STALE));
+}
+
+#[test]
+fn a_version_of_another_host_is_followed_by_the_next_open() {
+    let mut world = World::new();
+    world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    let node = world.lookup(ROOT, "f");
+    let writer = world.open_as(node, WRITES).unwrap();
+    let newer = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    let found = world.cluster.inodes[&newer].clone();
+    // The file is asked to move on, and the kernel to look at its size again.
+    let id = world.begin(Request::Open { node, how: Opening::default() });
+    world.answer(id);
+    world.tell(node, found, true, true);
+    world.answer(id);
+    assert_eq!(world.replies.remove(&id), Some(Err(Errno::STALE)));
+    assert_eq!(world.notices, [Notice::Reread { node }]);
+    assert_eq!(world.lookup(ROOT, "f"), node);
+    let (reader, keep_pages) = world.open(node).unwrap();
+    assert!(!keep_pages);
+    for handle in [reader, writer.handle] {
+        world.close(handle);
+    }
+    world.release();
+    assert!(world.open.is_empty() && world.writable.is_empty());
+}
+
+#[test]
+fn a_listing_from_before_a_save_does_not_bring_the_old_version_back() {
+    let mut world = World::new();
+    world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    let node = world.lookup(ROOT, "f");
+    let Ok(Reply::Opened(directory)) = world.ask(Request::OpenDirectory { node: ROOT }) else { panic!() };
+    let wanted = Wanted { offset: 0, room: 4096, plus: true };
+    let id = world.begin(Request::List { handle: directory.handle, wanted });
+    let question = world.asked.remove(&id).unwrap();
+    let listed = world.cluster.answer(&question.call);
+    // The file is saved before the kernel gets the page.
+    let writer = world.open_as(node, WRITES).unwrap();
+    let version = publish(&mut world, node, "f");
+    world.close(writer.handle);
+    world.release();
+    world.deliver(id, question, listed);
+    let Some(Ok(Reply::Names(names))) = world.replies.remove(&id) else { panic!() };
+    let shown = names.iter().find_map(|named| named.entry).unwrap().shown;
+    assert_eq!((shown.node, shown.attributes.inode, shown.believed), (node, version, Duration::ZERO));
+}
+
+#[test]
+fn what_a_killed_program_left_has_no_name() {
+    let mut world = World::new();
+    let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
+    let node = entry.shown.node;
+    world.close(opened.handle);
+    let found = world.writable[&node].found.clone();
+    world.cluster.names.clear();
+    world.tell(node, found, false, true);
+    assert!(world.notices.contains(&Notice::Forget { parent: ROOT, name: "f".into() }));
+    assert_eq!(stat(&mut world, node).1, 0);
+    world.release();
+    assert_eq!(world.try_lookup(ROOT, "f").map(drop), Err(Errno::NOENT));
+    // Another one may have the name at once.
+    world.create(ROOT, "f", WRITES).unwrap();
+}
+
+#[test]
+fn attributes_are_set_of_the_version_that_is_there_in_the_end() {
+    let mut world = World::new();
+    let (entry, opened) = world.create(ROOT, "f", WRITES).unwrap();
+    let node = entry.shown.node;
+    let changes = Changes { mode: Some(0o600), ..Changes::default() };
+    let id = world.begin(Request::SetAttributes { node, changes });
+    let version = publish(&mut world, node, "f");
+    while world.asked.contains_key(&id) {
+        world.answer(id);
+    }
+    assert_eq!(world.cluster.inodes[&version].attributes.mode, 0o600);
+    world.close(opened.handle);
+    world.release();
+}
+
+#[test]
+fn a_file_is_truncated_by_its_path() {
+    let mut world = World::new();
+    world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    let node = world.lookup(ROOT, "f");
+    let truncate = Request::Truncate { node, size: 3, changes: Changes::default(), thread: 7 };
+    let id = world.begin(truncate);
+    world.answer(id);
+    let question = world.asked.remove(&id).unwrap();
+    let answer = world.cluster.answer(&question.call);
+    world.writable.insert(
+        node,
+        match &question.call {
+            Call::Truncate { file, .. } => file.clone(),
+            call => panic!("{call:?}"),
+        },
+    );
+    let mut found = world.writable[&node].found.clone();
+    found.attributes.size = 3;
+    world.tell(node, found, true, false);
+    world.deliver(id, question, answer);
+    let Some(Ok(Reply::Attributes(shown))) = world.replies.remove(&id) else { panic!() };
+    assert_eq!(shown.attributes.size, 3);
+    world.release();
+    assert!(world.writable.is_empty());
+}
+
+#[test]
+fn a_mount_that_ends_lets_go_of_everything() {
+    let mut world = World::new();
+    let (entry, _) = world.create(ROOT, "f", WRITES).unwrap();
+    world.open(entry.shown.node).unwrap();
+    world.report(Event::Unmounted);
+    world.release();
+    assert!(world.writable.is_empty() && world.open.is_empty());
+    world.forget_all();
+    assert_eq!(world.names.count(), 1);
+}
