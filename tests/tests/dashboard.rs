@@ -112,11 +112,22 @@ fn the_json_behind_it_counts_right() {
 /// The page as a browser has it after some seconds; `None` where there is no browser: says so.
 fn rendered(address: std::net::SocketAddr) -> Option<String> {
     let mut browser = std::process::Command::new("chromium");
-    browser.args(["--headless", "--no-sandbox", "--virtual-time-budget=5000", "--dump-dom"]);
+    let profile = scratch();
+    browser.args(["--headless", "--disable-gpu", "--virtual-time-budget=5000", "--dump-dom"]);
+    // It talks to the dashboard alone.
+    browser.args(["--no-first-run", "--disable-background-networking", "--disable-component-update"]);
+    browser.args([
+        "--disable-quic",
+        "--disable-sync",
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    ]);
+    browser.arg(format!("--user-data-dir={}", profile.path().display()));
+    // Its sandbox does not start as root.
+    browser.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
     match browser.arg(format!("http://{address}/")).output() {
         Ok(output) => Some(String::from_utf8_lossy(&output.stdout).into_owned()),
         Err(error) => {
-            println!("skipped: chromium: {error}");
+            eggs_skip::skip(format_args!("chromium: {error}"));
             None
         }
     }

@@ -308,11 +308,11 @@ impl Small {
         match mount.output() {
             Ok(output) if output.status.success() => Some(Small(at.to_owned())),
             Ok(output) => {
-                println!("skipped: {}", String::from_utf8_lossy(&output.stderr).trim());
+                eggs_skip::skip(format_args!("{}", String::from_utf8_lossy(&output.stderr).trim()));
                 None
             }
             Err(error) => {
-                println!("skipped: mount: {error}");
+                eggs_skip::skip(format_args!("mount: {error}"));
                 None
             }
         }

@@ -1,6 +1,6 @@
 //! Programs in Python, which has gRPC and no library of ours: the one that docs/programs.md shows, and one that was written for 0.1.0.
 //!
-//! Needs `python3` with its module venv, `openssl`, and PyPI. Where it has none, the test says so and passes; with `EGGS_CI=1` it fails.
+//! Needs `python3` with its module venv, `openssl`, and PyPI.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,9 +26,10 @@ impl Python {
         let python = Python { folder, path };
         let installed = python.shell(INSTALL);
         if installed.code != Some(0) {
-            let why = format!("no python3 with venv and gRPC, or no openssl: {}", installed.stderr);
-            assert!(std::env::var("EGGS_CI").as_deref() != Ok("1"), "{why}");
-            println!("skipped: {why}");
+            eggs_skip::skip(format_args!(
+                "no python3 with venv and gRPC, or no openssl: {}",
+                installed.stderr
+            ));
             return None;
         }
         let stubs = documented("grpc_tools.protoc").replace("../eggsfs", &checkout().display().to_string());

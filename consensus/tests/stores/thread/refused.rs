@@ -30,7 +30,7 @@ impl Disk {
             return Some(Disk(at.to_owned()));
         }
         if std::env::var_os(NAMESPACE).is_some() || !run_as_root(test) {
-            println!("SKIPPED: neither this user nor root of a user namespace may mount a small disk");
+            eggs_skip::skip("neither this user nor root of a user namespace may mount a small disk");
         }
         None
     }
@@ -74,7 +74,9 @@ fn run_as_root(test: &str) -> bool {
     let Ok(output) = output else { return false };
     println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_ne!(output.status.code(), Some(FAILED), "as root of a namespace");
-    output.status.success()
+    let has_run = String::from_utf8_lossy(&output.stdout).contains("1 passed");
+    assert_eq!(has_run, output.status.success(), "there is no test {test}");
+    has_run
 }
 
 impl Drop for Disk {
