@@ -33,10 +33,15 @@ pub(crate) async fn run(context: &Context) {
         std::future::pending::<()>().await;
     }
     let (mut rounds, started) = (Rounds::new(interval), Instant::now());
+    let look = |rounds: &mut Rounds| {
+        let disks = context.disks();
+        rounds.see(&disks, started.elapsed());
+        tracing::trace!(closed = disks.iter().filter(|(_, disk)| !disk.takes_blocks()).count(), "disks seen");
+    };
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
-        rounds.see(&context.disks(), started.elapsed());
+        look(&mut rounds);
         if !rounds.begin(started.elapsed(), context.is_repairing()) {
             continue;
         }
@@ -44,7 +49,7 @@ pub(crate) async fn run(context: &Context) {
         let watch = async {
             loop {
                 tokio::time::sleep(LOOK).await;
-                rounds.see(&context.disks(), started.elapsed());
+                look(&mut rounds);
             }
         };
         let postponed = tokio::select! {

@@ -12,6 +12,8 @@ use crate::{OtherUser, binary};
 
 /// No single step of a test takes this long on any machine.
 pub const TOO_LONG: Duration = Duration::from_secs(60);
+/// The variable by which block services report at most 8 GiB. So health does not depend on how full the machine's disk is.
+pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A program without the settings of whoever runs the tests.
@@ -28,6 +30,7 @@ pub(crate) fn program_in(folder: Option<&Path>, name: &str) -> Command {
         }
     }
     command.env_remove("XDG_DATA_HOME").env_remove("NOTIFY_SOCKET").env("TZ", "UTC");
+    command.env(DISK_BYTES.0, DISK_BYTES.1);
     // What killed copies leave there is of nobody's interest.
     command.env("XDG_STATE_HOME", std::env::temp_dir().join("eggs-tests-state"));
     // Whoever runs the tests may be logged in to a cluster.

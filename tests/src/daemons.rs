@@ -10,7 +10,7 @@ use std::time::Duration;
 use eggs_client::{Client, Options};
 use rustix::process::Signal;
 
-use crate::{Ctl, Process, TOO_LONG, json, problems, program, until};
+use crate::{Ctl, Process, TOO_LONG, json, problems, program, reserve_port, until};
 
 /// How long a restarted shuckle may be away for others: they ask again every second.
 pub const SHUCKLE_RESTART: Duration = Duration::from_secs(30);
@@ -117,19 +117,10 @@ impl Daemons {
     /// # Panics
     /// When it does not start.
     pub fn launch(&mut self, name: &'static str) {
-        let address = until(name, TOO_LONG, || {
-            let process = self.spawn(name);
-            let found = process.try_wait_for(TOO_LONG, listening_address);
-            // Its old port may be in use for a moment, as the local end of somebody's connection.
-            if found.is_none() && !process.said().contains("address in use") {
-                panic!("{name} does not listen; it said:\n{}", process.said());
-            }
-            if found.is_some() {
-                self.running.insert(name, process);
-            }
-            found
-        });
-        self.addresses.insert(name, address);
+        self.addresses.entry(name).or_insert_with(reserve_port);
+        let process = self.spawn(name);
+        process.wait_for("its address", TOO_LONG, listening_address);
+        self.running.insert(name, process);
     }
 
     /// Starts a daemon without waiting for it.
@@ -174,7 +165,7 @@ impl Daemons {
         self.root.join(host).join(format!("disk-{n}"))
     }
 
-    /// All shards served, a coordinator, all disks writable. That the machine's own disk is nearly full may be.
+    /// All shards served, a coordinator, all disks writable.
     ///
     /// # Panics
     /// When it does not become so.
@@ -188,13 +179,14 @@ impl Daemons {
 }
 
 /// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` looks all the time how spans are spread, and
-/// `janitor-patient` gives up no disk.
+/// `janitor-patient` gives up no disk and logs what it sees of the disks.
 fn janitor_options(name: &str) -> Vec<OsString> {
     let rate = if name.ends_with("slow") { "1" } else { "0" };
     let spread = if name.ends_with("spread") { "1s" } else { "1h" };
     let lost_after = if name.ends_with("patient") { "0s" } else { "1s" };
     let quick = ["--host", name, "--lost-after", lost_after, "--garbage-interval", "1s"];
-    let options = [&quick[..], &["--repair-rate", rate, "--spread-interval", spread]].concat();
+    let log = if name.ends_with("patient") { "info,eggs_janitor::spread=trace" } else { "info" };
+    let options = [&quick[..], &["--repair-rate", rate, "--spread-interval", spread, "--log", log]].concat();
     options.into_iter().map(OsString::from).collect()
 }
 

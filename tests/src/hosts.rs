@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use rustix::process::Signal;
 
 use crate::command::program_in;
 use crate::daemons::listening_address;
-use crate::{Ctl, Network, Outcome, Process, TOO_LONG, free_ports, run, runtime, until, write_private};
+use crate::{Ctl, Network, Outcome, Process, TOO_LONG, reserve_ports, run, runtime, write_private};
 
 /// What runs on each host, in the order of a start; the number is added to the host's first port.
 pub const PARTS: [&str; 4] = ["shuckle", "shard", "crossdir", "blockd"];
@@ -97,7 +97,7 @@ impl Hosts {
     pub fn prepare(root: &Path, config: HostsConfig) -> Hosts {
         let first = (0..config.hosts).map(|host| match &config.network {
             Some(network) => SocketAddr::new(network.address(host).into(), 5000),
-            None => free_ports(loopback(host), PARTS.len()),
+            None => reserve_ports(loopback(host), PARTS.len() as u16),
         });
         let first = first.collect();
         let programs = vec![config.programs.clone(); config.hosts];
@@ -166,15 +166,12 @@ impl Hosts {
         SocketAddr::new(first.ip(), first.port() + u16::try_from(number).expect("few parts"))
     }
 
-    /// Gives a host other ports: what it runs from now on is at other addresses.
+    /// Gives a host on the loopback other ports: what it runs from now on is at other addresses.
     ///
     /// # Panics
     /// When there are no free ones.
     pub fn renumber(&mut self, host: usize) {
-        let old = self.first[host];
-        while self.first[host] == old {
-            self.first[host] = free_ports(old.ip(), PARTS.len());
-        }
+        self.first[host] = reserve_ports(loopback(host), PARTS.len() as u16);
     }
 
     /// Gives a host other programs, as in [`HostsConfig::programs`]: what it runs from now on is of another version.
@@ -288,17 +285,8 @@ impl Hosts {
         self.listens(host, part, process);
     }
 
-    fn listens(&mut self, host: usize, part: &'static str, mut process: Process) {
-        // An old port may be in use for a moment, as the local end of somebody's connection.
-        until(part, TOO_LONG, || {
-            let listens = process.try_wait_for(TOO_LONG, listening_address).is_some();
-            if !listens {
-                let said = process.said();
-                assert!(said.contains("in use"), "{part} does not listen; it said:\n{said}");
-                process = self.spawn(host, part, &[]);
-            }
-            listens.then_some(())
-        });
+    fn listens(&mut self, host: usize, part: &'static str, process: Process) {
+        process.wait_for("its address", TOO_LONG, listening_address);
         self.running.insert((host, part), process);
     }
 
@@ -440,6 +428,6 @@ impl Hosts {
     }
 }
 
-fn loopback(host: usize) -> IpAddr {
-    Ipv4Addr::new(127, 0, 0, u8::try_from(host + 1).expect("few hosts")).into()
+fn loopback(host: usize) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 0, u8::try_from(host + 1).expect("few hosts"))
 }

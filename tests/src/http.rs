@@ -53,14 +53,13 @@ pub fn json(address: SocketAddr, path: &str) -> serde_json::Value {
     serde_json::from_str(&page.body).unwrap_or_else(|error| panic!("{path}: {error} in {}", page.body))
 }
 
-/// What is wrong by what shuckle's `/api/v1/status` says, but for the machine's own disk being nearly full.
+/// What is wrong by what shuckle's `/api/v1/status` says.
 ///
 /// # Panics
 /// When it is no such status.
 pub fn problems(status: &serde_json::Value) -> Vec<String> {
     let reasons = status["health"]["reasons"].as_array().unwrap_or_else(|| panic!("no reasons: {status}"));
-    let texts = reasons.iter().map(|reason| reason["text"].as_str().unwrap_or_default().to_owned());
-    texts.filter(|text| !text.contains("nearly full")).collect()
+    reasons.iter().map(|reason| reason["text"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
 /// Sends bytes on a connection of their own, says that no more will come, and reads what is answered

@@ -2,7 +2,7 @@
 //! trees of odd files, plain HTTP and HTTP/2.
 //!
 //! Tests are in `tests/`, a file for each theme. They start the real binaries (built once for a run, or
-//! those in `EGGS_BIN_DIR`) on free ports in scratch directories. Every wait has a deadline; chance comes
+//! those in `EGGS_BIN_DIR`) on reserved ports in scratch directories. Every wait has a deadline; chance comes
 //! from a seed that is printed and can be set with `EGGS_TEST_SEED`.
 
 mod binaries;
@@ -15,6 +15,7 @@ mod load;
 mod mounted;
 mod net;
 mod other_user;
+mod ports;
 mod process;
 mod seed;
 mod slow_disk;
@@ -25,7 +26,7 @@ mod up;
 mod vandal;
 
 pub use binaries::{binary, checkout, old_programs};
-pub use command::{Ctl, Outcome, TOO_LONG, program, run, until};
+pub use command::{Ctl, DISK_BYTES, Outcome, TOO_LONG, program, run, until};
 pub use daemons::{Daemons, SHUCKLE_RESTART};
 pub use h2::{Connection, Frame, answer_bytes, grpc_message, request_bytes};
 pub use hosts::{Hosts, HostsConfig, PARTS};
@@ -34,6 +35,7 @@ pub use load::{Load, LoadOptions, LoadReport, Phase};
 pub use mounted::{MountedDirectory, Watchdog, can_mount, is_mounted};
 pub use net::{Cut, Network};
 pub use other_user::OtherUser;
+pub use ports::{reserve_port, reserve_ports};
 pub use process::{Process, forget_peak, peak_bytes};
 pub use seed::{bytes, rng, seed};
 pub use slow_disk::SlowDisk;
@@ -43,14 +45,13 @@ pub use tree::{Tree, assert_same_tree, listing, odd_names};
 pub use up::Up;
 pub use vandal::Vandal;
 
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use eggs_client::Client;
-use eggs_proto::limits::{HEARTBEAT_INTERVAL, LEVEL};
+use eggs_proto::limits::LEVEL;
+use eggs_proto::{InodeId, InodeType, ShardId};
 
 /// A scratch directory, removed when dropped.
 ///
@@ -136,20 +137,11 @@ pub async fn until_upgraded(client: &Client) {
         assert!(began.elapsed() < TOO_LONG, "the cluster has not switched to level {LEVEL}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // The leaders of the shards hear of it with their next maps.
-    tokio::time::sleep(2 * HEARTBEAT_INTERVAL).await;
-}
-
-/// The first of so many free ports in a row, where the system takes none for connections: whoever is killed and
-/// started again finds his port free.
-///
-/// # Panics
-/// When there are none.
-pub fn free_ports(ip: IpAddr, count: usize) -> SocketAddr {
-    until("free ports in a row", TOO_LONG, || {
-        let first = 10_000 + u16::try_from(RandomState::new().build_hasher().finish() % 22_000).ok()?;
-        let free = |n: usize| TcpListener::bind((ip, first.checked_add(u16::try_from(n).ok()?)?)).ok();
-        let all: Option<Vec<_>> = (0..count).map(free).collect();
-        all.map(|_| SocketAddr::new(ip, first))
-    })
+    // Each leader raises its shard when it has the new map. Until then it refuses holds, even of a file that does not exist.
+    for shard in ShardId::all() {
+        while let Err(error) = client.hold_files(&[InodeId::new(InodeType::File, shard, 1 << 39)]).await {
+            assert!(began.elapsed() < TOO_LONG, "shard {shard} has not switched to level {LEVEL}: {error}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
 }

@@ -1,15 +1,17 @@
 //! `eggsctl up` as a child.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use eggs_client::{Client, Options};
 use rustix::process::Signal;
 
 use crate::command::program_in;
-use crate::{Ctl, OtherUser, Process, TOO_LONG, program};
+use crate::{Ctl, OtherUser, Process, TOO_LONG, program, reserve_ports};
+
+/// Each host of `up` has a port.
+const HOSTS_MAX: u16 = 5;
 
 /// A whole cluster in one process.
 #[derive(Debug)]
@@ -73,7 +75,8 @@ impl Up {
 
     fn command(data: &Path, options: &[&str]) -> Command {
         let mut command = program("eggsctl");
-        command.arg("up").arg("--data").arg(data).args(["--listen", "127.0.0.1:0"]).args(options);
+        let first = reserve_ports(Ipv4Addr::LOCALHOST, HOSTS_MAX).to_string();
+        command.arg("up").arg("--data").arg(data).args(["--listen", &first]).args(options);
         command
     }
 
@@ -124,7 +127,7 @@ impl Up {
     /// When it does not.
     pub fn stop(mut self) {
         self.process.signal(Signal::TERM);
-        let status = self.process.wait(Duration::from_secs(30));
+        let status = self.process.wait(TOO_LONG);
         assert!(status.success(), "{status}: {}", self.process.said());
     }
 }

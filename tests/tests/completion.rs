@@ -140,7 +140,7 @@ fn shells_complete_names_and_words() {
     up.ctl().run(["mkdir", "/data/other/a b"]).ok();
     for shell in ["bash", "zsh", "fish"] {
         if Command::new(shell).arg("--version").output().is_err() {
-            println!("SKIPPED: there is no {shell}");
+            eggs_skip::skip(format_args!("there is no {shell}"));
             continue;
         }
         for (line, expected) in [
@@ -162,10 +162,7 @@ fn a_shell_never_waits_long() {
     binary("eggsctl");
     // A port that is ours and silent, and one where nobody listens.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let gone = TcpListener::bind("127.0.0.1:0").unwrap();
-    let gone_address = gone.local_addr().unwrap();
-    drop(gone);
-    for address in [silent.local_addr().unwrap(), gone_address] {
+    for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for line in ["eggsctl ls /da", "eggsctl drain "] {
             let started = Instant::now();
             assert_eq!(answer(&Ctl::new(address), &[line]), ["only"]);

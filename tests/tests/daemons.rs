@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use eggs_client::{Client, CreateOptions, Options, Replace};
 use eggs_tests::{
-    Daemons, Outcome, Process, TOO_LONG, Tree, assert_same_tree, bytes, free_ports, get, json, program, run,
-    runtime, scratch, seed,
+    Daemons, Outcome, Process, TOO_LONG, Tree, assert_same_tree, bytes, get, json, program, reserve_ports,
+    run, runtime, scratch, seed,
 };
 
 #[test]
@@ -397,6 +397,7 @@ impl Script<'_> {
         let bin = eggs_tests::binary("eggsctl").parent().map(Path::to_owned).unwrap_or_default();
         // A host, where there is one, comes before the options.
         command.arg(word).args(more).arg("--data").arg(self.0).arg("--bin").arg(bin);
+        command.envs([eggs_tests::DISK_BYTES]);
         run(&mut command, b"", 2 * TOO_LONG)
     }
 }
@@ -414,19 +415,10 @@ impl Drop for Script<'_> {
 
 /// Starts a cluster of so many hosts; its first port.
 fn start_script(script: &Script<'_>, hosts: u16) -> u16 {
-    // Somebody may take one of the ports meanwhile.
-    let port = (0..5).find_map(|_| {
-        let port = free_ports([127, 0, 0, 1].into(), usize::from(10 * (hosts - 1) + 4)).port();
-        let started = script.run("start", &["--port", &port.to_string(), "--hosts", &hosts.to_string()]);
-        if started.code != Some(0) {
-            script.run("stop", &[]);
-            assert!(started.stderr.contains("in use"), "{started:?}");
-            return None;
-        }
-        assert!(started.text().contains(&format!("http://127.0.0.1:{port}/")), "{started:?}");
-        Some(port)
-    });
-    port.expect("free ports")
+    let port = reserve_ports([127, 0, 0, 1].into(), 10 * hosts).port();
+    let started = script.run("start", &["--port", &port.to_string(), "--hosts", &hosts.to_string()]).code(0);
+    assert!(started.text().contains(&format!("http://127.0.0.1:{port}/")), "{started:?}");
+    port
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientError, CreateOptions, ListOptions, Refusal, Replace};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_tests::{Daemons, Up, Vandal, bytes, rng, runtime, scratch, seed};
+use eggs_tests::{Daemons, TOO_LONG, Up, Vandal, bytes, rng, runtime, scratch, seed, until};
 use rand::Rng as _;
 
 async fn put(client: &Client, path: &str, size: usize) {
@@ -474,14 +474,17 @@ fn whoever_is_killed_each_undelete_and_purge_happens_once() {
         daemons.kill(name);
         daemons.launch(name);
     }
-    std::thread::sleep(Duration::from_millis(500));
+    let killed_in = rounds.load(Ordering::Relaxed);
+    until("the workers go on", TOO_LONG, || {
+        let has_failed = workers.iter().any(tokio::task::JoinHandle::is_finished);
+        (has_failed || rounds.load(Ordering::Relaxed) >= killed_in + 4).then_some(())
+    });
     done.store(true, Ordering::Relaxed);
     runtime.block_on(async {
         for worker in workers {
             worker.await.unwrap();
         }
     });
-    assert!(rounds.load(Ordering::Relaxed) >= 4, "hardly anything was done");
     println!("{} rounds", rounds.load(Ordering::Relaxed));
     daemons.ctl().assert_clean();
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use eggs_daemon::space::free_and_capacity;
 use eggs_tests::{
-    Ctl, Daemons, Process, SlowDisk, TOO_LONG, bytes, free_ports, program, remove_folder, runtime, scratch,
+    Ctl, Daemons, Process, SlowDisk, TOO_LONG, bytes, program, remove_folder, reserve_port, runtime, scratch,
     stored_blocks, until,
 };
 
@@ -25,11 +25,11 @@ fn until_named(ctl: &Ctl, faults: &[&str]) {
     }
 }
 
-/// What `doctor` finds problems with. The disk of this machine may be nearly full.
+/// What `doctor` finds problems with.
 fn problems(ctl: &Ctl) -> Vec<String> {
     let report = ctl.run(["doctor", "--json"]).json();
     let about = report["problems"].as_array().unwrap().iter().map(|problem| &problem["about"]);
-    about.map(|about| about.as_str().unwrap().to_owned()).filter(|about| about != "space").collect()
+    about.map(|about| about.as_str().unwrap().to_owned()).collect()
 }
 
 /// A port that says that it is a service of another version.
@@ -49,7 +49,7 @@ fn other_version() -> SocketAddr {
 
 /// An address where nothing listens.
 fn closed_port() -> String {
-    free_ports(Ipv4Addr::LOCALHOST.into(), 1).to_string()
+    reserve_port().to_string()
 }
 
 /// Another service of the cluster, at a port of its own.

@@ -326,7 +326,7 @@ fn down_stops_one_in_the_foreground() {
     let mut up = Up::start(&data);
     let mut command = program("eggsctl");
     run(command.arg("down").env("EGGS_DATA", &data), b"", TOO_LONG).ok();
-    assert_eq!(up.process().wait(Duration::from_secs(5)).code(), Some(0));
+    assert_eq!(up.process().wait(TOO_LONG).code(), Some(0));
 }
 
 #[test]

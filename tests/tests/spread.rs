@@ -114,8 +114,8 @@ fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
         (!problems(&json(daemons.shuckle(), "/api/v1/status")).is_empty()).then_some(())
     });
     assert_eq!(put(), 1, "five failure domains are too few");
-    // The janitor does not say when it has seen the new map. It asks for one every five seconds.
-    std::thread::sleep(Duration::from_secs(12));
+    let has_seen = |line: &str| line.contains("disks seen closed=4").then_some(());
+    daemons.process("janitor-patient").wait_for("the host's four disks", LIMIT, has_seen);
     daemons.launch(NEW_HOSTS[0]);
     until("the file is spread", LIMIT, || (counted(&ctl, &files).0 == 0).then_some(()));
     daemons.stop("janitor-patient");

@@ -324,10 +324,7 @@ fn a_cluster_that_is_not_there() {
     eggs_tests::binary("eggsctl");
     // A port that is ours and silent, and one where nobody listens.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let gone_address = gone.local_addr().unwrap();
-    drop(gone);
-    for address in [silent.local_addr().unwrap(), gone_address] {
+    for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for command in ["ls /", "mkdir /d", "status", "df --json", "fsck"] {
             let started = Instant::now();
             let words = format!("{command} --timeout 500ms");

@@ -30,7 +30,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::admission::Space;
@@ -55,6 +55,12 @@ pub use open::{JOURNAL_BYTES_MAX, Options, numbers};
 pub use progress::Progress;
 pub use read::StoredBlock;
 pub use segment::WHOLE_BYTES_MAX;
+
+/// No disk reports more space than this. Tests set it, because health and placement go by the share that is free, and other programs
+/// may have filled most of a developer's disk.
+static CAPACITY_BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
+    std::env::var("EGGS_TEST_DISK_BYTES").ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(u64::MAX)
+});
 
 const SEGMENTS: &str = "segments";
 /// How long a request to erase waits for threads that are moving or writing its blocks.
@@ -289,10 +295,8 @@ impl Store {
         let stat = rfs::fstatvfs(&self.root).map_err(io_error("ask for free space"))?;
         let read_only = self.read_only || stat.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
         let free = if read_only { 0 } else { stat.f_bavail };
-        Ok(Space {
-            capacity_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
-            free_bytes: free.saturating_mul(stat.f_frsize),
-        })
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(*CAPACITY_BYTES_MAX);
+        Ok(Space { capacity_bytes: bytes(stat.f_blocks), free_bytes: bytes(free) })
     }
 
     /// What the disk holds, or held a moment ago. This never waits for the disk, unlike functions that change it.
