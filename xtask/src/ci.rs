@@ -1,6 +1,7 @@
-//! `cargo xtask ci` and `cargo xtask test`.
+//! `cargo xtask ci`: everything that a change must pass.
 
 use std::process::Command;
+use std::time::Instant;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
@@ -8,15 +9,14 @@ use clap::{Args, ValueEnum};
 use crate::docs;
 use crate::features;
 use crate::layers;
+use crate::old;
 use crate::package;
 use crate::programs;
 use crate::steps::{Steps, cargo, cargo_has, run};
+use crate::test::{self, Test};
 
 /// Seeds of the simulation that every change must pass, besides those of its tests.
 const SEEDS: &str = "101..150";
-
-/// Where `tests/` finds the programs.
-const BIN_DIR: &str = "EGGS_BIN_DIR";
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.
 const DENY_OFFLINE: &[&str] = &["deny", "--locked", "check", "bans", "licenses", "sources"];
@@ -30,6 +30,9 @@ pub struct Ci {
     /// Check the advisories too (needs the network)
     #[arg(long)]
     advisories: bool,
+    /// Begin no build of a release's programs after this many minutes; the upgrade from it is then left out, with a warning
+    #[arg(long, value_name = "MINUTES")]
+    old_within: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -43,11 +46,12 @@ enum Step {
     Deny,
     Test,
     Sim,
+    Upgrade,
 }
 
 impl Ci {
     pub fn run(&self) -> Result<()> {
-        let mut steps = Steps::default();
+        let (mut steps, began, mut missing) = (Steps::default(), Instant::now(), Vec::new());
         for &step in Step::value_variants() {
             if self.skip.contains(&step) {
                 continue;
@@ -60,11 +64,34 @@ impl Ci {
                 Step::Docs => steps.step("docs", docs::check),
                 Step::Package => steps.step("package", package::check),
                 Step::Deny => steps.step("deny", || self.deny()),
-                Step::Test => steps.step("test", test),
+                Step::Test => steps.step("test", || Test::default().run()),
                 Step::Sim => steps.step("sim", sim),
+                Step::Upgrade => {
+                    steps.step("old", || self.build_releases(began, &mut missing));
+                    let name = if missing.is_empty() { "upgrade" } else { "upgrade (INCOMPLETE)" };
+                    steps.step(name, || test::upgrades(missing.is_empty()));
+                }
             }
         }
-        steps.finish()
+        let outcome = steps.finish();
+        for (release, why) in missing {
+            eprintln!("\nWARNING: THE UPGRADE FROM {release} DID NOT RUN: {why}");
+        }
+        outcome
+    }
+
+    /// Builds the programs of the releases that are not built yet, or notes why not.
+    fn build_releases(&self, began: Instant, missing: &mut Vec<(String, &str)>) -> Result<()> {
+        for release in old::releases()?.into_iter().filter(|release| !release.is_built()) {
+            if self.old_within.is_some_and(|minutes| began.elapsed().as_secs() / 60 >= minutes) {
+                missing.push((release.name, "no time was left to build its programs"));
+            } else if !release.is_in_clone() {
+                missing.push((release.name, "this clone does not have its commit"));
+            } else {
+                release.build()?;
+            }
+        }
+        Ok(())
     }
 
     fn deny(&self) -> Result<()> {
@@ -79,38 +106,8 @@ fn clippy() -> Command {
     cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])
 }
 
-#[derive(Debug, Args)]
-pub struct Test {}
-
-impl Test {
-    #[expect(clippy::unused_self, reason = "the shape of every command")]
-    pub fn run(&self) -> Result<()> {
-        test()
-    }
-}
-
-/// One build for the programs, the tests and the simulation: built apart they would build their dependencies apart.
-fn build() -> Result<()> {
-    run(cargo(&["build", "--workspace", "--all-targets", "--locked"]))
-}
-
-/// The tests in `tests/` run the programs themselves: those just built, unless `EGGS_BIN_DIR` says otherwise.
-fn test() -> Result<()> {
-    build()?;
-    let mut tests = if cargo_has("nextest") {
-        cargo(&["nextest", "run", "--workspace", "--locked", "--no-fail-fast"])
-    } else {
-        eprintln!("cargo-nextest is not installed: going on with cargo test, which is slower");
-        cargo(&["test", "--workspace", "--locked", "--no-fail-fast"])
-    };
-    if std::env::var_os(BIN_DIR).is_none() {
-        tests.env(BIN_DIR, programs::binary("debug", "")?);
-    }
-    run(tests)
-}
-
 fn sim() -> Result<()> {
-    build()?;
+    test::build()?;
     let mut simulation = Command::new(programs::binary("debug", "eggs-simulation")?);
     simulation.args(["--seeds", SEEDS]);
     run(simulation)

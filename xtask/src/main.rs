@@ -1,6 +1,6 @@
 //! What developers run daily: `cargo xtask ci | test | sim | dev | bench | docs | proto | old`.
 //!
-//! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `ci` and what it
+//! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
 //! checks by itself (`layers`, `features`, `docs`, `package`), `dev`, `proto`, `old`, and `programs`: those behind `sim`
 //! (simulation/) and `bench` (xtask/bench/).
 
@@ -14,6 +14,7 @@ mod package;
 mod programs;
 mod proto;
 mod steps;
+mod test;
 
 use std::process::ExitCode;
 
@@ -28,10 +29,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Everything that must be green before a change goes in: formatting, lints, licences, tests, simulation
+    /// Everything that must be green before a change goes in: formatting, lints, licences, tests, simulation, upgrades
     Ci(ci::Ci),
-    /// Build the binaries and run every test (with cargo-nextest when it is there, with cargo test otherwise)
-    Test(ci::Test),
+    /// Build the programs and run the tests (with cargo-nextest when it is there, with cargo test otherwise)
+    Test(test::Test),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),
     /// Build eggsctl and run a cluster in a directory that is thrown away

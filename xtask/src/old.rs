@@ -1,9 +1,9 @@
-//! `cargo xtask old COMMIT`: the programs of an earlier version beside today's, to upgrade from and to compare with.
+//! `cargo xtask old VERSION`: the programs of an earlier version beside today's, to upgrade from and to compare with.
 //!
 //! ```text
-//! target/old/f7b2a9d/release/eggsctl …    the programs; nothing else stays
-//! target/old/f7b2a9d.build/source/        a git work tree, while they are built
-//! target/old/f7b2a9d.build/target/
+//! target/old/0.2.0/release/eggsctl …    the programs; nothing else stays
+//! target/old/0.2.0.build/source/        its sources, while they are built
+//! target/old/0.2.0.build/target/
 //! ```
 //!
 //! An earlier version has a target directory of its own. Cargo does not tell the crates of two checkouts of one workspace
@@ -14,33 +14,82 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
 use crate::programs::binary;
-use crate::steps::{cargo, root, run};
+use crate::steps::{cargo, git, root, run};
 
 /// Members of the workspace whose programs are tools for developers.
 const TOOLS: [&str; 4] = ["xtask", "eggs-bench", "eggs-simulation", "eggs-tests"];
 
 #[derive(Debug, Args)]
 pub struct Old {
-    /// The version: a commit, tag or branch
-    #[arg(value_name = "COMMIT")]
-    commit: String,
+    /// The version: a release such as 0.2.0, or a commit, tag or branch
+    #[arg(value_name = "VERSION")]
+    version: String,
 }
 
 impl Old {
     pub fn run(&self) -> Result<()> {
-        let commit = resolve(&self.commit)?;
-        let name = git(&["rev-parse", "--short=7", &commit])?;
-        let all = binary("old", "")?;
-        let place = all.join(&name).join("release");
-        if !place.exists() {
-            build(&commit, &all.join(format!("{name}.build")), &place)?;
-        }
-        println!("{}", place.display());
+        let mut releases = releases()?.into_iter();
+        let release = match releases.clone().find(|release| release.name == self.version) {
+            Some(release) => release,
+            None => {
+                let commit = resolve(&self.version)?;
+                let name = git(&["rev-parse", "--short=7", &commit])?;
+                releases
+                    .find(|release| commit.starts_with(&release.commit))
+                    .unwrap_or(Release { name, commit })
+            }
+        };
+        release.build()?;
+        println!("{}", release.folder()?.display());
         Ok(())
+    }
+}
+
+/// An earlier version. One that was not released has its commit as its name.
+#[derive(Debug, Clone)]
+pub struct Release {
+    pub name: String,
+    commit: String,
+}
+
+/// The releases in the table of the changelog, the newest first.
+pub fn releases() -> Result<Vec<Release>> {
+    let changelog = std::fs::read_to_string(root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
+    let releases = changelog.lines().filter_map(|line| {
+        let mut cells = line.strip_prefix('|')?.split('|').map(|cell| cell.trim().to_owned());
+        let (name, commit) = (cells.next()?, cells.next()?);
+        (commit.len() >= 7 && commit.bytes().all(|byte| byte.is_ascii_hexdigit()))
+            .then_some(Release { name, commit })
+    });
+    let releases: Vec<_> = releases.collect();
+    ensure!(!releases.is_empty(), "CHANGELOG.md has no table of releases and their commits");
+    Ok(releases)
+}
+
+impl Release {
+    fn folder(&self) -> Result<PathBuf> {
+        Ok(binary("old", &self.name)?.join("release"))
+    }
+
+    pub fn is_built(&self) -> bool {
+        self.folder().is_ok_and(|folder| folder.exists())
+    }
+
+    /// Whether this clone has its sources. A shallow one may not.
+    pub fn is_in_clone(&self) -> bool {
+        resolve(&self.commit).is_ok()
+    }
+
+    /// Builds its programs, unless they are there.
+    pub fn build(&self) -> Result<()> {
+        if self.is_built() {
+            return Ok(());
+        }
+        build(&resolve(&self.commit)?, &binary("old", &format!("{}.build", self.name))?, &self.folder()?)
     }
 }
 
@@ -56,28 +105,18 @@ fn resolve(commit: &str) -> Result<String> {
     })
 }
 
-/// What git says, without the line's end.
-fn git(arguments: &[&str]) -> Result<String> {
-    let mut git = Command::new("git");
-    let output = git.args(arguments).current_dir(root()).output().context("cannot run git")?;
-    if !output.status.success() {
-        bail!("git {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
 fn build(commit: &str, folder: &Path, place: &Path) -> Result<()> {
     let (source, target) = (folder.join("source"), folder.join("target"));
     std::fs::create_dir_all(folder)?;
-    let [source_text, target_text] = [&source, &target].map(|path| path.to_string_lossy().into_owned());
-    // One that was interrupted goes on.
-    if !source.join("Cargo.toml").exists() {
-        git(&["worktree", "prune"])?;
-        git(&["worktree", "add", "--force", "--detach", &source_text, commit])?;
-    }
+    // One that was interrupted goes on with the dependencies that it has compiled.
+    let archive = folder.join("source.tar");
+    git(&["archive", "--prefix=source/", "--output", &archive.to_string_lossy(), commit])?;
+    let mut unpack = Command::new("tar");
+    unpack.arg("-xmf").arg(archive).current_dir(folder);
+    run(unpack)?;
     let at_source = |arguments: &[&str]| {
         let mut cargo = cargo(arguments);
-        cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target_text);
+        cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
         cargo
     };
     if !target.exists() {
@@ -96,7 +135,6 @@ fn build(commit: &str, folder: &Path, place: &Path) -> Result<()> {
     }
     std::fs::create_dir_all(place.parent().context("a folder above")?)?;
     std::fs::rename(&ready, place)?;
-    git(&["worktree", "remove", "--force", &source_text])?;
     std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))
 }
 

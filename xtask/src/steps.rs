@@ -32,6 +32,16 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
+/// What git says, without the line's end.
+pub fn git(arguments: &[&str]) -> Result<String> {
+    let mut git = Command::new("git");
+    let output = git.args(arguments).current_dir(root()).output().context("cannot run git")?;
+    if !output.status.success() {
+        bail!("git {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
 /// Whether `cargo NAME` exists.
 pub fn cargo_has(name: &str) -> bool {
     let mut command = cargo(&[name, "--version"]);
@@ -81,11 +91,15 @@ impl Steps {
         self.done.push(Done { name, took, error });
     }
 
+    pub fn has_failed(&self) -> bool {
+        self.done.iter().any(|done| done.error.is_some())
+    }
+
     /// Prints what became of each step; an error when one failed.
     pub fn finish(self) -> Result<()> {
         for done in &self.done {
             let word = if done.error.is_some() { "FAILED" } else { "ok" };
-            eprintln!("{:<12} {word:<7} {:>7.1} s", done.name, done.took.as_secs_f64());
+            eprintln!("{:<20} {word:<7} {:>7.1} s", done.name, done.took.as_secs_f64());
         }
         let failed: Vec<&str> = self.done.iter().filter(|d| d.error.is_some()).map(|d| d.name).collect();
         if !failed.is_empty() {
