@@ -41,7 +41,7 @@ enum Command {
     Docs(docs::Docs),
     /// Write the Rust code of the messages after a change in proto/proto/
     Proto,
-    /// Measure a release build of a cluster and print the figures beside their floors
+    /// Measure a release build of a cluster and print the figures
     Bench(programs::Rest),
     /// Build the programs of an earlier version beside today's, and print the folder they are in
     Old(old::Old),

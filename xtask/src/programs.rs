@@ -27,7 +27,7 @@ pub const BENCH: &[&str] = &["eggsctl", "eggs-blockd", "eggs-bench"];
 /// What `bench hosts` runs besides.
 const HOSTS: &[&str] = &["eggs-shuckle", "eggs-shard", "eggs-crossdir"];
 
-/// Load the release build of a cluster and print figures beside their floors.
+/// Load the release build of a cluster and print the figures.
 pub fn bench(rest: &Rest) -> Result<()> {
     let mut build = cargo(&["build", "--release", "--locked"]);
     let hosts: &[&str] = if rest.arguments.iter().any(|word| word == "hosts") { HOSTS } else { &[] };

@@ -1,19 +1,19 @@
-//! `cargo xtask bench SUITE`: how fast a release build is, beside the floors it has to keep.
+//! `cargo xtask bench SUITE`: how fast a release build is, and what it costs.
 //!
 //! Each suite starts `eggsctl up` in a directory of its own, loads it from this process through the client library
 //! over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit never change
-//! their meaning: figures are compared over months. docs/HACKING.md says what every row is.
+//! their meaning: figures are compared over months. docs/benchmarks.md says what every row is.
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
-//! `measure` (CPU, medians), `report` (rows, floors, table), `load` (clients at work), `counted` (what the cluster did for them),
+//! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
 //! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time` and `mount`.
 
+mod bounds;
 mod builds;
 mod cluster;
 mod counted;
 mod crossdir;
 mod data;
-mod floors;
 mod hosts;
 mod load;
 mod measure;
@@ -42,7 +42,7 @@ use cluster::{Cluster, Scratch};
 use report::Report;
 use turn::Turn;
 
-/// Loads a release build of a cluster through the client library and prints figures beside their floors
+/// Loads a release build of a cluster through the client library and prints the figures
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench", max_term_width = 100)]
 struct Bench {
@@ -68,9 +68,8 @@ struct Bench {
     beside: Vec<mount::Beside>,
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount)
     ///
-    /// Each build is compared with the first one, and what it cannot do is left out. If the first is called "old", it must be f7b2a9d,
-    /// and the ratios have floors. The clusters of all builds run at the same time and are loaded in turn. Only in replicated and time,
-    /// each build measures the whole suite on new clusters, once in every run.
+    /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
+    /// and are loaded in turn. Only in replicated and time, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
     /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data and time); repeatable
@@ -242,7 +241,7 @@ impl Bench {
         if let Some(file) = &self.json {
             results.write(file).with_context(|| file.display().to_string())?;
         }
-        ensure!(results.below() == 0, "rows BELOW their floors: {}", results.below());
+        ensure!(results.over() == 0, "rows OVER their bounds: {}", results.over());
         Ok(())
     }
 

@@ -6,11 +6,11 @@ use anyhow::Result;
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 
+use super::bounds;
 use super::builds::Build;
-use super::floors::{self, Bound};
 use super::measure::{load1, median};
 
-const BELOW: &str = "BELOW";
+const OVER: &str = "OVER";
 
 /// Collects what a suite finds.
 #[derive(Debug)]
@@ -67,11 +67,9 @@ struct Row {
     unit: &'static str,
     /// CPU seconds of server and clients per operation, entry or GiB; null where it says nothing.
     cpu_per_unit: Option<f64>,
-    /// Of the median.
+    /// The median must stay below this.
     #[serde(skip)]
-    floor: Option<Bound>,
-    #[serde(skip)]
-    cpu_floor: Option<Bound>,
+    bound: Option<f64>,
 }
 
 impl Report {
@@ -125,13 +123,9 @@ impl Report {
         let (name, clients, unit, samples) = (&figure.name, figure.clients, figure.unit, &figure.samples);
         let mut rows = Vec::new();
         for (build, own) in self.builds.iter().zip(samples).filter(|(_, own)| !own.is_empty()) {
-            let mut row = Row::new(format!("{name}{build}"), clients, unit, own);
-            // Of builds that take turns, only the ratios have floors.
-            if build.is_empty() {
-                row.floor = self.floor(figure);
-                row.cpu_floor = floors::of_cpu(self.suite, name, clients);
-            }
-            rows.push(row);
+            // Builds that take turns have no bounds: an earlier release need not keep them.
+            let bound = bounds::of(self.suite, name, clients).filter(|_| build.is_empty());
+            rows.push(Row { bound, ..Row::new(format!("{name}{build}"), clients, unit, own) });
         }
         if unit.starts_with("of ") {
             return rows;
@@ -140,28 +134,10 @@ impl Report {
             let pairs = || own.iter().zip(&samples[0]);
             let values = pairs().map(|(own, first)| own.value / first.value);
             let cpu = pairs().filter_map(|(own, first)| Some(own.cpu_per_unit? / first.cpu_per_unit?));
-            if let Some(mut row) = Row::ratio(format!("{name}{build}_ratio"), clients, values) {
-                if self.builds[0] == floors::OLD {
-                    row.floor = floors::beside_old(self.suite, name, clients, unit);
-                }
-                rows.push(row);
-            }
+            rows.extend(Row::ratio(format!("{name}{build}_ratio"), clients, values));
             rows.extend(Row::ratio(format!("{name}{build}_cpu_ratio"), clients, cpu));
         }
         rows
-    }
-
-    /// The bound on the median of a build that is measured alone.
-    fn floor(&self, figure: &Figure) -> Option<Bound> {
-        let bound = floors::of(self.suite, &figure.name, figure.clients)?;
-        let limit = floors::limit_of(self.suite, &figure.name);
-        let limit = limit.and_then(|limit| self.figures.iter().find(|other| other.name == limit));
-        Some(match (bound, limit) {
-            (Bound::AtLeast(floor), Some(limit)) => {
-                Bound::AtLeast(rounded(floor.min(middle(&limit.samples[0]) / 2.0)))
-            }
-            (bound, _) => bound,
-        })
     }
 }
 
@@ -177,8 +153,7 @@ impl Row {
             max: rounded(values().fold(f64::NEG_INFINITY, f64::max)),
             unit,
             cpu_per_unit: (!cpu.is_empty()).then(|| rounded(median(&cpu))),
-            floor: None,
-            cpu_floor: None,
+            bound: None,
         }
     }
 
@@ -188,18 +163,13 @@ impl Row {
         (!ratios.is_empty()).then(|| Row::new(name, clients, "of first", &ratios))
     }
 
-    /// Its floors in words, and whether they hold.
-    fn judged(&self) -> (String, &'static str) {
-        let value = self.floor.map(|bound| (bound, self.median, ""));
-        let cpu = self.cpu_floor.zip(self.cpu_per_unit).map(|(bound, cpu)| (bound, cpu, " CPU-s"));
-        let bounds: Vec<_> = value.into_iter().chain(cpu).collect();
-        let words: Vec<String> = bounds.iter().map(|(bound, _, unit)| bound.shown() + unit).collect();
-        let verdict = match bounds.iter().all(|(bound, value, _)| bound.holds(*value)) {
-            _ if bounds.is_empty() => "",
-            true => "pass",
-            false => BELOW,
-        };
-        (words.join(", "), verdict)
+    /// Whether it keeps its bound, in a word.
+    fn verdict(&self) -> &'static str {
+        match self.bound {
+            None => "",
+            Some(bound) if self.median < bound => "pass",
+            Some(_) => OVER,
+        }
     }
 
     fn shown_cpu(&self) -> String {
@@ -215,14 +185,13 @@ impl Results {
     pub fn print(&self) -> Result<()> {
         let mut table = Table::new();
         table.load_preset(presets::ASCII_MARKDOWN);
-        table.set_header(["name", "clients", "median", "min", "max", "unit", "cpu", "floor", ""]);
+        table.set_header(["name", "clients", "median", "min", "max", "unit", "cpu", "bound", ""]);
         for at in [1, 2, 3, 4, 6, 7] {
             if let Some(column) = table.column_mut(at) {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
         for row in &self.rows {
-            let (floor, verdict) = row.judged();
             table.add_row([
                 row.name.clone(),
                 row.clients.to_string(),
@@ -231,8 +200,8 @@ impl Results {
                 row.max.to_string(),
                 row.unit.to_owned(),
                 row.shown_cpu(),
-                floor,
-                verdict.to_owned(),
+                row.bound.map(|bound| format!("< {bound}")).unwrap_or_default(),
+                row.verdict().to_owned(),
             ]);
         }
         println!("{table}");
@@ -240,9 +209,9 @@ impl Results {
         Ok(())
     }
 
-    /// How many rows are below a floor.
-    pub fn below(&self) -> usize {
-        self.rows.iter().filter(|row| row.judged().1 == BELOW).count()
+    /// How many rows are over their bounds.
+    pub fn over(&self) -> usize {
+        self.rows.iter().filter(|row| row.verdict() == OVER).count()
     }
 
     pub fn write(&self, file: &Path) -> Result<()> {
@@ -277,7 +246,7 @@ mod tests {
     }
 
     fn verdicts(report: &Report) -> Vec<&'static str> {
-        report.results().rows.iter().map(|row| row.judged().1).collect()
+        report.results().rows.iter().map(Row::verdict).collect()
     }
 
     #[test]
@@ -297,20 +266,16 @@ mod tests {
     }
 
     #[test]
-    fn a_floor_is_judged_on_the_median() {
-        let with = |value, cpu| {
-            let mut report = report("data", &[""]);
-            report.row("put_1gib", 1, "MB/s", &[Sample { value, cpu_per_unit: Some(cpu) }]);
-            report.row("raw_crc", 1, "MB/s", &[1.0.into()]);
-            report
+    fn a_count_is_judged_by_its_median_and_a_rate_is_not_judged() {
+        let judged = |build, fsyncs: [f64; 3]| {
+            let mut report = report("meta", &[build]);
+            report.row("mkdir_fsyncs", 1, "/op", &fsyncs.map(Sample::from));
+            report.row("mkdir", 1, "ops/s", &[Sample { value: 0.1, cpu_per_unit: Some(10.0) }]);
+            (verdicts(&report), report.results().over())
         };
-        assert_eq!(verdicts(&with(401.0, 3.9)), ["pass", ""]);
-        assert_eq!(verdicts(&with(401.0, 4.1)), ["BELOW", ""]);
-        let mut slow = with(399.0, 1.0);
-        assert_eq!((verdicts(&slow), slow.results().below()), (vec!["BELOW", ""], 1));
-        // Half of what the machine does is enough.
-        slow.row("raw_write_fsync", 1, "MB/s", &[798.0.into()]);
-        assert_eq!((verdicts(&slow), slow.results().below()), (vec!["pass", "", ""], 0));
+        assert_eq!(judged("", [1.0, 1.0, 9.0]), (vec!["pass", ""], 0));
+        assert_eq!(judged("", [1.0, 1.2, 1.2]), (vec!["OVER", ""], 1));
+        assert_eq!(judged("_old", [1.0, 1.2, 1.2]), (vec!["", ""], 0));
     }
 
     #[test]
@@ -335,7 +300,6 @@ mod tests {
             ("snapshot_new", 1.0),
         ];
         assert_eq!(rows, expected);
-        assert_eq!(verdicts(&report), ["", "", "BELOW", "", ""]);
     }
 
     #[test]

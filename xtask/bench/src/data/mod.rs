@@ -46,7 +46,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let random = random_bytes();
     // The machine is the same for all builds.
     if !setup.takes_turns {
-        // The floors of these rows depend on what the machine can do.
+        // These rows are read beside what the machine itself can do.
         if setup.wants_any(&["put_1gib", "get_1gib"]) {
             raw::rows(setup, report, &random)?;
         }

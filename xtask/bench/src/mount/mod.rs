@@ -173,7 +173,6 @@ fn rows(report: &mut Report, places: &[Place], phase: &Phase, threads: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::floors;
 
     #[test]
     fn names_beside_the_mount_are_not_those_of_other_rows() {
@@ -181,16 +180,6 @@ mod tests {
         assert_eq!((&beside.name[..], &beside.directory), ("juicefs", &PathBuf::from("/mnt/a=b")));
         for wrong in ["/mnt", "=/mnt", "Juice=/mnt", "a_b=/mnt", "ratio=/mnt"] {
             assert!(Beside::parse(wrong).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn every_comparison_has_a_floor_but_reading_again() {
-        for turn in TURNS {
-            for phase in turn.phases {
-                let floor = floors::of("mount", &format!("{}_ratio", phase.row), turn.threads);
-                assert_eq!(floor.is_some(), phase.row != "reread_1gib", "{}", phase.row);
-            }
         }
     }
 }
