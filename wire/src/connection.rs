@@ -247,15 +247,30 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let _first = TcpStream::connect(address).await.unwrap();
         let channel = connect(&address.to_string(), &PURPOSE, None).unwrap();
-        let (began, mut requests) = (Instant::now(), JoinSet::new());
+        let mut requests = JoinSet::new();
         for _ in 0..16 {
             requests.spawn(channel.clone().oneshot(Request::new(Body::empty())));
         }
-        while let Some(answer) = requests.join_next().await {
-            assert!(answer.unwrap().is_err());
+        let errors = requests.join_all().await.into_iter().map(|answer| format!("{:?}", answer.unwrap_err()));
+        let tries = errors.filter(|error| !error.contains("no answer to an attempt to connect")).count();
+        assert!((1..8).contains(&tries), "{tries} requests have waited for a try of their own");
+    }
+
+    #[tokio::test]
+    async fn the_first_request_after_a_host_is_back_connects() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let channel = connect(&socket.local_addr().unwrap().to_string(), &PURPOSE, None).unwrap();
+        let request = || channel.clone().oneshot(Request::new(Body::empty()));
+        for _ in 0..10 {
+            assert!(request().await.is_err());
         }
-        // One after another, they would take 16 s.
-        assert!(began.elapsed() < 8 * CONNECT_TIMEOUT, "{:?}", began.elapsed());
+        let listener = socket.listen(1).unwrap();
+        tokio::select! {
+            biased;
+            accepted = listener.accept() => drop(accepted.unwrap()),
+            answer = request() => panic!("it did not connect: {answer:?}"),
+        }
     }
 
     #[tokio::test]

@@ -1,9 +1,9 @@
-//! How the library finds leaders: against servers that speak the real protocol and do what a test says.
+//! How the library finds leaders: against servers that speak the real protocol and do what a test says. How long a search
+//! takes is tested in `eggs-wire-core`, on a virtual clock.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use eggs_client::{Client, ClientError, ClusterSecret, ListOptions, Options, Refusal, UserRole};
@@ -15,7 +15,7 @@ use eggs_proto::pb::{registry_reply, registry_request, shard_reply, shard_reques
 use eggs_proto::{
     GroupId, InodeId, InodeType, RegistryError, ServiceError as _, ShardError, ShardId, StoreId, Time, pb,
 };
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
@@ -24,36 +24,10 @@ const CLUSTER: [u8; 16] = [7; 16];
 const SECRET: [u8; 32] = [9; 32];
 const SHARD: u32 = 1;
 
-/// Time that this process was given: a shared machine stands still now and then, and what the client cannot help is
-/// not counted against it.
-struct Awake(u64);
-
-/// Milliseconds, each tick counted as at most [`TICK`] late.
-static AWAKE: LazyLock<Arc<AtomicU64>> = LazyLock::new(|| {
-    let awake = Arc::new(AtomicU64::new(0));
-    let counted = awake.clone();
-    std::thread::spawn(move || {
-        let (mut looked, mut total) = (Instant::now(), Duration::ZERO);
-        loop {
-            std::thread::sleep(TICK);
-            total += looked.elapsed().min(2 * TICK);
-            looked = Instant::now();
-            counted.store(total.as_millis() as u64, Ordering::Relaxed);
-        }
-    });
-    awake
-});
-const TICK: Duration = Duration::from_millis(5);
-
-impl Awake {
-    fn now() -> Awake {
-        Awake(AWAKE.load(Ordering::Relaxed))
-    }
-
-    fn elapsed(&self) -> Duration {
-        Duration::from_millis(AWAKE.load(Ordering::Relaxed) - self.0)
-    }
-}
+/// Ends a test that hangs. It is shorter than the client's default timeout, so that a client which ignores its own is caught.
+const PATIENCE: Duration = Duration::from_secs(25);
+/// No test waits this out.
+const NEVER: Duration = Duration::from_secs(3600);
 
 /// What a host does with requests to shards.
 #[derive(Debug, Clone, PartialEq)]
@@ -110,6 +84,18 @@ impl World {
 
     fn asked(&self) -> Vec<String> {
         self.asked.lock().unwrap().drain(..).map(|(address, ..)| address).collect()
+    }
+
+    /// Waits until shards have got `count` more requests.
+    async fn until_asked(&self, count: usize) {
+        let asked = || self.asked.lock().unwrap().len();
+        let wanted = asked() + count;
+        soon(async {
+            while asked() < wanted {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        })
+        .await;
     }
 }
 
@@ -249,7 +235,8 @@ impl RegistryService for FakeHost {
 struct Server(Option<Runtime>);
 
 impl Server {
-    fn start(host: FakeHost, listener: std::net::TcpListener) -> Server {
+    fn start(host: FakeHost) -> Server {
+        let listener = std::net::TcpListener::bind(&host.address).unwrap();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -266,10 +253,18 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
+        // Dropping a runtime waits for its end, which a thread of another runtime must not do.
+        let runtime = self.0.take();
+        std::thread::spawn(move || drop(runtime)).join().unwrap();
     }
+}
+
+/// A free address that stays ours until the process ends, also while nothing listens there.
+fn reserved() -> SocketAddr {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket.local_addr().unwrap()
 }
 
 /// Three hosts, each with shuckle and shards, and their servers.
@@ -284,11 +279,10 @@ impl Cluster {
         let world = Arc::new(World::default());
         let (mut addresses, mut servers) = (Vec::new(), Vec::new());
         for _ in 0..3 {
-            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let address = listener.local_addr().unwrap().to_string();
+            let address = reserved().to_string();
             let host = FakeHost { address: address.clone(), world: world.clone() };
             addresses.push(address);
-            servers.push(Some(Server::start(host, listener)));
+            servers.push(Some(Server::start(host)));
         }
         let cluster = Cluster { world, addresses, servers };
         cluster.map_says(Some(0));
@@ -334,13 +328,14 @@ impl Cluster {
         Manner::Names(Some(self.addresses[n].clone()))
     }
 
-    async fn client(&self, timeout: Duration) -> Client {
-        Client::connect(self.options(timeout)).await.unwrap()
+    async fn client(&self) -> Client {
+        connect(self.options()).await
     }
 
-    fn options(&self, timeout: Duration) -> Options {
+    /// With these, the client never gives up and never takes a slow host for a silent one.
+    fn options(&self) -> Options {
         let secret = Some(ClusterSecret::new(SECRET.to_vec()));
-        Options { timeout, secret, ..Options::new(self.addresses[0].clone()) }
+        Options { timeout: NEVER, another_after: NEVER, secret, ..Options::new(self.addresses[0].clone()) }
     }
 
     fn kill(&mut self, n: usize) {
@@ -349,16 +344,8 @@ impl Cluster {
 
     /// It is there again, at the same address.
     fn restart(&mut self, n: usize) {
-        let address: SocketAddr = self.addresses[n].parse().unwrap();
-        let patience = Instant::now();
-        let listener = loop {
-            match std::net::TcpListener::bind(address) {
-                Ok(listener) => break listener,
-                Err(error) => assert!(patience.elapsed() < second(5), "{error}"),
-            }
-        };
         let host = FakeHost { address: self.addresses[n].clone(), world: self.world.clone() };
-        self.servers[n] = Some(Server::start(host, listener));
+        self.servers[n] = Some(Server::start(host));
     }
 }
 
@@ -366,19 +353,40 @@ fn second(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, work).await.expect("it hangs")
+}
+
+/// Repeats a call until it is answered: a short timeout, which a test needs later, may pass on a busy machine.
+async fn answered<T>(call: impl AsyncFn() -> eggs_client::Result<T>) -> T {
+    soon(async {
+        loop {
+            match call().await {
+                Err(error) if error.is_unreachable() => {}
+                answer => return answer.unwrap(),
+            }
+        }
+    })
+    .await
+}
+
+async fn connect(options: Options) -> Client {
+    answered(async || Client::connect(options.clone()).await).await
+}
+
 async fn stat(client: &Client) -> eggs_client::Result<()> {
-    client.stat_inode(InodeId::ROOT).await.map(drop)
+    soon(client.stat_inode(InodeId::ROOT)).await.map(drop)
 }
 
 async fn write(client: &Client) -> eggs_client::Result<()> {
-    client.set_attributes_inode(InodeId::ROOT, Default::default()).await
+    soon(client.set_attributes_inode(InodeId::ROOT, Default::default())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hints_are_followed_and_remembered() {
     let cluster = Cluster::start();
     cluster.manners([cluster.names(2), cluster.names(2), Manner::Leads]);
-    let client = cluster.client(second(10)).await;
+    let client = cluster.client().await;
     stat(&client).await.unwrap();
     assert_eq!(cluster.world.asked(), [cluster.addresses[0].clone(), cluster.addresses[2].clone()]);
     stat(&client).await.unwrap();
@@ -387,55 +395,50 @@ async fn hints_are_followed_and_remembered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_costs_an_election() {
+async fn a_write_outlasts_a_killed_leader_and_an_election() {
     let mut cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
-    let client = cluster.client(second(20)).await;
+    let client = cluster.client().await;
     write(&client).await.unwrap();
     cluster.kill(0);
-    let election = Duration::from_millis(700);
-    let world = cluster.world.clone();
-    let (second_host, third_host) = (cluster.addresses[1].clone(), cluster.addresses[2].clone());
-    let voting = tokio::spawn(async move {
-        tokio::time::sleep(election / 2).await;
-        world.set(&second_host, Manner::Names(None));
-        tokio::time::sleep(election / 2).await;
-        world.set(&third_host, Manner::Leads);
-        world.set(&second_host, Manner::Names(Some(third_host)));
-    });
-    let (started, awake) = (Instant::now(), Awake::now());
-    write(&client).await.unwrap();
-    let (took, awake) = (started.elapsed(), awake.elapsed());
-    voting.await.unwrap();
-    assert!(took >= election && awake < election + second(1), "{took:?}, awake {awake:?}");
-    assert!(cluster.world.asked().len() < 100, "the others are asked now and then, not all the time");
+    let election = async {
+        cluster.world.until_asked(4).await;
+        cluster.manners([Manner::Leads, Manner::Names(None), cluster.names(0)]);
+        cluster.world.until_asked(4).await;
+        cluster.manners([Manner::Leads, cluster.names(2), Manner::Leads]);
+    };
+    tokio::join!(write(&client), election).0.unwrap();
+    assert_eq!(cluster.world.done.lock().unwrap().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_leader_does_not_eat_the_deadline() {
     let cluster = Cluster::start();
     cluster.manners([Manner::DoesAndIsSilent, Manner::Leads, cluster.names(1)]);
-    let client = cluster.client(second(20)).await;
-    let started = Awake::now();
+    let client =
+        connect(Options { another_after: Options::default().another_after, ..cluster.options() }).await;
     write(&client).await.unwrap();
-    assert!(started.elapsed() < second(3), "{:?}", started.elapsed());
     // The same call twice: same session, same sequence (CL-10).
     let asked = cluster.world.asked.lock().unwrap().clone();
     let ids: Vec<(u64, u64)> = asked.iter().map(|(_, session, sequence)| (*session, *sequence)).collect();
     assert!(ids.len() >= 2 && ids.iter().all(|&id| id == ids[0] && id.0 != 0 && id.1 == 1), "{asked:?}");
     assert_eq!(cluster.world.done.lock().unwrap().len(), 1);
     // And the next one goes on with the next sequence, to the one that answered.
-    cluster.world.asked();
     write(&client).await.unwrap();
     let asked = cluster.world.asked.lock().unwrap().clone();
-    assert_eq!(asked, [(cluster.addresses[1].clone(), ids[0].0, 2)]);
+    let next = asked.iter().find(|(.., sequence)| *sequence != 1);
+    assert_eq!(next, Some(&(cluster.addresses[1].clone(), ids[0].0, 2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_leader_is_waited_for() {
     let cluster = Cluster::start();
     cluster.manners([Manner::Silent, cluster.names(0), cluster.names(0)]);
-    let client = cluster.client(Duration::from_millis(2500)).await;
+    let client = connect(Options {
+        timeout: Duration::from_millis(2500),
+        ..Options::new(cluster.addresses[0].clone())
+    })
+    .await;
     let error = stat(&client).await.unwrap_err();
     assert!(error.is_unreachable());
     let asked = cluster.world.asked();
@@ -450,13 +453,16 @@ async fn a_slow_leader_is_waited_for() {
 async fn a_lost_quorum_names_the_shard_the_hosts_and_what_each_said() {
     let mut cluster = Cluster::start();
     cluster.manners([Manner::Leads, Manner::Names(None), Manner::Names(None)]);
-    let client = cluster.client(second(2)).await;
+    let client = connect(Options { timeout: second(2), ..cluster.options() }).await;
     cluster.kill(0);
     cluster.kill(2);
-    let (started, awake) = (Instant::now(), Awake::now());
+    let started = Instant::now();
     let error = write(&client).await.unwrap_err();
-    let (took, awake) = (started.elapsed(), awake.elapsed());
-    assert!(took >= second(2) && awake < second(3), "{took:?}, awake {awake:?}");
+    let took = started.elapsed();
+    assert!(
+        cluster.world.asked().len() < 50,
+        "the host that is left is asked now and then, not all the time"
+    );
     let words = error.to_string();
     assert!(matches!(error, ClientError::Unreachable { .. }), "{words}");
     for part in ["shard 1", "host-0 at", "host-1 at", "host-2 at", "does not lead", "refused"] {
@@ -467,34 +473,16 @@ async fn a_lost_quorum_names_the_shard_the_hosts_and_what_each_said() {
     assert!((2.0..took.as_secs_f64() + 0.1).contains(&gave_up), "{took:?}: {words}");
 }
 
-/// The last request of many is always cut off: what the ones before it were told is what people need.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
-    let cluster = Cluster::start();
-    cluster.manners([Manner::Names(None), Manner::Names(None), Manner::Names(None)]);
-    let client = cluster.client(second(2)).await;
-    let (world, addresses) = (cluster.world.clone(), cluster.addresses.clone());
-    let later = tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_millis(1600)).await;
-        addresses.iter().for_each(|address| world.set(address, Manner::Silent));
-    });
-    let words = write(&client).await.unwrap_err().to_string();
-    later.await.unwrap();
-    assert!(words.matches("does not lead").count() == 3 && !words.contains("no answer"), "{words}");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_is_asked_again_and_refusals_are_answers() {
     let cluster = Cluster::start();
     cluster.manners([Manner::Busy, cluster.names(0), cluster.names(0)]);
-    let client = cluster.client(second(10)).await;
-    let (world, address) = (cluster.world.clone(), cluster.addresses[0].clone());
-    let later = tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        world.set(&address, Manner::Leads);
-    });
-    stat(&client).await.unwrap();
-    later.await.unwrap();
+    let client = cluster.client().await;
+    let later = async {
+        cluster.world.until_asked(3).await;
+        cluster.world.set(&cluster.addresses[0], Manner::Leads);
+    };
+    tokio::join!(stat(&client), later).0.unwrap();
     let error = client.read_link_inode(InodeId(InodeId::ROOT.0 | 2 << 61 | 1)).await.unwrap_err();
     assert_eq!(error.refusal(), Some(Refusal::Invalid), "{error}");
 }
@@ -504,7 +492,7 @@ async fn the_past_is_read_from_any_replica() {
     let cluster = Cluster::start();
     let follows = || Manner::Follows(cluster.addresses[0].clone());
     cluster.manners([Manner::Leads, follows(), follows()]);
-    let client = cluster.client(second(10)).await;
+    let client = cluster.client().await;
     let past = ListOptions { at: Time(1), ..ListOptions::default() };
     for _ in 0..9 {
         client.list_inode(InodeId::ROOT, past.clone()).all().await.unwrap();
@@ -531,30 +519,26 @@ async fn any_shuckle_will_do_and_without_one_the_map_at_hand() {
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
     *cluster.world.shuckle_leader.lock().unwrap() = Some(cluster.addresses[2].clone());
     // The first address is nobody's; the second sends on to one that was not listed.
-    let nobody = {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
-    let shuckle = vec![nobody, cluster.addresses[1].clone()];
-    let client = Client::connect(Options { shuckle, ..cluster.options(second(5)) }).await.unwrap();
+    let shuckle = vec![reserved().to_string(), cluster.addresses[1].clone()];
+    let options = Options { shuckle, ..cluster.options() };
+    let client = connect(options.clone()).await;
+    let impatient = connect(Options { timeout: second(2), ..options }).await;
     assert_eq!(client.stores().await.unwrap().len(), 6);
     // The listed ones are gone: those of the map are asked.
     cluster.kill(1);
     *cluster.world.shuckle_leader.lock().unwrap() = None;
-    assert_eq!(client.groups().await.unwrap().len(), 1);
+    assert_eq!(soon(client.groups()).await.unwrap().len(), 1);
     *cluster.world.shuckle_away.lock().unwrap() = true;
     cluster.manners([cluster.names(2), Manner::Leads, Manner::Leads]);
-    let started = Awake::now();
     stat(&client).await.unwrap();
-    assert!(started.elapsed() < second(1), "{:?}", started.elapsed());
-    let error = client.groups().await.unwrap_err();
+    let error = impatient.groups().await.unwrap_err();
     assert!(error.is_unreachable() && error.to_string().contains("away"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
     let cluster = Cluster::start();
-    let client = cluster.client(second(5)).await;
+    let client = cluster.client().await;
     let (group, wanted) = (GroupId(1), [StoreId(11), StoreId(12)]);
     client.set_replicas(group, &wanted, Some(StoreId(12)), true).await.unwrap();
     client.drain_host("host-0", false).await.unwrap();
@@ -563,7 +547,7 @@ async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
     let expected = pb::SetReplicas { group: 1, wanted: vec![11, 12], preferred: 12, force: true };
     assert_eq!(admin[0].1, registry_request::Op::SetReplicas(expected));
     assert!(!format!("{:?}", client.options()).contains("9, 9"), "{:?}", client.options());
-    let without = Client::connect(Options { secret: None, ..cluster.options(second(5)) }).await.unwrap();
+    let without = Client::connect(Options { secret: None, ..cluster.options() }).await.unwrap();
     let error = without.drain_host("host-0", true).await.unwrap_err();
     assert_eq!(error.refusal(), Some(Refusal::PermissionDenied), "{error}");
 }
@@ -573,7 +557,7 @@ async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
 async fn a_client_that_can_show_more_is_not_refused() {
     let cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
-    let with_secret = cluster.client(second(5)).await;
+    let with_secret = cluster.client().await;
     let ann = with_secret.add_user("ann", UserRole::Reader).await.unwrap();
     let bob = with_secret.add_user("bob", UserRole::Reader).await.unwrap();
     assert_eq!(ann.addresses, cluster.addresses);
@@ -581,7 +565,7 @@ async fn a_client_that_can_show_more_is_not_refused() {
     let only_good = |pass: &str| *cluster.world.pass.lock().unwrap() = Some(pass.to_owned());
     only_good("first");
     stat(&with_secret).await.unwrap();
-    let options = Options { timeout: second(5), ..Options::default() };
+    let options = Options { timeout: NEVER, ..Options::default() };
     let client = Client::connect_as(options.clone(), ann).await.unwrap();
     assert_eq!(client.role(), Some(UserRole::Reader));
     stat(&client).await.unwrap();
@@ -590,16 +574,15 @@ async fn a_client_that_can_show_more_is_not_refused() {
     only_good("third");
     assert_eq!(client.groups().await.unwrap().len(), 1);
 
-    let started = Awake::now();
-    let without = Client::connect(Options { secret: None, ..cluster.options(second(5)) }).await;
+    // Strangers are refused without a wait for their timeout.
+    let without = soon(Client::connect(Options { secret: None, ..cluster.options() })).await;
     for (refused, advice) in
-        [(Client::connect_as(options, bob).await, "the login of bob"), (without, "`eggsctl login`")]
+        [(soon(Client::connect_as(options, bob)).await, "the login of bob"), (without, "`eggsctl login`")]
     {
         let error = refused.unwrap_err();
         assert_eq!(error.refusal(), Some(Refusal::PermissionDenied), "{error}");
         assert!(error.to_string().contains(advice), "{error}");
     }
-    assert!(started.elapsed() < second(1), "strangers are refused at once: {:?}", started.elapsed());
 }
 
 /// The client does not go on without a pass.
@@ -607,12 +590,12 @@ async fn a_client_that_can_show_more_is_not_refused() {
 async fn a_client_whose_pass_cannot_be_renewed_says_so() {
     let cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
-    let ann = cluster.client(second(5)).await.add_user("ann", UserRole::Reader).await.unwrap();
+    let ann = cluster.client().await.add_user("ann", UserRole::Reader).await.unwrap();
     let only_good = |pass: &str| *cluster.world.pass.lock().unwrap() = Some(pass.to_owned());
     only_good("first");
     let options = Options { timeout: second(1), ..Options::default() };
-    let client = Client::connect_as(options, ann).await.unwrap();
-    stat(&client).await.unwrap();
+    let client = answered(async || Client::connect_as(options.clone(), ann.clone()).await).await;
+    answered(async || stat(&client).await).await;
     *cluster.world.shuckle_away.lock().unwrap() = true;
     only_good("second");
     let error = stat(&client).await.unwrap_err();
@@ -622,39 +605,36 @@ async fn a_client_whose_pass_cannot_be_renewed_says_so() {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_ends_when_it_is_so_or_time_is_up() {
     let cluster = Cluster::start();
-    let client = cluster.client(second(5)).await;
+    let client = cluster.client().await;
     let led = |map: &pb::ClusterMapReply| map.groups[0].alive.then_some(map.groups[0].leader);
     cluster.map_says(None);
     let started = Instant::now();
-    assert_eq!(client.wait_for(Duration::from_millis(500), led).await.unwrap(), None);
+    assert_eq!(answered(async || client.wait_for(Duration::from_millis(500), led).await).await, None);
     assert!(started.elapsed() >= Duration::from_millis(500));
-    let waiting = tokio::spawn({
-        let client = client.clone();
-        async move { client.wait_for(second(10), led).await }
-    });
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    cluster.map_says(Some(1));
-    assert_eq!(waiting.await.unwrap().unwrap(), Some(12));
+    let elected_after_the_look = |map: &pb::ClusterMapReply| {
+        cluster.map_says(Some(1));
+        led(map)
+    };
+    assert_eq!(soon(client.wait_for(NEVER, elected_after_the_look)).await.unwrap(), Some(12));
 }
 
 /// A host that was cut off and is back.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_is_back_is_used_within_a_second() {
+async fn a_host_that_is_back_is_used_again() {
     let mut cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
-    let client = cluster.client(second(20)).await;
+    let client = cluster.client().await;
     stat(&client).await.unwrap();
     cluster.kill(0);
     let asking = tokio::spawn({
         let client = client.clone();
         async move { stat(&client).await }
     });
-    tokio::time::sleep(second(2)).await;
+    // After this many requests to the others, the client's pauses are at their longest.
+    cluster.world.until_asked(16).await;
     assert!(!asking.is_finished());
     cluster.restart(0);
-    let back = Awake::now();
     asking.await.unwrap().unwrap();
-    assert!(back.elapsed() < second(1), "{:?}", back.elapsed());
 }
 
 /// A leader of an earlier version would exchange the names whatever they lead to.
@@ -662,7 +642,8 @@ async fn a_host_that_is_back_is_used_within_a_second() {
 async fn conditions_wait_until_all_hosts_are_upgraded() {
     let cluster = Cluster::start();
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
-    let client = cluster.client(second(5)).await;
+    // It waits this long for the upgrade.
+    let client = connect(Options { timeout: second(5), ..cluster.options() }).await;
     let expected = (file(1), file(2));
     let upgrade = |host: &str| {
         let mut map = cluster.world.map.lock().unwrap();
@@ -683,7 +664,7 @@ async fn conditions_wait_until_all_hosts_are_upgraded() {
 async fn two_paths_are_looked_up_with_one_request() {
     let cluster = Cluster::start();
     cluster.world.map.lock().unwrap().stores.iter_mut().for_each(|store| store.level = LEVEL_PAST);
-    let client = cluster.client(second(5)).await;
+    let client = cluster.client().await;
     for (manner, requests) in [(Manner::Leads, 2), (Manner::LeadsAsBefore, 3)] {
         cluster.manners([manner.clone(), cluster.names(0), cluster.names(0)]);
         // Each path leads to its own inode.

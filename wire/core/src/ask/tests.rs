@@ -8,6 +8,7 @@ use std::task::{Context, Waker};
 use eggs_proto::GroupId;
 
 use super::*;
+use crate::retry::PAUSE_MAX;
 use crate::search::STRANGERS_MAX;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -26,6 +27,10 @@ enum Reply {
     /// It does not lead, and names this leader.
     Names(Option<&'static str>),
     Silent,
+    /// It knows of no leader, and is silent from this instant on.
+    SilentFrom(Duration),
+    /// It cannot be reached before this instant.
+    BackAt(Duration, u32),
     /// It refuses this request, as every replica would.
     Denies,
     /// It refuses all requests, as a replica of another cluster does.
@@ -109,9 +114,12 @@ async fn attempt(world: Rc<World>, address: Arc<str>) -> Outcome<u32> {
         Some(Reply::LeadsFrom(..)) => Outcome::Elsewhere(None, "not me".to_owned()),
         Some(Reply::Names(leader)) => Outcome::Elsewhere(leader.map(str::to_owned), "not me".to_owned()),
         Some(Reply::Silent) => std::future::pending().await,
+        Some(Reply::SilentFrom(at)) if world.now.get() >= at => std::future::pending().await,
+        Some(Reply::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
+        Some(Reply::BackAt(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(Reply::Denies) => Outcome::Refused(1),
         Some(Reply::Refuses) => Outcome::Hopeless(0, "nonsense".to_owned()),
-        None => Outcome::Gone("unreachable".to_owned()),
+        Some(Reply::BackAt(..)) | None => Outcome::Gone("unreachable".to_owned()),
     }
 }
 
@@ -166,6 +174,28 @@ fn a_busy_leader_is_asked_again_after_pauses() {
     assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 7);
     assert!(world.now.get() < 2 * LONG_SILENCE, "{:?}", world.now.get());
     assert!(asked(&world).len() < 30);
+}
+
+#[test]
+fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
+    let (at, never) = (5 * LONG_SILENCE, Duration::MAX);
+    for (back_at, elected_at) in [(at, never), (never, at)] {
+        let world = world(&[
+            ("a:1", Reply::BackAt(back_at, 7)),
+            ("b:1", Reply::Names(Some("a:1"))),
+            ("c:1", Reply::LeadsFrom(elected_at, 7)),
+        ]);
+        assert_eq!(run(&world, 2 * at).unwrap(), 7);
+        assert!(world.now.get() < at + PAUSE_MAX, "{:?}", world.now.get());
+        assert!(asked(&world).len() < 150, "the replicas are asked now and then, not all the time");
+    }
+}
+
+/// The last request of many is always cut off. The answers to the ones before it are what people need.
+#[test]
+fn a_silence_that_just_began_says_less_than_the_answers_before_it() {
+    let world = world(&[("a:1", Reply::SilentFrom(LONG_SILENCE + LONG_SILENCE / 2))]);
+    assert_eq!(run(&world, 2 * LONG_SILENCE).unwrap_err().why().unwrap(), "a:1: not me");
 }
 
 #[test]
