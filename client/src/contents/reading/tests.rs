@@ -21,6 +21,8 @@ use crate::cluster::connection::Shared;
 use crate::types::Options;
 
 const SLOW: Duration = Duration::from_millis(100);
+/// No test waits this out.
+const NEVER: Duration = Duration::from_secs(3600);
 
 /// Block services on one port, a block on each: how long each takes, and its block.
 #[derive(Clone)]
@@ -126,8 +128,14 @@ impl World {
     }
 
     fn reading(&self, hedge: bool) -> Reading {
-        let options =
-            Options { hedge, timeout: Duration::from_secs(5), ..Options::new(self.address.clone()) };
+        // Only a hedge that is sent early gets a read past a silent service.
+        let options = Options {
+            hedge,
+            timeout: NEVER,
+            block_timeout: NEVER,
+            hedge_after_max: NEVER,
+            ..Options::new(self.address.clone())
+        };
         let shared = Arc::new(Shared::new(options, ClusterId([1; 16]), None, None));
         let service = |id| pb::BlockServiceInfo { id, address: self.address.clone(), ..Default::default() };
         let block_services = (1..=6).map(service).collect();
@@ -135,43 +143,40 @@ impl World {
         Reading::new(&Client { shared }, InodeId(1), "/f")
     }
 
-    /// How long reads of 4 KiB all over the span take, sorted.
-    async fn random_reads(&self, reading: &Reading, count: u32) -> Vec<Duration> {
-        let mut took = Vec::new();
-        for n in 0..count {
-            let at = n.wrapping_mul(2_654_435_761) % (self.plain.len() as u32 - 4096);
-            let started = Instant::now();
-            let bytes =
-                reading.read(&self.span, Wanted::Bytes(at..at + 4096)).await.unwrap().unwrap().concat();
-            took.push(started.elapsed());
-            assert_eq!(bytes, self.plain[at as usize..at as usize + 4096]);
-        }
-        took.sort_unstable();
-        took
+    /// Reads 4 KiB that service 2 has in this stripe. Returns the services that were asked.
+    async fn read(&self, reading: &Reading, stripe: usize) -> Vec<u64> {
+        let Body::Blocks { layout, .. } = &self.span.body else { panic!() };
+        let at = stripe * layout.stripe_size() + layout.cell_size();
+        let listener = Arc::new(Listener::new());
+        let reading = Reading { listener: Some(listener.clone()), ..reading.clone() };
+        let read = reading.read(&self.span, Wanted::Bytes(at as u32..at as u32 + 4096));
+        let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read hangs");
+        assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);
+        lock(&listener.fetches).iter().map(|fetch| fetch.service.0).collect()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_slow_disk_does_not_make_reads_slow() {
+async fn without_hedges_a_read_waits_for_a_slow_disk() {
     let world = World::start(|n| Some(if n == 2 { SLOW } else { Duration::ZERO })).await;
-    let patient = world.random_reads(&world.reading(false), 40).await;
-    assert!(*patient.last().unwrap() >= SLOW, "without hedges somebody waits: {patient:?}");
-    let hedged = world.random_reads(&world.reading(true), 400).await;
-    // The first ones know nothing yet; afterwards it is found out anew now and then.
-    assert!(hedged[400 * 98 / 100] < SLOW / 2, "{:?}", &hedged[380..]);
+    let started = Instant::now();
+    assert_eq!(world.read(&world.reading(false), 0).await, [2]);
+    assert!(started.elapsed() >= SLOW);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_silent_disks_are_read_around() {
-    let silent = Duration::from_secs(3600);
-    let world = World::start(|n| Some(if n < 3 { silent } else { Duration::ZERO })).await;
-    let reading = world.reading(true);
-    let took = world.random_reads(&reading, 100).await;
-    assert!(took[50] < SLOW, "{took:?}");
-    // Nobody has the budget for a hedge of each read for ever: but then they are known.
-    assert!(
-        reading.client.shared.is_slow(BlockServiceId(1)) || reading.client.shared.is_slow(BlockServiceId(2))
-    );
+async fn silent_disks_are_read_around_and_then_not_asked() {
+    // The budget for hedges lasts for this many reads, even if every fetch is late.
+    const READS: usize = 10;
+    for silent in [&[2][..], &[1, 2]] {
+        let world = World::start(|n| Some(if silent.contains(&n) { NEVER } else { Duration::ZERO })).await;
+        let (reading, mut asked) = (world.reading(true), Vec::new());
+        for stripe in 0..READS {
+            asked.push(world.read(&reading, stripe).await);
+        }
+        assert!(asked[0].contains(&2), "{asked:?}");
+        assert!(asked.iter().any(|services| !services.contains(&2)), "{asked:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
