@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use rustix::buffer::spare_capacity;
@@ -28,7 +28,7 @@ pub struct Fault {
     pub on: Doing,
     /// Part of the names of the files it concerns.
     pub file: &'static str,
-    /// The operation takes this long …
+    /// The operation takes this long, unless [`Faults::clear`] ends the wait, …
     pub delay: Duration,
     /// … and then fails like this, if at all.
     pub error: Option<Errno>,
@@ -38,28 +38,37 @@ pub struct Fault {
 
 /// The faults that a test has set for one disk. Only tests set any.
 #[derive(Debug, Default)]
-pub struct Faults(Mutex<Vec<Fault>>);
+pub struct Faults {
+    set: Mutex<Vec<Fault>>,
+    cleared: Condvar,
+}
 
 impl Faults {
     pub fn set(&self, faults: Vec<Fault>) {
-        *lock(&self.0) = faults;
+        *lock(&self.set) = faults;
+    }
+
+    /// Removes all faults, and lets the operations go on that they delay.
+    pub fn clear(&self) {
+        self.set(Vec::new());
+        self.cleared.notify_all();
     }
 
     /// Whether some of them have not happened yet.
     pub fn are_left(&self) -> bool {
-        lock(&self.0).iter().any(|fault| fault.times > 0)
+        lock(&self.set).iter().any(|fault| fault.times > 0)
     }
 
     pub(super) fn meet(&self, doing: Doing, file: &str) -> Result<(), Errno> {
         let fault = {
-            let mut faults = lock(&self.0);
+            let mut faults = lock(&self.set);
             let fits = |fault: &&mut Fault| fault.on == doing && fault.times > 0 && file.contains(fault.file);
             let Some(fault) = faults.iter_mut().find(fits) else { return Ok(()) };
             fault.times -= 1;
             fault.clone()
         };
         if !fault.delay.is_zero() {
-            std::thread::sleep(fault.delay);
+            drop(self.cleared.wait_timeout_while(lock(&self.set), fault.delay, |set| !set.is_empty()));
         }
         fault.error.map_or(Ok(()), Err)
     }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::*;
 use eggs_blockd::store::{Doing, Fault, Faults, Options};
@@ -12,6 +12,9 @@ use eggs_proto::pb::write_block_request::Part;
 use eggs_proto::{BlockError, ClusterId};
 use rustix::io::Errno;
 use tokio_stream::StreamExt;
+
+/// The delay of an operation that hangs until the test clears the faults. It is longer than any wait for a condition.
+const HANGS: Duration = Duration::from_secs(120);
 
 fn lost(stats: &[eggs_proto::pb::BlockServiceStats]) -> Vec<bool> {
     stats.iter().map(|disk| !disk.problem.is_empty()).collect()
@@ -41,8 +44,8 @@ async fn a_lost_disk_is_reported_and_recovers_beside_the_others() {
 
     // An empty folder in the disk's place, as when it is not mounted. The service must not make a new disk in it.
     std::fs::create_dir(&paths[0]).unwrap();
-    tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert_eq!(lost(&daemon.stats().await), [true, false]);
+    let looked_again = daemon.until(|stats| stats[0].problem.contains("not formatted")).await;
+    assert_eq!(lost(&looked_again), [true, false]);
     assert_eq!(std::fs::read_dir(&paths[0]).unwrap().count(), 0);
 
     std::fs::remove_dir(&paths[0]).unwrap();
@@ -297,8 +300,7 @@ async fn a_disk_that_does_not_end_its_writes_is_lost_until_it_does() {
     let [a, b] = paths.each_ref().map(identity);
     let bytes = contents(1, 1000);
     daemon.write(write(&a, block(1), &bytes)).await.unwrap();
-    let delay = Duration::from_secs(4);
-    faults.set(vec![Fault { on: Doing::Sync, file: ".seg", delay, error: None, times: 1 }]);
+    faults.set(vec![Fault { on: Doing::Sync, file: ".seg", delay: HANGS, error: None, times: 1 }]);
     let hung = daemon.write(write(&a, block(2), &bytes));
     let meanwhile = async {
         let stats = daemon.until(|stats| lost(stats) == [true, false]).await;
@@ -306,6 +308,7 @@ async fn a_disk_that_does_not_end_its_writes_is_lost_until_it_does() {
         // Requests that share this disk's writes would wait with them. Those that can go elsewhere are refused at once.
         assert_eq!(daemon.write(write(&a, block(3), &bytes)).await, Err(BlockError::DiskLost));
         assert_eq!(daemon.write(write(&b, block(3), &bytes)).await, Ok(proof(&b, block(3), &bytes)));
+        faults.clear();
     };
     let (hung, ()) = tokio::join!(hung, meanwhile);
     assert_eq!(hung, Ok(proof(&a, block(2), &bytes)));
@@ -314,11 +317,13 @@ async fn a_disk_that_does_not_end_its_writes_is_lost_until_it_does() {
     daemon.stop().await;
 }
 
-/// A disk whose journal takes `delay` to read, the first time only.
-fn slow_to_open(path: &Path, delay: Duration, open_max: Option<Duration>) -> DiskConfig {
+/// A disk whose opening hangs at its journal, until the faults are cleared.
+fn hangs_in_opening(path: &Path, open_max: Duration) -> (DiskConfig, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
-    faults.set(vec![Fault { on: Doing::Read, file: "journal", delay, error: None, times: 1 }]);
-    DiskConfig { options: Options { faults: Some(faults), open_max, ..Options::default() }, ..disk(path) }
+    faults.set(vec![Fault { on: Doing::Read, file: "journal", delay: HANGS, error: None, times: 1 }]);
+    let options =
+        Options { faults: Some(Arc::clone(&faults)), open_max: Some(open_max), ..Options::default() };
+    (DiskConfig { options, ..disk(path) }, faults)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -331,8 +336,10 @@ async fn a_start_goes_on_without_a_disk_that_takes_long_to_open() {
     daemon.write(write(&a, block(1), &bytes)).await.unwrap();
     daemon.stop().await;
 
-    let slow = slow_to_open(&paths[0], Duration::from_secs(3), Some(Duration::from_millis(200)));
+    let (slow, faults) = hangs_in_opening(&paths[0], Duration::from_millis(200));
     let daemon = Daemon::start(vec![slow, disk(&paths[1])]).await;
+    // On a busy machine the start goes on without the other disk, too.
+    daemon.until(|stats| lost(stats) == [false, false] && !stats[1].read_only).await;
     daemon.write(write(&b, block(1), &bytes)).await.unwrap();
     let told = daemon.service.registration("here:1").block_services;
     let opening = |disk: &eggs_proto::pb::BlockServiceReport| (disk.id, disk.opening, disk.read_only);
@@ -342,6 +349,7 @@ async fn a_start_goes_on_without_a_disk_that_takes_long_to_open() {
     );
     assert_eq!(lost(&daemon.stats().await), [false, false], "it is there");
     assert_eq!(daemon.fetch(&a, block(1), 0, 1000).await, Err(BlockError::DiskLost));
+    faults.clear();
     daemon.until(|stats| !stats[0].read_only).await;
     assert_eq!(daemon.fetch(&a, block(1), 0, 1000).await, Ok(bytes));
     daemon.stop().await;
@@ -352,9 +360,17 @@ async fn slow_disks_are_opened_at_the_same_time() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["a", "b", "c", "d"].map(|name| folder.path().join(name));
     open(paths.iter().map(disk).collect()).stop().await;
-    let (began, delay) = (Instant::now(), Duration::from_secs(2));
-    let service = open(paths.iter().map(|path| slow_to_open(path, delay, None)).collect());
-    assert!(began.elapsed() < 3 * delay, "one after the other they take four times as long as one");
+    let (disks, faults): (Vec<_>, Vec<_>) = paths.iter().map(|path| hangs_in_opening(path, HANGS)).unzip();
+    let opening = tokio::task::spawn_blocking(|| open(disks));
+    let all_hang = async {
+        while faults.iter().any(|faults| faults.are_left()) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let all_hang = tokio::time::timeout(HANGS / 2, all_hang).await;
+    faults.iter().for_each(|faults| faults.clear());
+    all_hang.expect("a disk waits for the opening of another one");
+    let service = opening.await.unwrap();
     assert!(service.registration("here:1").block_services.iter().all(|disk| !disk.opening));
     service.stop().await;
 }
@@ -386,11 +402,14 @@ async fn a_disk_that_the_process_cannot_open_yet_is_served_later_and_never_lost(
     std::fs::remove_file(folder.path().join("journal")).unwrap();
     let faults = Arc::new(Faults::default());
     let (delay, error) = (Duration::ZERO, Some(Errno::MFILE));
-    faults.set(vec![Fault { on: Doing::Write, file: "journal", delay, error, times: 2 }]);
+    let fail = |times| faults.set(vec![Fault { on: Doing::Write, file: "journal", delay, error, times }]);
+    fail(u32::MAX);
     let open_max = Some(Duration::from_millis(200));
     let options = Options { faults: Some(Arc::clone(&faults)), open_max, ..Options::default() };
     let daemon = Daemon::start(vec![DiskConfig { options, ..disk(folder.path()) }]).await;
-    assert!(faults.are_left(), "it was opened at once");
+    let stats = daemon.until(|stats| lost(stats) == [false]).await;
+    assert!(stats[0].read_only, "it was opened at once");
+    fail(1);
     let stats = daemon.until(|stats| {
         assert_eq!(lost(stats), [false]);
         !stats[0].read_only

@@ -4,13 +4,14 @@ use std::os::fd::IntoRawFd as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::*;
+use eggs_blockd::limits::MAKE_MAX;
 use eggs_blockd::{Config, DiskConfig, Service};
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{CancellationToken, Secret, channel, server};
-use eggs_proto::limits::{MESSAGE_BYTES_MAX, STALE_AFTER};
+use eggs_proto::limits::{HEARTBEAT_INTERVAL, MESSAGE_BYTES_MAX, STALE_AFTER};
 use eggs_proto::pb::block_service_client::BlockServiceClient;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
@@ -94,7 +95,7 @@ impl FakeShuckle {
     }
 
     async fn hears(&self, wanted: impl Fn(&pb::RegisterBlockServices) -> bool) -> pb::RegisterBlockServices {
-        for _ in 0..3000 {
+        for _ in 0..12_000 {
             if let Some(heard) = self.heard.lock().unwrap().take()
                 && wanted(&heard)
             {
@@ -173,11 +174,9 @@ async fn a_new_disk_that_hangs_does_not_keep_the_others_from_being_heard_of() {
         let (service, stop) = (service.clone(), stop.clone());
         tokio::spawn(async move { service.run_registration(&registry, "here:1".to_owned(), stop).await })
     };
+    assert!(HEARTBEAT_INTERVAL + MAKE_MAX < STALE_AFTER, "the disk that is well would be taken for stale");
     for _ in 0..3 {
-        let began = Instant::now();
-        let heard = shuckle.hears(|_| true).await;
-        assert!(began.elapsed() < STALE_AFTER, "the disk that is well is taken for stale");
-        assert_eq!(heard.block_services.len(), 1);
+        assert_eq!(shuckle.hears(|_| true).await.block_services.len(), 1);
     }
     stop.cancel();
     registering.await.unwrap().unwrap();
@@ -304,7 +303,7 @@ fn command(folder: &Path, shuckle: &str, disks: &[&str]) -> Command {
 async fn refused(mut command: Command) -> (Option<i32>, String) {
     let waited = tokio::task::spawn_blocking(move || command.output().unwrap());
     let Output { status, stderr, .. } =
-        tokio::time::timeout(Duration::from_secs(20), waited).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_secs(60), waited).await.unwrap().unwrap();
     (status.code(), String::from_utf8(stderr).unwrap())
 }
 

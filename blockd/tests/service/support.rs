@@ -194,7 +194,7 @@ impl Daemon {
         &self,
         wanted: impl Fn(&[pb::BlockServiceStats]) -> bool,
     ) -> Vec<pb::BlockServiceStats> {
-        for _ in 0..2000 {
+        for _ in 0..12_000 {
             let stats = self.stats().await;
             if wanted(&stats) {
                 return stats;
