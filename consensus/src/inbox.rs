@@ -186,30 +186,37 @@ mod tests {
         }
     }
 
-    /// How long the thread sleeps if it would wait for `wait`, and a batch with this many messages comes.
-    fn slept(wait: Option<Duration>, messages: usize) -> Duration {
-        let inbox = Inbox::default();
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(|| {
-                let began = Instant::now();
-                let news = inbox.take(&mut VecDeque::new(), wait.map(|wait| began + wait));
-                assert_eq!(news.mail.len(), 1);
-                began.elapsed()
-            });
-            while !inbox.lock().asleep {
-                std::thread::yield_now();
-            }
-            assert!(inbox.post(mail(messages)));
-            thread.join().unwrap()
-        })
-    }
+    /// No test waits this out.
+    const FAR: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_heartbeat_waits_for_a_tick_that_is_near_and_nothing_else_waits() {
-        assert!(slept(Some(TICK), 0) >= TICK);
-        let long = 100 * TICK;
-        for (wait, messages) in [(Some(TICK), 1), (Some(long), 0), (Some(long), 1), (None, 0), (None, 1)] {
-            assert!(slept(wait, messages) < wait.unwrap_or(long), "{wait:?} {messages}");
+        let wakes = |wait: Option<Duration>, messages| {
+            let inbox = Inbox::default();
+            let until = wait.map(|wait| Instant::now() + wait);
+            *inbox.lock() = Waiting { asleep: true, until, ..Waiting::default() };
+            assert!(inbox.post(mail(messages)));
+            assert_eq!(inbox.lock().news.mail.len(), 1);
+            !inbox.is_asleep()
+        };
+        assert!(!wakes(Some(TICK), 0));
+        for (wait, messages) in [(Some(TICK), 1), (Some(FAR), 0), (Some(FAR), 1), (None, 0), (None, 1)] {
+            assert!(wakes(wait, messages), "{wait:?} {messages}");
         }
+    }
+
+    #[test]
+    fn mail_ends_the_sleep_of_the_thread() {
+        let (inbox, until) = (Inbox::default(), Instant::now() + FAR);
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| inbox.take(&mut VecDeque::new(), Some(until)).mail.len());
+            while !inbox.is_asleep() {
+                std::thread::yield_now();
+            }
+            assert_eq!(inbox.lock().until, Some(until));
+            assert!(inbox.post(mail(1)));
+            assert_eq!(thread.join().unwrap(), 1);
+        });
+        assert!(Instant::now() < until, "it was not woken");
     }
 }

@@ -4,16 +4,17 @@
 #[path = "stores/replicas/cluster.rs"]
 mod cluster;
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::Instant;
 
 use cluster::{Cluster, eventually};
 use eggs_consensus::GroupId;
+use eggs_consensus_core::TICK;
 
-/// Part of one core that all three stores may take together. The goal is 3 % on a machine that does nothing
-/// else.
-const BUSY_MAX: f64 = 0.06;
-const MEASURED: Duration = Duration::from_secs(3);
+/// How often the threads of all three stores may wake in a tick. They need about 5, for heartbeats and timers.
+const WAKE_UPS_MAX: f64 = 15.0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_at_rest_cost_almost_nothing() {
@@ -27,21 +28,30 @@ async fn groups_at_rest_cost_almost_nothing() {
         asleep == 3 * groups.len()
     })
     .await;
-    let before = cpu();
-    // The cost is measured over this time.
-    tokio::time::sleep(MEASURED).await;
-    let busy = (cpu() - before).as_secs_f64() / MEASURED.as_secs_f64();
-    println!("{:.2} % of a core at rest", 100.0 * busy);
+    // A thread that spins never wakes, so the count below would miss it.
+    let running = || of_threads("State:").values().filter(|state| state.starts_with('R')).count();
+    eventually("only this thread runs", async || running() == 1).await;
+    let (began, before) = (Instant::now(), wake_ups());
+    tokio::time::sleep(30 * TICK).await;
+    // Threads come and go meanwhile.
+    let woken: u64 = wake_ups().iter().map(|(thread, now)| now - before.get(thread).unwrap_or(&0)).sum();
+    let per_tick = woken as f64 / began.elapsed().div_duration_f64(TICK);
+    println!("{per_tick:.1} wake-ups in a tick");
     cluster.stop().await;
-    assert!(busy < BUSY_MAX, "{busy}");
+    assert!(0.0 < per_tick && per_tick < WAKE_UPS_MAX, "{per_tick}");
 }
 
-/// CPU time of this process so far.
-fn cpu() -> Duration {
-    let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
-    let nanos = tasks.filter_map(|task| {
-        let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse::<u64>().ok()
-    });
-    Duration::from_nanos(nanos.sum())
+/// How often each thread has gone to sleep by itself.
+fn wake_ups() -> BTreeMap<PathBuf, u64> {
+    let counts = of_threads("voluntary_ctxt_switches:").into_iter();
+    counts.map(|(thread, count)| (thread, count.parse().unwrap())).collect()
+}
+
+/// A field of the status of each thread in this process.
+fn of_threads(field: &str) -> BTreeMap<PathBuf, String> {
+    let read = |thread: PathBuf| {
+        let status = fs::read_to_string(thread.join("status")).ok()?;
+        Some((thread, status.lines().find_map(|line| line.strip_prefix(field))?.trim().to_owned()))
+    };
+    fs::read_dir("/proc/self/task").unwrap().flatten().filter_map(|task| read(task.path())).collect()
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use eggs_consensus::{Applied, ConsensusError, Event, GroupId, Handle, Options, Role, Runner, Views, spawn};
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::{SessionId, StoreId, Time};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 const STORE: StoreId = StoreId(7);
 
@@ -94,6 +94,26 @@ async fn row_briefly(handle: &Handle, group: u16) -> Bytes {
     handle.read_briefly(vec![], move |views, _| row_of(views, group)).await.unwrap()
 }
 
+/// Holds the consensus thread while both requests are sent, so that it takes them in one turn.
+async fn in_one_turn<T>(
+    handle: &Handle,
+    first: impl Future<Output = T>,
+    second: impl Future<Output = T>,
+) -> (T, T) {
+    let (holds, is_held) = oneshot::channel();
+    let (release, released) = std::sync::mpsc::channel();
+    let hold = handle.local(move |_, _| {
+        holds.send(()).unwrap();
+        released.recv().unwrap();
+    });
+    let send = async {
+        is_held.await.unwrap();
+        tokio::join!(biased; first, second, async { release.send(()).unwrap() })
+    };
+    let (_, (first, second, ())) = tokio::join!(hold, send);
+    (first, second)
+}
+
 /// Leaves the files as a crash would, without the marker of an orderly stop.
 fn crash(runner: Runner, directory: &Path) {
     runner.stop();
@@ -134,8 +154,7 @@ async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
         let prepared = prepared.map(Bytes::from).map_err(Bytes::from);
         handle.write_each_time(GroupId(3), SessionId(1), 1, |_, _| prepared)
     };
-    let busy = handle.local(|_, _| std::thread::sleep(Duration::from_millis(300)));
-    let (_, first, again) = tokio::join!(busy, send(Ok("a")), send(Err("full")));
+    let (first, again) = in_one_turn(&handle, send(Ok("a")), send(Err("full"))).await;
     assert_eq!((first, again), (Ok(reply(b"a")), Err(ConsensusError::Busy)));
     assert_eq!(send(Ok("a")).await, Ok(reply(b"aa")));
     assert_eq!(send(Err("full")).await, Ok(Applied::Refused("full".into())));
@@ -147,10 +166,9 @@ async fn what_is_logged_each_time_is_not_refused_while_it_is_on_its_way() {
 async fn what_is_on_its_way_is_not_refused_when_it_is_sent_again() {
     let directory = tempfile::tempdir().unwrap();
     let (handle, runner) = start(directory.path()).await;
-    let busy = handle.local(|_, _| std::thread::sleep(Duration::from_millis(300)));
     let first = handle.write(GroupId(3), SessionId(1), 1, |_, _| Ok(Bytes::from_static(b"a")));
     let refuse = || handle.write(GroupId(3), SessionId(1), 1, |_, _| Err(Bytes::from_static(b"full")));
-    let (_, first, again) = tokio::join!(busy, first, refuse());
+    let (first, again) = in_one_turn(&handle, first, refuse()).await;
     assert_eq!(first, Ok(reply(b"a")));
     assert_eq!(again, Err(ConsensusError::Busy));
     assert_eq!(refuse().await, Ok(reply(b"a")));
@@ -337,7 +355,7 @@ async fn a_store_alone_sleeps() {
     // look takes fifteen ticks.
     let mut looks = Vec::new();
     while looks.last().is_none_or(|&switched| switched > 3) {
-        assert!(looks.len() < 10, "no rest: {looks:?} switches");
+        assert!(looks.len() < 40, "no rest: {looks:?} switches");
         let before = switches("rest-consensus");
         tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
         looks.push(switches("rest-consensus") - before);

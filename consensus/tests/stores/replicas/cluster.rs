@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "not every test uses all of it")]
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
 use std::sync::Arc;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +26,7 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const SECRET: [u8; 32] = [9; 32];
 /// Nothing answers there, because the port is reserved.
 const NOWHERE: &str = "127.0.0.1:1";
-const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Appends the command to its only row and replies with the whole row.
 pub struct Append;
@@ -60,6 +62,14 @@ pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
         assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// A free address that stays ours until the process ends, also while nothing listens there.
+fn reserved() -> SocketAddr {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket.local_addr().unwrap()
 }
 
 struct Running {
@@ -106,7 +116,7 @@ impl Store {
 
     async fn serve(&mut self) {
         let running = self.running.as_mut().expect("it runs");
-        let listener = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let listener = server::bind(reserved()).await.unwrap();
         self.address = listener.local_addr().unwrap().to_string();
         let stop = CancellationToken::new();
         let routes = Routes::from(axum::Router::new()).with(peer_streams(vec![running.handle.peers()]));
