@@ -1,8 +1,9 @@
 //! Joining a cluster through shuckle, heartbeats and the map.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use eggs_daemon::registry::{JoinError, Registry, RegistryCallError};
@@ -11,9 +12,12 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::registry_service_server::{RegistryService, RegistryServiceServer};
 use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
+use tokio::net::TcpSocket;
 use tonic::{Request, Response, Status};
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
+/// Ends a test that hangs.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Counts registrations and shows the count as a group's term in the map.
 #[derive(Clone)]
@@ -21,6 +25,8 @@ struct Fake {
     cluster: ClusterId,
     secret: Secret,
     registrations: Arc<AtomicU32>,
+    /// Requests that it refused because it does not lead.
+    refusals: Arc<AtomicU32>,
     /// The address of the leader, or `None` if there is none. A fake with another address refuses requests.
     leader: Arc<Mutex<Option<String>>>,
     address: String,
@@ -50,6 +56,7 @@ impl Fake {
         match self.leader.lock().unwrap().clone() {
             Some(leader) if leader == self.address => None,
             leader => {
+                self.refusals.fetch_add(1, Ordering::SeqCst);
                 Some(pb::Error { leader: leader.unwrap_or_default(), ..RegistryError::NotLeader.bare() })
             }
         }
@@ -92,25 +99,39 @@ impl RegistryService for Fake {
     }
 }
 
+/// Waits until `counter` has grown by `count`.
+async fn grown(counter: &AtomicU32, count: u32) {
+    let (wanted, deadline) = (counter.load(Ordering::SeqCst) + count, Instant::now() + PATIENCE);
+    while counter.load(Ordering::SeqCst) < wanted {
+        assert!(Instant::now() < deadline, "no more requests come");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// A free address that stays ours until the process ends, also while nothing listens there.
+fn reserved() -> SocketAddr {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket.local_addr().unwrap()
+}
+
 fn report() -> Op {
     Op::RegisterStore(pb::RegisterStore { address: "here:1".to_owned(), ..pb::RegisterStore::default() })
 }
 
-async fn start(address: std::net::SocketAddr, stop: &CancellationToken) -> (Vec<String>, Fake) {
+async fn start(address: SocketAddr, stop: &CancellationToken) -> (Vec<String>, Fake) {
     start_of(CLUSTER, address, stop).await
 }
 
-async fn start_of(
-    cluster: ClusterId,
-    address: std::net::SocketAddr,
-    stop: &CancellationToken,
-) -> (Vec<String>, Fake) {
+async fn start_of(cluster: ClusterId, address: SocketAddr, stop: &CancellationToken) -> (Vec<String>, Fake) {
     let listener = server::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let fake = Fake {
         cluster,
         secret: Secret::from_bytes([1; 32]),
         registrations: Arc::default(),
+        refusals: Arc::default(),
         leader: Arc::new(Mutex::new(Some(address.clone()))),
         address: address.clone(),
         stores: Arc::default(),
@@ -122,14 +143,13 @@ async fn start_of(
 }
 
 async fn start_anywhere(stop: &CancellationToken) -> (Vec<String>, Fake) {
-    start("127.0.0.1:0".parse().unwrap(), stop).await
+    start(reserved(), stop).await
 }
 
 #[tokio::test]
 async fn a_daemon_joins_a_shuckle_that_comes_up_later() {
     let stop = CancellationToken::new();
-    // A port that is free now. The server takes it again in a moment.
-    let reserved = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap().local_addr().unwrap();
+    let reserved = reserved();
     let joining = {
         let stop = stop.clone();
         tokio::spawn(async move {
@@ -141,7 +161,7 @@ async fn a_daemon_joins_a_shuckle_that_comes_up_later() {
     tokio::time::sleep(Duration::from_millis(120)).await;
     assert!(!joining.is_finished());
     let (_, fake) = start(reserved, &stop).await;
-    let registry = tokio::time::timeout(Duration::from_secs(5), joining).await.unwrap().unwrap().unwrap();
+    let registry = tokio::time::timeout(PATIENCE, joining).await.unwrap().unwrap().unwrap();
     assert_eq!(registry.cluster(), CLUSTER);
 
     let mut map = registry.watch(false, stop.clone());
@@ -242,11 +262,10 @@ async fn a_registry_of_another_cluster_is_never_taken_for_the_leader() {
             registry.heartbeat(|| async { report() }, move || registered.cancel(), beating).await
         })
     };
-    // Time for a few rounds in vain. The test holds with any number of them.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    grown(&fake.refusals, 3).await;
     assert!(!heartbeats.is_finished());
     fake.leads(Some(&fake));
-    tokio::time::timeout(Duration::from_secs(10), heartbeats).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, heartbeats).await.unwrap().unwrap().unwrap();
     registry.map(false).await.unwrap();
 
     let lost = Registry::join(&foreign, None, Some(CLUSTER), &stop).await;
@@ -297,7 +316,7 @@ async fn hints_lead_to_whoever_leads_and_the_map_tells_of_more() {
         let registry = registry.clone();
         tokio::spawn(async move { registry.call(report()).await })
     };
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    grown(&c.refusals, 1).await;
     assert!(!electing.is_finished());
     b.leads(Some(&b));
     assert!(matches!(electing.await.unwrap(), Ok(Answer::Registered(_))));
@@ -324,13 +343,10 @@ async fn heartbeats_go_on_while_nobody_leads() {
     };
     once.recv().await.unwrap();
     fake.leads(None);
-    tokio::time::sleep(Duration::from_millis(1500)).await;
-    let before = fake.registrations.load(Ordering::SeqCst);
+    grown(&fake.refusals, 3).await;
     assert!(!beating.is_finished());
     fake.leads(Some(&fake));
-    while fake.registrations.load(Ordering::SeqCst) == before {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    grown(&fake.registrations, 1).await;
     stop.cancel();
     beating.await.unwrap().unwrap();
 }
@@ -339,7 +355,7 @@ async fn heartbeats_go_on_while_nobody_leads() {
 async fn a_stop_does_not_wait_for_silent_replicas() {
     let stop = CancellationToken::new();
     let (mut list, fake) = start_anywhere(&stop).await;
-    // They accept connections and never answer. A round through them takes longer than this test.
+    // They accept connections and never answer.
     let mut silent = Vec::new();
     for _ in 0..8 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -356,6 +372,8 @@ async fn a_stop_does_not_wait_for_silent_replicas() {
     // The round has reached the first of them.
     let _connection = silent[0].accept().await.unwrap();
     ending.cancel();
-    tokio::time::timeout(Duration::from_secs(4), beating).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, beating).await.unwrap().unwrap().unwrap();
+    let last = silent.pop().unwrap().into_std().unwrap();
+    assert!(last.accept().is_err(), "the round went on to its end");
     stop.cancel();
 }

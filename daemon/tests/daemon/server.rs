@@ -13,8 +13,11 @@ use eggs_daemon::{CancellationToken, Secret, channel, metrics, registry};
 use eggs_proto::ClusterId;
 use eggs_wire::Socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
+
+/// Ends a test that hangs.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Running {
     address: SocketAddr,
@@ -47,8 +50,16 @@ fn secret() -> Secret {
     Secret::from_bytes([3; 32])
 }
 
+/// A free address that stays ours until the process ends, also while nothing listens there.
+fn reserved() -> SocketAddr {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket.local_addr().unwrap()
+}
+
 async fn start(router: Router) -> Running {
-    let listener = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let listener = server::bind(reserved()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let stop = CancellationToken::new();
     let cluster = Arc::new(OnceLock::from(ClusterId([1; 16])));
@@ -57,19 +68,21 @@ async fn start(router: Router) -> Running {
     Running { address, stop, served }
 }
 
-/// Sends bytes and then nothing more, and returns what it receives until the connection ends or a timeout.
-fn exchange(address: SocketAddr, bytes: &[u8], end: bool) -> Vec<u8> {
+/// Sends bytes, and with `end` the end of the stream.
+fn send(address: SocketAddr, bytes: &[u8], end: bool) -> std::net::TcpStream {
     let mut stream = std::net::TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let _ = stream.write_all(bytes);
     if end {
         let _ = stream.shutdown(Shutdown::Write);
     }
+    stream
+}
+
+/// As [`send`]. Returns what it receives until the connection ends.
+fn exchange(address: SocketAddr, bytes: &[u8], end: bool) -> Vec<u8> {
     let mut answer = Vec::new();
-    let mut buffer = [0; 4096];
-    while let Ok(length @ 1..) = stream.read(&mut buffer) {
-        answer.extend_from_slice(&buffer[..length]);
-    }
+    let _ = send(address, bytes, end).read_to_end(&mut answer);
     answer
 }
 
@@ -125,8 +138,12 @@ async fn hostile_bytes_hurt_nobody_else() {
             for chunk in attacks.chunks(12) {
                 scope.spawn(move || {
                     for bytes in chunk {
-                        exchange(address, bytes, true);
-                        exchange(address, bytes, false);
+                        for end in [true, false] {
+                            // The port may answer, close the connection or wait for more.
+                            let mut stream = send(address, bytes, end);
+                            stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+                            let _ = stream.read_to_end(&mut Vec::new());
+                        }
                     }
                 });
             }
@@ -162,14 +179,21 @@ async fn requests_that_are_called_off_at_once_do_not_end_the_connection() {
     }
     bytes.extend(request(2001));
     let address = running.address;
-    let answer = tokio::task::spawn_blocking(move || exchange(address, &bytes, false)).await.unwrap();
-    let (mut rest, mut kinds) = (&answer[..], Vec::new());
-    while let [a, b, c, kind, ..] = *rest {
-        kinds.push(kind);
-        rest = &rest[9 + u32::from_be_bytes([0, a, b, c]) as usize..];
-    }
-    assert!(!kinds.contains(&GO_AWAY), "{kinds:?}");
-    assert!(answer.ends_with(b"page") || answer.windows(4).any(|bytes| bytes == b"page"));
+    let read_until_page = move || {
+        let mut stream = send(address, &bytes, false);
+        loop {
+            let mut head = [0; 9];
+            stream.read_exact(&mut head).unwrap();
+            let [a, b, c, kind, _, id @ ..] = head;
+            assert_ne!(kind, GO_AWAY);
+            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+            stream.read_exact(&mut payload).unwrap();
+            if u32::from_be_bytes(id) == 2001 && payload == b"page" {
+                break;
+            }
+        }
+    };
+    tokio::task::spawn_blocking(read_until_page).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
