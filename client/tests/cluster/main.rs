@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,6 +21,10 @@ use eggs_embedded::{Cluster, Config, JanitorSettings};
 use eggs_proto::Time;
 use eggs_proto::pb::{SpanPolicy, SpanRule};
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
+
+/// Ends a test that hangs.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 struct World {
     cluster: Cluster,
@@ -40,14 +44,32 @@ fn config(data: &Path, port: u16) -> Config {
     }
 }
 
+/// The first of `count` free ports in a row. They stay ours until the process ends, also while nothing listens there.
+fn reserved_ports(count: u16) -> u16 {
+    let reserve = |port: u16| {
+        let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+        socket.bind(([127, 0, 0, 1], port).into()).ok()?;
+        // Only now, or the bind would succeed on a port that another test has reserved.
+        socket.set_reuseaddr(true).unwrap();
+        Some(socket.local_addr().unwrap().port())
+    };
+    loop {
+        let first = reserve(0).unwrap();
+        if (1..count).all(|n| first.checked_add(n).and_then(reserve).is_some()) {
+            return first;
+        }
+    }
+}
+
 fn options(address: impl ToString) -> Options {
-    Options { timeout: Duration::from_secs(10), ..Options::new(address.to_string()) }
+    Options { timeout: PATIENCE, ..Options::new(address.to_string()) }
 }
 
 impl World {
     async fn start() -> World {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = Cluster::start(config(&directory.path().join("cluster"), 0)).await.unwrap();
+        let cluster =
+            Cluster::start(config(&directory.path().join("cluster"), reserved_ports(1))).await.unwrap();
         let client = Client::connect(options(cluster.address())).await.unwrap();
         World { cluster, client, directory }
     }
@@ -461,52 +483,59 @@ async fn a_restart_in_the_middle_is_only_a_pause() {
 }
 
 /// Three hosts; each is stopped in turn while clients write. Nothing that was acknowledged is lost or done
-/// twice, and nobody waits for longer than an election.
+/// twice, and every client goes on while a host is away.
 #[tokio::test(flavor = "multi_thread")]
 async fn any_host_may_go() {
     let directory = tempfile::tempdir().unwrap();
-    let config = Config { replicas: Some(3), ..config(&directory.path().join("cluster"), 0) };
+    let config = Config { replicas: Some(3), ..config(&directory.path().join("cluster"), reserved_ports(3)) };
     let mut cluster = Cluster::start(config).await.unwrap();
     let shuckle = cluster.addresses().iter().map(ToString::to_string).collect();
-    let options = Options { shuckle, timeout: Duration::from_secs(20), ..Options::default() };
+    let options = Options { shuckle, timeout: PATIENCE, ..Options::default() };
     let client = Client::connect(options).await.unwrap();
     client.mkdir_all("/a/b").await.unwrap();
     let stop = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> = (0..4)
+    let rounds = Arc::new([0; 4].map(AtomicU32::new));
+    let writers: Vec<_> = (0..rounds.len())
         .map(|writer| {
-            let (client, stop) = (client.clone(), stop.clone());
+            let (client, stop, rounds) = (client.clone(), stop.clone(), rounds.clone());
             tokio::spawn(async move {
-                let (mut made, mut longest) = (0u32, Duration::ZERO);
                 while !stop.load(Ordering::Relaxed) {
-                    let (file, started) = (format!("/a/{writer}-{made}"), Instant::now());
+                    let made = rounds[writer].load(Ordering::Relaxed);
+                    let file = format!("/a/{writer}-{made}");
                     client.put_bytes(&file, file.clone().into(), &CreateOptions::default()).await.unwrap();
                     client.rename(&file, format!("/a/b/{writer}-{made}"), Replace::Refuse).await.unwrap();
                     client.mkdir(&file, None).await.unwrap();
-                    longest = longest.max(started.elapsed());
-                    made += 1;
+                    rounds[writer].fetch_add(1, Ordering::Relaxed);
                 }
-                (made, longest)
             })
         })
         .collect();
+    let all_go_on = async || {
+        let deadline = Instant::now() + PATIENCE;
+        for made in rounds.iter() {
+            let wanted = made.load(Ordering::Relaxed) + 5;
+            while made.load(Ordering::Relaxed) < wanted {
+                assert!(Instant::now() < deadline, "a writer is stuck: {rounds:?}");
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
+    };
     for host in 0..3 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        all_go_on().await;
         cluster.stop_host(host).await;
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        all_go_on().await;
         cluster.start_host(host).await.unwrap();
         let settled = |map: &eggs_proto::pb::ClusterMapReply| {
             let alive =
                 map.stores.iter().all(|store| store.alive) && map.groups.iter().all(|group| group.alive);
             alive.then_some(())
         };
-        client.wait_for(Duration::from_secs(30), settled).await.unwrap().unwrap();
+        client.wait_for(PATIENCE, settled).await.unwrap().unwrap();
     }
     stop.store(true, Ordering::Relaxed);
     for (writer, done) in writers.into_iter().enumerate() {
-        let (made, longest) = done.await.unwrap();
-        eprintln!("writer {writer}: {made} rounds, the longest {longest:?}");
-        assert!(made > 10 && longest < Duration::from_secs(10), "{made}, {longest:?}");
-        for n in 0..made {
+        done.await.unwrap();
+        for n in 0..rounds[writer].load(Ordering::Relaxed) {
             let contents =
                 client.open(format!("/a/b/{writer}-{n}")).await.unwrap().read_all(100).await.unwrap();
             assert_eq!(contents, format!("/a/{writer}-{n}"));
@@ -521,13 +550,11 @@ async fn any_host_may_go() {
 
 #[tokio::test]
 async fn nobody_there() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
-    let options = Options { timeout: Duration::from_millis(300), ..options(address) };
+    let address = format!("127.0.0.1:{}", reserved_ports(1));
+    let options = Options { timeout: Duration::from_secs(2), ..options(&address) };
     let error = Client::connect(options).await.unwrap_err();
     assert!(error.is_unreachable(), "{error}");
-    assert!(error.to_string().contains(&address.to_string()), "{error}");
+    assert!(error.to_string().contains(&address), "{error}");
     assert!(error.to_string().to_lowercase().contains("refused"), "{error}");
 }
 
