@@ -31,14 +31,19 @@ async fn groups_at_rest_cost_almost_nothing() {
     // A thread that spins never wakes, so the count below would miss it.
     let running = || of_threads("State:").values().filter(|state| state.starts_with('R')).count();
     eventually("only this thread runs", async || running() == 1).await;
-    let (began, before) = (Instant::now(), wake_ups());
-    tokio::time::sleep(30 * TICK).await;
-    // Threads come and go meanwhile.
-    let woken: u64 = wake_ups().iter().map(|(thread, now)| now - before.get(thread).unwrap_or(&0)).sum();
-    let per_tick = woken as f64 / began.elapsed().div_duration_f64(TICK);
-    println!("{per_tick:.1} wake-ups in a tick");
+    // First the state is written to files, and on a busy machine a late heartbeat wakes groups. Stores that do not rest have no
+    // quiet second at all.
+    eventually("a second is quiet", async || {
+        let (began, before) = (Instant::now(), wake_ups());
+        tokio::time::sleep(10 * TICK).await;
+        // Threads come and go meanwhile.
+        let woken: u64 = wake_ups().iter().map(|(thread, now)| now - before.get(thread).unwrap_or(&0)).sum();
+        let per_tick = woken as f64 / began.elapsed().div_duration_f64(TICK);
+        println!("{per_tick:.1} wake-ups in a tick");
+        woken > 0 && per_tick < WAKE_UPS_MAX
+    })
+    .await;
     cluster.stop().await;
-    assert!(0.0 < per_tick && per_tick < WAKE_UPS_MAX, "{per_tick}");
 }
 
 /// How often each thread has gone to sleep by itself.
