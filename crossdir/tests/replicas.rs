@@ -19,7 +19,6 @@ use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::pb::{crossdir_reply, crossdir_request, registry_reply, registry_request};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{ClusterId, CrossdirError, GroupId, InodeId, ServiceError, ShardError, pb};
-use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status};
 
@@ -129,14 +128,6 @@ fn shard_config(folder: &Path, host: &str, shuckle: &str) -> eggs_shard::Config 
         read_lease: false,
         snapshot_bytes_per_second: 64 << 20,
     }
-}
-
-/// A free address that stays ours until the process ends, also while nothing listens there.
-fn reserved() -> SocketAddr {
-    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket.local_addr().unwrap()
 }
 
 /// One host, with its shard service and its coordinator service on one port.
@@ -296,7 +287,7 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     let (_fake, shuckle) = registry(3).await;
     let mut hosts = Vec::new();
     for name in ["a", "b", "c"] {
-        hosts.push(Host::start(folder.path(), name, reserved(), &shuckle).await);
+        hosts.push(Host::start(folder.path(), name, eggs_testkit::reserve_port(), &shuckle).await);
     }
     let (leader, _) = somebody(&hosts, || put("one"), 1).await;
     // The other hosts name the leader. A repeated write gets its first answer from the leader, and only the leader
@@ -390,7 +381,7 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
 async fn a_lost_log_is_put_aside_only_where_others_have_it() {
     let folder = tempfile::tempdir().unwrap();
     let (fake, shuckle) = registry(1).await;
-    let hosts = [Host::start(folder.path(), "a", reserved(), &shuckle).await];
+    let hosts = [Host::start(folder.path(), "a", eggs_testkit::reserve_port(), &shuckle).await];
     somebody(&hosts, || put("one"), 1).await;
     let [host] = hosts;
     host.stop().await;

@@ -208,7 +208,7 @@ mod tests {
     fn a_process_is_found_by_its_mountpoint_while_it_lives() {
         let mountpoint = Path::new("/nowhere/a\nb");
         let Ok(record) = Record::create(mountpoint) else {
-            eggs_skip::skip("no place for records");
+            eggs_testkit::skip("no place for records");
             return;
         };
         record.note(3, 1, Some("stat of /a:\nno answer"), "");

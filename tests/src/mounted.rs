@@ -30,7 +30,7 @@ pub fn can_mount() -> bool {
         && rustix::process::geteuid().is_root()
         && std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok();
     if !can {
-        eggs_skip::skip("mounting needs root, the right to mount, and /dev/fuse");
+        eggs_testkit::skip("mounting needs root, the right to mount, and /dev/fuse");
     }
     can
 }

@@ -55,7 +55,7 @@ impl Network {
         match network.build() {
             Ok(()) => Some(network),
             Err(why) => {
-                eggs_skip::skip(format_args!("no network namespaces here: {why}"));
+                eggs_testkit::skip(format_args!("no network namespaces here: {why}"));
                 None
             }
         }

@@ -27,7 +27,7 @@ impl OtherUser {
     /// When the folder cannot be made, or the program does not run there.
     pub fn new() -> Option<OtherUser> {
         if !geteuid().is_root() {
-            eggs_skip::skip("only root can run programs as another user");
+            eggs_testkit::skip("only root can run programs as another user");
             return None;
         }
         let user = OtherUser { home: scratch() };

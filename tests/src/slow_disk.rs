@@ -83,11 +83,14 @@ fn does(command: &mut Command) -> bool {
     match command.stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => true,
         Ok(output) => {
-            eggs_skip::skip(format_args!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+            eggs_testkit::skip(format_args!(
+                "{command:?}: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            ));
             false
         }
         Err(error) => {
-            eggs_skip::skip(format_args!("{command:?}: {error}"));
+            eggs_testkit::skip(format_args!("{command:?}: {error}"));
             false
         }
     }

@@ -140,7 +140,7 @@ fn shells_complete_names_and_words() {
     up.ctl().run(["mkdir", "/data/other/a b"]).ok();
     for shell in ["bash", "zsh", "fish"] {
         if Command::new(shell).arg("--version").output().is_err() {
-            eggs_skip::skip(format_args!("there is no {shell}"));
+            eggs_testkit::skip(format_args!("there is no {shell}"));
             continue;
         }
         for (line, expected) in [

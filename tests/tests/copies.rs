@@ -112,7 +112,7 @@ fn a_home_comes_back_as_it_was() {
 
     // Who is not root gets files of their own, and no program that would run as them by mistake.
     if !is_root() {
-        eggs_skip::skip("only root can run programs as another user");
+        eggs_testkit::skip("only root can run programs as another user");
         return;
     }
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
@@ -420,7 +420,7 @@ fn links_are_followed_where_they_are_elsewhere() {
 #[test]
 fn what_runs_as_its_owner_does_not_run_as_who_copies_it() {
     if !is_root() {
-        eggs_skip::skip("only root has files of others");
+        eggs_testkit::skip("only root has files of others");
         return;
     }
     let folder = scratch();

@@ -127,7 +127,7 @@ fn rendered(address: std::net::SocketAddr) -> Option<String> {
     match browser.arg(format!("http://{address}/")).output() {
         Ok(output) => Some(String::from_utf8_lossy(&output.stdout).into_owned()),
         Err(error) => {
-            eggs_skip::skip(format_args!("chromium: {error}"));
+            eggs_testkit::skip(format_args!("chromium: {error}"));
             None
         }
     }

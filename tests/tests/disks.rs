@@ -308,11 +308,11 @@ impl Small {
         match mount.output() {
             Ok(output) if output.status.success() => Some(Small(at.to_owned())),
             Ok(output) => {
-                eggs_skip::skip(format_args!("{}", String::from_utf8_lossy(&output.stderr).trim()));
+                eggs_testkit::skip(format_args!("{}", String::from_utf8_lossy(&output.stderr).trim()));
                 None
             }
             Err(error) => {
-                eggs_skip::skip(format_args!("mount: {error}"));
+                eggs_testkit::skip(format_args!("mount: {error}"));
                 None
             }
         }

@@ -39,7 +39,7 @@ fn names(directory: &Path) -> Vec<String> {
 fn has(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
     if !found {
-        eggs_skip::skip(format_args!("{program} is not installed"));
+        eggs_testkit::skip(format_args!("{program} is not installed"));
     }
     found
 }

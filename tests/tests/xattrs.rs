@@ -34,7 +34,7 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     for name in NAMES {
         let path = tree.join(name);
         if setxattr(&path, "user.is", name.as_bytes(), XattrFlags::empty()).is_err() {
-            eggs_skip::skip("this file system has no extended attributes");
+            eggs_testkit::skip("this file system has no extended attributes");
             return;
         }
         File::open(&path).unwrap().set_times(FileTimes::new().set_modified(old())).unwrap();
@@ -98,7 +98,7 @@ fn attributes_that_only_the_destination_has_stay() {
     // Together the names of the file are longer than 1 KiB.
     let long: Vec<String> = (0..6).map(|n| format!("user.{n}{}", "x".repeat(200))).collect();
     if tag(&below, "user.tag").is_err() || long.iter().any(|name| tag(&file, name).is_err()) {
-        eggs_skip::skip("this file system has no extended attributes, or only short ones");
+        eggs_testkit::skip("this file system has no extended attributes, or only short ones");
         return;
     }
     let report = ctl.ok("sync --json eggs:/tree tree").json();

@@ -73,8 +73,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-janitor-core",
         ],
     ),
-    ("eggs-tests", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-blockd-core", "eggs-skip"]),
-    ("eggs-skip", &[]),
+    ("eggs-tests", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-blockd-core", "eggs-testkit"]),
+    ("eggs-testkit", &[]),
     ("eggs-bench", &["eggs-proto", "eggs-client", "eggs-client-core", "eggs-janitor-core"]),
     ("xtask", &[]),
 ];

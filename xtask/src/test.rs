@@ -18,7 +18,7 @@ use crate::steps::{Steps, cargo, cargo_has, root, run};
 const UPGRADES: &str = "package(eggs-tests) & test(/^upgrade::/)";
 /// Where `tests/` finds the programs.
 const BIN_DIR: &str = "EGGS_BIN_DIR";
-/// With it, a skip is a failure (tests/skip).
+/// With it, a skip is a failure (tests/kit).
 const CI: &str = "EGGS_CI";
 /// As `DISK_BYTES` of tests/src/command.rs, for block services that run inside a test's process.
 const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");

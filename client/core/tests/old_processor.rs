@@ -27,7 +27,7 @@ fn so_they_are_on_an_old_processor() {
     emulated.args(["-cpu", "Nehalem"]).arg(std::env::current_exe().unwrap());
     let output = match emulated.args(["--exact", "blocks_are_made_and_rebuilt"]).output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return eggs_skip::skip("there is no qemu-x86_64 (Debian's qemu-user)");
+            return eggs_testkit::skip("there is no qemu-x86_64 (Debian's qemu-user)");
         }
         output => output.unwrap(),
     };

@@ -93,7 +93,7 @@ mod tests {
         let path = directory.path().join("f");
         let file = File::create(&path).unwrap();
         if fsetxattr(&file, "user.old", b"1", XattrFlags::empty()).is_err() {
-            eggs_skip::skip("this file system has no extended attributes");
+            eggs_testkit::skip("this file system has no extended attributes");
             return;
         }
         let mut wanted = vec![("user.a".into(), "b\0c".into()), ("user.empty".into(), Bytes::new())];

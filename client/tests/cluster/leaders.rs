@@ -15,7 +15,7 @@ use eggs_proto::pb::{registry_reply, registry_request, shard_reply, shard_reques
 use eggs_proto::{
     GroupId, InodeId, InodeType, RegistryError, ServiceError as _, ShardError, ShardId, StoreId, Time, pb,
 };
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
@@ -259,14 +259,6 @@ impl Drop for Server {
     }
 }
 
-/// A free address that stays ours until the process ends, also while nothing listens there.
-fn reserved() -> SocketAddr {
-    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket.local_addr().unwrap()
-}
-
 /// Three hosts, each with shuckle and shards, and their servers.
 struct Cluster {
     world: Arc<World>,
@@ -279,7 +271,7 @@ impl Cluster {
         let world = Arc::new(World::default());
         let (mut addresses, mut servers) = (Vec::new(), Vec::new());
         for _ in 0..3 {
-            let address = reserved().to_string();
+            let address = eggs_testkit::reserve_port().to_string();
             let host = FakeHost { address: address.clone(), world: world.clone() };
             addresses.push(address);
             servers.push(Some(Server::start(host)));
@@ -519,7 +511,7 @@ async fn any_shuckle_will_do_and_without_one_the_map_at_hand() {
     cluster.manners([Manner::Leads, cluster.names(0), cluster.names(0)]);
     *cluster.world.shuckle_leader.lock().unwrap() = Some(cluster.addresses[2].clone());
     // The first address is nobody's; the second sends on to one that was not listed.
-    let shuckle = vec![reserved().to_string(), cluster.addresses[1].clone()];
+    let shuckle = vec![eggs_testkit::reserve_port().to_string(), cluster.addresses[1].clone()];
     let options = Options { shuckle, ..cluster.options() };
     let client = connect(options.clone()).await;
     let impatient = connect(Options { timeout: second(2), ..options }).await;

@@ -21,7 +21,6 @@ use eggs_embedded::{Cluster, Config, JanitorSettings};
 use eggs_proto::Time;
 use eggs_proto::pb::{SpanPolicy, SpanRule};
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
 
 /// Ends a test that hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -44,23 +43,6 @@ fn config(data: &Path, port: u16) -> Config {
     }
 }
 
-/// The first of `count` free ports in a row. They stay ours until the process ends, also while nothing listens there.
-fn reserved_ports(count: u16) -> u16 {
-    let reserve = |port: u16| {
-        let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-        socket.bind(([127, 0, 0, 1], port).into()).ok()?;
-        // Only now, or the bind would succeed on a port that another test has reserved.
-        socket.set_reuseaddr(true).unwrap();
-        Some(socket.local_addr().unwrap().port())
-    };
-    loop {
-        let first = reserve(0).unwrap();
-        if (1..count).all(|n| first.checked_add(n).and_then(reserve).is_some()) {
-            return first;
-        }
-    }
-}
-
 fn options(address: impl ToString) -> Options {
     Options { timeout: PATIENCE, ..Options::new(address.to_string()) }
 }
@@ -69,7 +51,9 @@ impl World {
     async fn start() -> World {
         let directory = tempfile::tempdir().unwrap();
         let cluster =
-            Cluster::start(config(&directory.path().join("cluster"), reserved_ports(1))).await.unwrap();
+            Cluster::start(config(&directory.path().join("cluster"), eggs_testkit::reserve_port().port()))
+                .await
+                .unwrap();
         let client = Client::connect(options(cluster.address())).await.unwrap();
         World { cluster, client, directory }
     }
@@ -487,7 +471,13 @@ async fn a_restart_in_the_middle_is_only_a_pause() {
 #[tokio::test(flavor = "multi_thread")]
 async fn any_host_may_go() {
     let directory = tempfile::tempdir().unwrap();
-    let config = Config { replicas: Some(3), ..config(&directory.path().join("cluster"), reserved_ports(3)) };
+    let config = Config {
+        replicas: Some(3),
+        ..config(
+            &directory.path().join("cluster"),
+            eggs_testkit::reserve_ports([127, 0, 0, 1].into(), 3).port(),
+        )
+    };
     let mut cluster = Cluster::start(config).await.unwrap();
     let shuckle = cluster.addresses().iter().map(ToString::to_string).collect();
     let options = Options { shuckle, timeout: PATIENCE, ..Options::default() };
@@ -550,7 +540,7 @@ async fn any_host_may_go() {
 
 #[tokio::test]
 async fn nobody_there() {
-    let address = format!("127.0.0.1:{}", reserved_ports(1));
+    let address = format!("127.0.0.1:{}", eggs_testkit::reserve_port().port());
     let options = Options { timeout: Duration::from_secs(2), ..options(&address) };
     let error = Client::connect(options).await.unwrap_err();
     assert!(error.is_unreachable(), "{error}");

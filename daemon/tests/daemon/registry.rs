@@ -12,7 +12,6 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::registry_service_server::{RegistryService, RegistryServiceServer};
 use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
-use tokio::net::TcpSocket;
 use tonic::{Request, Response, Status};
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
@@ -108,14 +107,6 @@ async fn grown(counter: &AtomicU32, count: u32) {
     }
 }
 
-/// A free address that stays ours until the process ends, also while nothing listens there.
-fn reserved() -> SocketAddr {
-    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket.local_addr().unwrap()
-}
-
 fn report() -> Op {
     Op::RegisterStore(pb::RegisterStore { address: "here:1".to_owned(), ..pb::RegisterStore::default() })
 }
@@ -143,13 +134,13 @@ async fn start_of(cluster: ClusterId, address: SocketAddr, stop: &CancellationTo
 }
 
 async fn start_anywhere(stop: &CancellationToken) -> (Vec<String>, Fake) {
-    start(reserved(), stop).await
+    start(eggs_testkit::reserve_port(), stop).await
 }
 
 #[tokio::test]
 async fn a_daemon_joins_a_shuckle_that_comes_up_later() {
     let stop = CancellationToken::new();
-    let reserved = reserved();
+    let reserved = eggs_testkit::reserve_port();
     let joining = {
         let stop = stop.clone();
         tokio::spawn(async move {

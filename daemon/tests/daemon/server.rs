@@ -13,7 +13,7 @@ use eggs_daemon::{CancellationToken, Secret, channel, metrics, registry};
 use eggs_proto::ClusterId;
 use eggs_wire::Socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// Ends a test that hangs.
@@ -50,16 +50,8 @@ fn secret() -> Secret {
     Secret::from_bytes([3; 32])
 }
 
-/// A free address that stays ours until the process ends, also while nothing listens there.
-fn reserved() -> SocketAddr {
-    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket.local_addr().unwrap()
-}
-
 async fn start(router: Router) -> Running {
-    let listener = server::bind(reserved()).await.unwrap();
+    let listener = server::bind(eggs_testkit::reserve_port()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let stop = CancellationToken::new();
     let cluster = Arc::new(OnceLock::from(ClusterId([1; 16])));

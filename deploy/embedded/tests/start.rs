@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 
 use eggs_embedded::{Cluster, Config, JanitorSettings};
-use tokio::net::TcpSocket;
 
 fn config(data: &Path) -> Config {
     let listen = "127.0.0.1:0".parse().unwrap();
@@ -20,23 +19,6 @@ fn config(data: &Path) -> Config {
 
 fn replicated(data: &Path) -> Config {
     Config { replicas: Some(3), ..config(data) }
-}
-
-/// The first of `count` free ports in a row. They stay ours until the process ends, also while nothing listens there.
-fn reserved_ports(count: u16) -> u16 {
-    let reserve = |port: u16| {
-        let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-        socket.bind(([127, 0, 0, 1], port).into()).ok()?;
-        // Only now, or the bind would succeed on a port that another test has reserved.
-        socket.set_reuseaddr(true).unwrap();
-        Some(socket.local_addr().unwrap().port())
-    };
-    loop {
-        let first = reserve(0).unwrap();
-        if (1..count).all(|n| first.checked_add(n).and_then(reserve).is_some()) {
-            return first;
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +78,7 @@ async fn a_foreign_folder_is_left_alone() {
 async fn three_hosts_start_stop_and_keep_their_number() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("cluster");
-    let listen = ([127, 0, 0, 1], reserved_ports(3)).into();
+    let listen = ([127, 0, 0, 1], eggs_testkit::reserve_ports([127, 0, 0, 1].into(), 3).port()).into();
     let mut cluster = Cluster::start(Config { listen, ..replicated(&data) }).await.unwrap();
     let (id, addresses) = (cluster.id(), cluster.addresses().to_vec());
     assert_eq!((addresses.len(), cluster.replicas(), cluster.disks()), (3, 3, 9));

@@ -16,7 +16,7 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{RegistryError, ServiceError, pb};
 use eggs_shuckle::{Config, OpenError, SecretSource, Service};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 pub const SECRET: [u8; 32] = [5; 32];
@@ -31,16 +31,8 @@ pub struct Shuckle {
     ran: JoinHandle<Result<(), OpenError>>,
 }
 
-/// A free address that stays ours until the process ends, also while nothing listens there.
-fn reserved() -> SocketAddr {
-    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket.local_addr().unwrap()
-}
-
 pub async fn listener() -> TcpListener {
-    server::bind(reserved()).await.unwrap()
+    server::bind(eggs_testkit::reserve_port()).await.unwrap()
 }
 
 pub fn config(directory: &Path, host: &str, address: SocketAddr, peers: Vec<String>) -> Config {

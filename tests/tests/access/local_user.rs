@@ -98,7 +98,7 @@ fn root_is_a_stranger_to_the_cluster_of_another_user() {
 fn whoever_has_gone_already_is_a_stranger() {
     let Some(user) = OtherUser::new() else { return };
     if Command::new("bash").arg("--version").output().is_err() {
-        eggs_skip::skip("there is no bash");
+        eggs_testkit::skip("there is no bash");
         return;
     }
     let folder = scratch();

@@ -26,7 +26,7 @@ impl Python {
         let python = Python { folder, path };
         let installed = python.shell(INSTALL);
         if installed.code != Some(0) {
-            eggs_skip::skip(format_args!(
+            eggs_testkit::skip(format_args!(
                 "no python3 with venv and gRPC, or no openssl: {}",
                 installed.stderr
             ));

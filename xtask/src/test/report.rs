@@ -29,7 +29,7 @@ pub fn slowest(junit: &str) -> Result<String> {
     Ok(text)
 }
 
-/// The skipped tests by reason, from the lines that tests/skip has written.
+/// The skipped tests by reason, from the lines that tests/kit has written.
 pub fn skipped(lines: &str) -> String {
     let mut reasons = BTreeMap::<&str, BTreeSet<&str>>::new();
     for (test, why) in lines.lines().filter_map(|line| line.split_once('\t')) {

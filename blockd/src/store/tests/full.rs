@@ -83,7 +83,7 @@ fn a_disk_mounted_read_only_has_no_room_but_reads() {
     drop(store);
     let remount = |how| Command::new("mount").args(["-o", how]).arg(tmpfs.0.path()).status();
     if !remount("remount,ro").is_ok_and(|status| status.success()) {
-        eggs_skip::skip("remounting is not allowed here");
+        eggs_testkit::skip("remounting is not allowed here");
         return;
     }
     let store = open(tmpfs.0.path());

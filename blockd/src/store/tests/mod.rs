@@ -181,7 +181,7 @@ impl Tmpfs {
         if mount.is_ok_and(|output| output.status.success()) {
             return Some(Tmpfs(folder));
         }
-        eggs_skip::skip("mounting a tmpfs is not allowed here");
+        eggs_testkit::skip("mounting a tmpfs is not allowed here");
         None
     }
 }

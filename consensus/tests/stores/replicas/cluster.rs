@@ -16,7 +16,6 @@ use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
 use std::sync::Arc;
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -64,14 +63,6 @@ pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// A free address that stays ours until the process ends, also while nothing listens there.
-fn reserved() -> SocketAddr {
-    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket.local_addr().unwrap()
-}
-
 struct Running {
     handle: Handle,
     runner: Runner,
@@ -116,7 +107,7 @@ impl Store {
 
     async fn serve(&mut self) {
         let running = self.running.as_mut().expect("it runs");
-        let listener = server::bind(reserved()).await.unwrap();
+        let listener = server::bind(eggs_testkit::reserve_port()).await.unwrap();
         self.address = listener.local_addr().unwrap().to_string();
         let stop = CancellationToken::new();
         let routes = Routes::from(axum::Router::new()).with(peer_streams(vec![running.handle.peers()]));

@@ -30,7 +30,7 @@ impl Disk {
             return Some(Disk(at.to_owned()));
         }
         if std::env::var_os(NAMESPACE).is_some() || !run_as_root(test) {
-            eggs_skip::skip("neither this user nor root of a user namespace may mount a small disk");
+            eggs_testkit::skip("neither this user nor root of a user namespace may mount a small disk");
         }
         None
     }

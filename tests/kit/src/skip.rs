@@ -1,4 +1,4 @@
-//! How a test of any crate says that this machine lacks what it needs. The test runners know no result but passed and failed.
+//! How a test says that this machine lacks what it needs. The test runners know no result but passed and failed.
 
 use std::fmt::Display;
 use std::io::Write as _;

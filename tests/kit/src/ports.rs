@@ -6,11 +6,14 @@
 use std::cell::RefCell;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-use crate::{TOO_LONG, until};
+/// Reserved ports are below those that Linux gives to connections.
+const PORTS: Range<u16> = 10_000..32_000;
+const TRIES: usize = 1000;
 
 thread_local! {
     /// Each test has a thread of its own.
@@ -22,12 +25,13 @@ thread_local! {
 /// # Panics
 /// When there are none.
 pub fn reserve_ports(ip: Ipv4Addr, count: u16) -> SocketAddr {
-    until("free ports in a row", TOO_LONG, || {
-        let first = 10_000 + u16::try_from(RandomState::new().build_hasher().finish() % 22_000).ok()?;
+    let first = (0..TRIES).find_map(|_| {
+        let first = PORTS.start + (RandomState::new().build_hasher().finish() % PORTS.len() as u64) as u16;
         let held: Option<Vec<_>> = (first..first + count).map(|port| hold((ip, port).into())).collect();
         HELD.with_borrow_mut(|all| held.map(|held| all.extend(held)))?;
         Some((ip, first).into())
-    })
+    });
+    first.expect("free ports in a row")
 }
 
 /// An address of the loopback that refuses connections, until the test starts a server there.
