@@ -10,6 +10,10 @@ use std::time::Instant;
 use clap::Parser;
 use eggs_simulation::{Bug, Failure, Options, Report, Totals, run};
 
+/// With the system's allocator, a sixth of the time goes into it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Debug, Parser)]
 #[command(about = "Runs a whole cluster in one deterministic thread and checks it")]
 struct Args {

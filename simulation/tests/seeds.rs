@@ -9,6 +9,9 @@ use std::thread;
 
 use eggs_simulation::{Bug, Failure, Options, Report, Totals, run};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn seeds() -> std::ops::RangeInclusive<u64> {
     let given = std::env::var("EGGS_SIM_SEEDS").unwrap_or_else(|_| "1..100".to_owned());
     let parsed = given.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..=b.parse().ok()?));

@@ -15,6 +15,9 @@ pub const TOO_LONG: Duration = Duration::from_secs(60);
 /// The variable by which block services report at most 8 GiB. So health does not depend on how full the machine's disk is.
 pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// Between two looks of [`until`].
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A program without the settings of whoever runs the tests.
 pub fn program(name: &str) -> Command {
@@ -287,10 +290,12 @@ impl Ctl {
 pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + limit;
     loop {
+        let began = Instant::now();
         if let Some(found) = look() {
             return found;
         }
         assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
-        std::thread::sleep(Duration::from_millis(20));
+        // Many looks run a program. A test that waits must leave the processors to those that work.
+        std::thread::sleep((10 * began.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }

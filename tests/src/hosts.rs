@@ -17,7 +17,7 @@ use eggs_client::{Client, ClusterSecret, Options};
 use eggs_daemon::Secret;
 use rustix::process::Signal;
 
-use crate::command::program_in;
+use crate::command::{PAUSE_MAX, program_in};
 use crate::daemons::listening_address;
 use crate::{Ctl, Network, Outcome, Process, TOO_LONG, reserve_ports, run, runtime, write_private};
 
@@ -375,7 +375,7 @@ impl Hosts {
         let deadline = std::time::Instant::now() + 2 * TOO_LONG;
         while !self.is_whole(&mut last) {
             assert!(std::time::Instant::now() < deadline, "the cluster does not become whole:\n{last}");
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(PAUSE_MAX);
         }
     }
 

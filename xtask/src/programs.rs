@@ -1,7 +1,7 @@
 //! The programs behind `sim` and `bench`: built, then run.
 //!
 //! `cargo xtask` itself is a development build of few dependencies, so that it starts at once. Figures need the
-//! release build; the simulation runs some ten seeds in a second as it is.
+//! release build; the simulation is optimised in both.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;

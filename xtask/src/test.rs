@@ -58,7 +58,7 @@ fn everything() -> Result<()> {
         // nextest runs no doc tests.
         if cargo_has("nextest") {
             steps.step("doc tests", || run(cargo(&["test", "--doc", "--workspace", "--locked", "--quiet"])));
-            steps.step("tests", || execute(nextest("default", &format!("not ({UPGRADES})"))?, &mut summary));
+            steps.step("tests", || execute(nextest(&format!("not ({UPGRADES})"))?, &mut summary));
             summary.push_str("not run: the rolling upgrades, which `cargo xtask test --upgrade` runs\n");
         } else {
             eprintln!("cargo-nextest is not installed: going on with cargo test, which is much slower");
@@ -77,7 +77,7 @@ fn changes(since: Option<&str>) -> Result<()> {
         return Ok(());
     };
     eprintln!("==> {filter}");
-    let mut tests = nextest("quick", &format!("({filter}) and not ({UPGRADES})"))?;
+    let mut tests = nextest(&format!("({filter}) and not ({})", slow()?))?;
     tests.arg("--no-tests=warn");
     build()?;
     let mut summary = String::new();
@@ -88,7 +88,7 @@ fn changes(since: Option<&str>) -> Result<()> {
 
 /// Runs the rolling upgrades. If the programs of a release are missing, as `has_programs` says, its tests may skip even in CI.
 pub fn upgrades(has_programs: bool) -> Result<()> {
-    let mut tests = nextest("default", UPGRADES)?;
+    let mut tests = nextest(UPGRADES)?;
     if !has_programs {
         tests.env_remove(CI);
     }
@@ -99,9 +99,16 @@ pub fn upgrades(has_programs: bool) -> Result<()> {
     outcome
 }
 
-fn nextest(profile: &str, filter: &str) -> Result<Command> {
+/// The filter for the slow tests: those that have settings of their own.
+fn slow() -> Result<String> {
+    let settings = std::fs::read_to_string(root().join(".config/nextest.toml"))?;
+    let filters = settings.lines().filter_map(|line| line.strip_prefix("filter = '")?.strip_suffix('\''));
+    Ok(filters.chain([UPGRADES]).collect::<Vec<_>>().join(" | "))
+}
+
+fn nextest(filter: &str) -> Result<Command> {
     ensure!(cargo_has("nextest"), "cargo-nextest is not installed: cargo install --locked cargo-nextest");
-    Ok(cargo(&["nextest", "run", "--workspace", "--locked", "--profile", profile, "--filterset", filter]))
+    Ok(cargo(&["nextest", "run", "--workspace", "--locked", "--filterset", filter]))
 }
 
 /// Runs tests on the programs that were just built, unless `EGGS_BIN_DIR` names others. Adds the slow and the skipped ones to `summary`.
@@ -111,8 +118,7 @@ fn execute(mut tests: Command, summary: &mut String) -> Result<()> {
     }
     let skipped = tempfile::NamedTempFile::new()?;
     tests.env("EGGS_SKIPPED_FILE", skipped.path()).envs([DISK_BYTES]);
-    // Both profiles of .config/nextest.toml write it.
-    let junit = root().join("target/nextest/junit.xml");
+    let junit = root().join("target/nextest/default/junit.xml");
     let _ = std::fs::remove_file(&junit);
     let outcome = run(tests);
     if let Ok(junit) = std::fs::read_to_string(&junit) {

@@ -211,11 +211,12 @@ mod tests {
     /// Both ends of a stream that accepts little at a time.
     async fn stream(encrypted: bool) -> (Socket, Socket) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // A buffer that shrinks after the handshake drops what the sender was promised room for, and TCP then waits to send it again.
+        rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
         let write = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         write.set_nodelay(true).unwrap();
         let (read, _) = listener.accept().await.unwrap();
         rustix::net::sockopt::set_socket_send_buffer_size(&write, 4096).unwrap();
-        rustix::net::sockopt::set_socket_recv_buffer_size(&read, 4096).unwrap();
         if !encrypted {
             return (Either::Left(write), Either::Left(read));
         }
