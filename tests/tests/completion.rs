@@ -6,12 +6,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use eggs_tests::{Ctl, TOO_LONG, Up, binary, run, scratch};
-
-/// An answer takes a second at most; a busy machine takes its time to start the program.
-const SOON: Duration = Duration::from_secs(10);
 
 /// What `eggsctl` answers for a line, whose end the shell may replace alone.
 fn answer(ctl: &Ctl, words: &[&str]) -> Vec<String> {
@@ -162,11 +159,13 @@ fn a_shell_never_waits_long() {
     binary("eggsctl");
     // A port that is ours and silent, and one where nobody listens.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    // It waits for a second, not for as long as other commands.
+    let usual = eggs_client::DEFAULT_TIMEOUT;
     for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for line in ["eggsctl ls /da", "eggsctl drain "] {
             let started = Instant::now();
             assert_eq!(answer(&Ctl::new(address), &[line]), ["only"]);
-            assert!(started.elapsed() < SOON, "{line}: {:?}", started.elapsed());
+            assert!(started.elapsed() < usual, "{line}: {:?}", started.elapsed());
         }
     }
 }

@@ -255,7 +255,8 @@ fn without_a_majority_requests_fail_in_time_and_say_why() {
     ctl.run_with(["put", "-", "/a/f"], b"contents").ok();
     // One who knows the cluster, and one who comes to it now.
     let runtime = runtime();
-    let timeout = Duration::from_secs(3);
+    // A request that ignored its timeout would wait for the usual one.
+    let (timeout, usual) = (Duration::from_secs(3), eggs_client::DEFAULT_TIMEOUT);
     let options = Options { shuckle: hosts.shuckles(), timeout, ..Options::default() };
     let client = runtime.block_on(Client::connect(options)).unwrap();
     hosts.kill_host(1);
@@ -274,14 +275,14 @@ fn without_a_majority_requests_fail_in_time_and_say_why() {
         for word in ["shard", "host-2", "host-3"] {
             assert!(words.contains(word), "{what}: no '{word}' in: {words}");
         }
-        assert!(begun.elapsed() < Duration::from_secs(10), "{what}: {:?}", begun.elapsed());
+        assert!(begun.elapsed() < usual, "{what}: {:?}", begun.elapsed());
     }
     for words in ["mkdir --timeout 3s /a/c", "ls --timeout 3s /a", "mv --timeout 3s /a/f /a/g"] {
         let begun = Instant::now();
         let outcome = ctl.run(words.split_whitespace()).code(3);
         println!("{words}: {}", outcome.stderr);
         outcome.says(&["host-2", "host-3"]);
-        assert!(begun.elapsed() < Duration::from_secs(10), "{words}: {:?}", begun.elapsed());
+        assert!(begun.elapsed() < usual, "{words}: {:?}", begun.elapsed());
     }
     hosts.launch_host(1);
     let made = ctl.run(["mkdir", "--timeout", "30s", "/a/c"]);

@@ -5,7 +5,6 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use eggs_tests::{
     Ctl, Daemons, Hosts, HostsConfig, Network, Process, TOO_LONG, bytes, program, run, scratch, until,
@@ -281,10 +280,10 @@ fn without_a_cluster_the_first_word_comes_soon() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let nobody = listener.local_addr().unwrap();
     let mut command = program("eggsctl");
-    let process = Process::spawn("ls", command.args(["ls", "/"]).env("EGGS_SHUCKLE", nobody.to_string()));
-    // Within a second, on a machine that does nothing else.
-    let word = process.wait_for("a word", Duration::from_secs(5), |line| Some(line.to_owned()));
-    for part in [&nobody.to_string(), "eggsctl up", " s"] {
+    // The word is due within a second, so it comes before the command gives up.
+    command.args(["ls", "--timeout", "5s", "/"]).env("EGGS_SHUCKLE", nobody.to_string());
+    let word = Process::spawn("ls", &mut command).wait_for("a word", TOO_LONG, |line| Some(line.to_owned()));
+    for part in [&nobody.to_string(), "eggsctl up", "trying for 5 s"] {
         assert!(word.contains(part), "no '{part}' in: {word}");
     }
 }

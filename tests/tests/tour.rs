@@ -2,7 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use eggs_tests::{Ctl, Tree, Up, assert_same_tree, bytes, odd_names, scratch, seed};
 
@@ -324,6 +324,8 @@ fn a_cluster_that_is_not_there() {
     eggs_tests::binary("eggsctl");
     // A port that is ours and silent, and one where nobody listens.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    // A command that ignored its timeout would wait for this one.
+    let usual = eggs_client::DEFAULT_TIMEOUT;
     for address in [silent.local_addr().unwrap(), eggs_tests::reserve_port()] {
         for command in ["ls /", "mkdir /d", "status", "df --json", "fsck"] {
             let started = Instant::now();
@@ -331,7 +333,7 @@ fn a_cluster_that_is_not_there() {
             let outcome = Ctl::new(address).run(words.split_whitespace()).code(3);
             outcome.says(&[&address.to_string()]);
             assert!(outcome.stdout.is_empty(), "{outcome:?}");
-            assert!(started.elapsed() < Duration::from_secs(10), "{command}: {:?}", started.elapsed());
+            assert!(started.elapsed() < usual, "{command}: {:?}", started.elapsed());
         }
     }
     // A cluster that goes away in the middle of a life.

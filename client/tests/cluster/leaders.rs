@@ -2,7 +2,6 @@
 //! takes is tested in `eggs-wire-core`, on a virtual clock.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
