@@ -21,7 +21,7 @@ use eggs_shard_core::schema::{
 use prost::Message;
 
 macro_rules! bugs {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal;)*) => {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal, seed $seed:literal;)*) => {
         /// A bug to plant.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Bug { $($(#[$doc])* $variant,)* }
@@ -34,133 +34,138 @@ macro_rules! bugs {
             pub fn name(self) -> &'static str {
                 match self { $(Bug::$variant => $name,)* }
             }
+
+            /// A seed that caught it when this was recorded, with the default options.
+            pub fn seed(self) -> u64 {
+                match self { $(Bug::$variant => $seed,)* }
+            }
         }
     };
 }
 
 bugs! {
     /// The shards' logs say that they are durable and are not.
-    SkipFsync = "skip-fsync";
+    SkipFsync = "skip-fsync", seed 1;
     /// A shard answers a write before it is in the log.
-    AckBeforeCommit = "ack-before-commit";
+    AckBeforeCommit = "ack-before-commit", seed 1;
     /// Shards run a coordinator's step again when it is repeated.
-    NoTransactionCheck = "no-transaction-check";
+    NoTransactionCheck = "no-transaction-check", seed 1;
     /// Shards do not remember the last reply of a session (C rows).
-    NoSessionCheck = "no-session-check";
+    NoSessionCheck = "no-session-check", seed 1;
     /// Whoever thinks that it leads answers reads without asking the others.
-    StaleReads = "stale-reads";
+    StaleReads = "stale-reads", seed 1;
     /// Stores do not write down whom they voted for.
-    ForgetVote = "forget-vote";
+    ForgetVote = "forget-vote", seed 1;
     /// Stores that start again apply their last entries once more.
-    ApplyTwice = "apply-twice";
+    ApplyTwice = "apply-twice", seed 1;
     /// Snapshots come without the sessions' last answers.
-    SnapshotWithoutSessions = "snapshot-without-sessions";
+    SnapshotWithoutSessions = "snapshot-without-sessions", seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept";
+    DamagedLogKept = "damaged-log-kept", seed 1;
     /// Stores believe their state after a power cut as they do after a killed process.
-    BelieveAfterPowerCut = "believe-after-power-cut";
+    BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
     /// A log is refused because files are missing that an earlier version had purged.
-    GapIsLoss = "gap-is-loss";
+    GapIsLoss = "gap-is-loss", seed 1;
     /// A log that has lost a file is opened as if an earlier version had purged it.
-    LossIsGap = "loss-is-gap";
+    LossIsGap = "loss-is-gap", seed 1;
     /// A directory that was moved still says it belongs to its old parent.
-    NoSetOwner = "no-set-owner";
+    NoSetOwner = "no-set-owner", seed 1;
     /// Of an exchange only the one name changes: the other is unlocked as it was.
-    HalfExchange = "half-exchange";
+    HalfExchange = "half-exchange", seed 1;
     /// Of several directories to be made, the last one is not.
-    HalfPath = "half-path";
+    HalfPath = "half-path", seed 1;
     /// Now and then a shard loses an entry of the dead map.
-    ForgetDeadMap = "forget-dead-map";
+    ForgetDeadMap = "forget-dead-map", seed 1;
     /// A shard's clock now and then goes back.
-    ClockGoesBack = "clock-goes-back";
+    ClockGoesBack = "clock-goes-back", seed 1;
     /// A death still owns what was undeleted from it.
-    UndeleteKeepsDeath = "undelete-keeps-death";
+    UndeleteKeepsDeath = "undelete-keeps-death", seed 1;
     /// A file is purged, and nobody knows its blocks any more.
-    PurgeForgetsBlocks = "purge-forgets-blocks";
+    PurgeForgetsBlocks = "purge-forgets-blocks", seed 1;
     /// A purged name stays in the dead map.
-    PurgeKeepsName = "purge-keeps-name";
+    PurgeKeepsName = "purge-keeps-name", seed 1;
     /// Readers believe a name that a move has locked.
-    UnresolvedMoves = "unresolved-moves";
+    UnresolvedMoves = "unresolved-moves", seed 1;
     /// Clients tell servers the time of their own clocks.
-    ClientClocks = "client-clocks";
+    ClientClocks = "client-clocks", seed 1;
     /// The coordinator takes every directory for one of the root's when it looks for loops.
-    UnclearedMoves = "uncleared-moves";
+    UnclearedMoves = "uncleared-moves", seed 1;
     /// The coordinator does not take up what it had begun before it stopped.
-    NoRecovery = "no-recovery";
+    NoRecovery = "no-recovery", seed 1;
     /// A block service proves a block before it is durable.
-    ProofBeforeSync = "proof-before-sync";
+    ProofBeforeSync = "proof-before-sync", seed 1;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc";
+    IgnoreCellCrc = "ignore-cell-crc", seed 1;
     /// Copies are swapped in whatever the span has by now.
-    SwapBlindly = "swap-blindly";
+    SwapBlindly = "swap-blindly", seed 1;
     /// Copies are swapped in that nobody has written.
-    SwapUnproven = "swap-unproven";
+    SwapUnproven = "swap-unproven", seed 1;
     /// What copies took the place of is not listed to be erased.
-    SwapForgetsBlocks = "swap-forgets-blocks";
+    SwapForgetsBlocks = "swap-forgets-blocks", seed 1;
     /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the copies.
-    ForgetMoved = "forget-moved";
+    ForgetMoved = "forget-moved", seed 1;
     /// A client does not tell the shards that it is still writing.
-    SilentWriters = "silent-writers";
+    SilentWriters = "silent-writers", seed 1;
     /// A block of a living file is listed to be erased now and then.
-    EraseLive = "erase-live";
+    EraseLive = "erase-live", seed 1;
     /// Stores with the new program do what is new before the log of the group says so.
-    EarlyEffects = "early-effects";
+    EarlyEffects = "early-effects", seed 1;
     /// Old programs open directories that are closed to them.
-    OpenDirectories = "open-directories";
+    OpenDirectories = "open-directories", seed 1;
     /// A removal does not say since when the past of its directory is whole.
-    WholeSinceStays = "whole-since-stays";
+    WholeSinceStays = "whole-since-stays", seed 1;
     /// Attributes are changed, and what they were is not kept.
-    ForgetAttributes = "forget-attributes";
+    ForgetAttributes = "forget-attributes", seed 1;
     /// The collector takes what only a snapshot keeps.
-    IgnorePin = "ignore-pin";
+    IgnorePin = "ignore-pin", seed 1;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first";
+    OwnerFirst = "owner-first", seed 1;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place";
+    OnlyTodaysPlace = "only-todays-place", seed 1;
     /// A name that has lost old versions says that it was not there.
-    ThinnedIsAbsent = "thinned-is-absent";
+    ThinnedIsAbsent = "thinned-is-absent", seed 1;
     /// An order to collect says that the snapshots were read later than they were.
-    LateOrder = "late-order";
+    LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
-    LateLooks = "late-looks";
+    LateLooks = "late-looks", seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
-    BlocksFirst = "blocks-first";
+    BlocksFirst = "blocks-first", seed 1;
     /// What a replica says of the leader gets lost on its way to the client.
-    LostHint = "lost-hint";
+    LostHint = "lost-hint", seed 1;
     /// Clients give a write the numbers of the one before.
-    ReusedSequence = "reused-sequence";
+    ReusedSequence = "reused-sequence", seed 1;
     /// The registry says that a user was removed, and has not logged it.
-    UserStays = "user-stays";
+    UserStays = "user-stays", seed 1;
     /// The registry does not tell the ports which users were removed.
-    PassesStay = "passes-stay";
+    PassesStay = "passes-stay", seed 1;
     /// The registry lets a host in, and does not log that the number of its invitation was used.
-    NumberStays = "number-stays";
+    NumberStays = "number-stays", seed 1;
     /// Services do not look at the role of a user.
-    IgnoreRoles = "ignore-roles";
+    IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all";
+    FullRefusesAll = "full-refuses-all", seed 1;
     /// A shard alone removes a directory whose name a transaction has locked.
-    RemoveLockedName = "remove-locked-name";
+    RemoveLockedName = "remove-locked-name", seed 1;
     /// A shard alone changes directories that a transaction has locked.
-    IgnoreDirectoryLock = "ignore-directory-lock";
+    IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
-    LockedIsNotEmpty = "locked-is-not-empty";
+    LockedIsNotEmpty = "locked-is-not-empty", seed 1;
     /// A shard alone removes a directory that still belongs to another one.
-    RemoveNotOwned = "remove-not-owned";
+    RemoveNotOwned = "remove-not-owned", seed 1;
     /// A directory that a shard alone has removed is not owned by its death.
-    RemovedUnowned = "removed-unowned";
+    RemovedUnowned = "removed-unowned", seed 1;
     /// A shard alone removes a directory with entries.
-    RemoveFilled = "remove-filled";
+    RemoveFilled = "remove-filled", seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
-    MoveApart = "move-apart";
+    MoveApart = "move-apart", seed 1;
     /// The coordinator runs other transactions on a directory that it undeletes.
-    UndeleteShares = "undelete-shares";
+    UndeleteShares = "undelete-shares", seed 1;
     /// A move that finds a loop does not see that its new parent is gone.
-    OneLook = "one-look";
+    OneLook = "one-look", seed 1;
     /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
-    AskBoth = "ask-both";
+    AskBoth = "ask-both", seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
-    EarlyCommands = "early-commands";
+    EarlyCommands = "early-commands", seed 1;
 }
 
 impl Bug {

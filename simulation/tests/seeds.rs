@@ -4,10 +4,9 @@
 //! replays it.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use eggs_simulation::{Bug, Failure, Options, Report, Totals, run};
+use eggs_simulation::{Bug, Options, Totals, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -18,26 +17,13 @@ fn seeds() -> std::ops::RangeInclusive<u64> {
     parsed.unwrap_or_else(|| panic!("EGGS_SIM_SEEDS={given} is no range such as 1..200"))
 }
 
-/// Runs seeds on every core until `each` is content.
-fn run_all(
-    seeds: std::ops::RangeInclusive<u64>,
-    options: &Options,
-    each: impl Fn(Result<Report, Failure>) -> bool + Sync,
-) {
-    let (next, last) = (AtomicU64::new(*seeds.start()), *seeds.end());
+/// Calls `each` for all items, on every core.
+fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    let next = || items.lock().unwrap().next();
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed > last {
-                        return;
-                    }
-                    if each(run(seed, options)) {
-                        next.store(last + 1, Ordering::Relaxed);
-                    }
-                }
-            });
+            scope.spawn(|| std::iter::from_fn(next).for_each(&each));
         }
     });
 }
@@ -45,12 +31,9 @@ fn run_all(
 #[test]
 fn seeds_run_and_nothing_is_wrong() {
     let (totals, failures) = (Mutex::new(Totals::default()), Mutex::new(Vec::new()));
-    run_all(seeds(), &Options::default(), |result| {
-        match result {
-            Ok(report) => totals.lock().unwrap().add(&report),
-            Err(failure) => failures.lock().unwrap().push(failure),
-        }
-        false
+    on_all_cores(seeds(), |seed| match run(seed, &Options::default()) {
+        Ok(report) => totals.lock().unwrap().add(&report),
+        Err(failure) => failures.lock().unwrap().push(failure),
     });
     println!("{}", totals.into_inner().unwrap());
     let failures = failures.into_inner().unwrap();
@@ -96,21 +79,17 @@ fn without_faults_every_client_is_answered() {
     }
 }
 
-/// The checkers are checked: each planted bug must be found within a few seeds.
+/// The checkers are checked: each planted bug must be found by its seed, or within a few others. Most changes of a core change what
+/// a seed does, so a seed that misses only costs time.
 #[test]
 fn every_planted_bug_is_caught() {
     const SEEDS: u64 = 50;
-    for &bug in Bug::ALL {
+    on_all_cores(Bug::ALL.iter().copied(), |bug| {
         let options = Options { bug: Some(bug), ..Options::default() };
-        let caught = Mutex::new(Vec::new());
-        run_all(1..=SEEDS, &options, |result| {
-            let failure = result.err();
-            let is_caught = failure.is_some();
-            caught.lock().unwrap().extend(failure);
-            is_caught
-        });
-        let caught = caught.into_inner().unwrap();
-        let failure = caught.first().unwrap_or_else(|| panic!("{bug} is not caught by seeds 1 to {SEEDS}"));
-        println!("{bug}: caught by seed {}: {}", failure.seed, failure.wrong[0]);
-    }
+        let mut seeds = std::iter::once(bug.seed()).chain((1..=SEEDS).filter(|&seed| seed != bug.seed()));
+        let failure = seeds.find_map(|seed| run(seed, &options).err());
+        let failure = failure.unwrap_or_else(|| panic!("{bug} is not caught by seeds 1 to {SEEDS}"));
+        let moved = if failure.seed == bug.seed() { "" } else { " (record it in src/bug.rs)" };
+        println!("{bug}: caught by seed {}{moved}: {}", failure.seed, failure.wrong[0]);
+    });
 }
