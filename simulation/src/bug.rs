@@ -217,7 +217,7 @@ impl Machine for BuggyShard {
     ) -> Result<Outcome<Self::Effect>, TableError> {
         let mut time = time;
         let mut command = Cow::Borrowed(command);
-        if self.program < LEVEL {
+        if self.program == 0 {
             command = as_old_program(tx, &command)?.into();
         }
         match self.bug {
@@ -255,7 +255,7 @@ impl Machine for BuggyShard {
     }
 }
 
-/// A program that does not know the level: to it `SetLevel` and what came with the level are operations without a
+/// The program of 0.1.0, which knows no levels: to it `SetLevel` and what came with level 2 are operations without a
 /// meaning. It must never get the state of a group that has the level, for it would do other things with it than the others.
 fn as_old_program<T: Table + ?Sized>(tx: &Tx<'_, T>, command: &[u8]) -> Result<Vec<u8>, TableError> {
     if meta(tx)?.is_some_and(|meta| meta.level > 0) {

@@ -20,6 +20,7 @@ mod log_files;
 mod nodes;
 mod oracle;
 mod redundancy;
+mod release;
 mod settling;
 mod store;
 mod trace;

@@ -50,7 +50,7 @@ pub(crate) struct Store<M: Machine> {
     heartbeats: Vec<(StoreId, PeerBatch, Now)>,
     /// A turn is due after a tick, whatever there is to do: heartbeats go out with it.
     ticked: bool,
-    /// Its program keeps purged files of the log for reuse, as earlier versions did.
+    /// Its program keeps purged files of the log for reuse, as 0.1.0 did.
     pub recycles_log: bool,
     /// Bits of its log were flipped, or a file of it is lost.
     pub spoiled: bool,

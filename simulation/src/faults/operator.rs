@@ -10,6 +10,7 @@ use rand::seq::IndexedRandom;
 use super::Fault;
 use crate::kernel::{Envelope, Event, MILLISECOND, NodeId, Rpc, SECOND, wall};
 use crate::nodes::{encode, request_header};
+use crate::release::Release;
 use crate::world::{Node, World, with_store};
 
 impl World {
@@ -114,7 +115,7 @@ impl World {
         let here = (0..self.nodes.len()).map(NodeId).filter(|id| !self.late.contains(id));
         let here: Vec<NodeId> = here.filter(|id| is_one(&self.nodes[id.0])).collect();
         let Some(&id) = here.choose(&mut self.kernel.rng) else { return Ok(()) };
-        let Node::Shards(host) = &self.nodes[id.0] else { return Ok(()) };
+        let Node::Shards(host) = &mut self.nodes[id.0] else { return Ok(()) };
         if goes_back {
             if !host.go_back() {
                 return Ok(());
@@ -122,7 +123,12 @@ impl World {
         } else {
             host.upgrade();
         }
-        self.counts.fault(if goes_back { "return to the old version" } else { "upgrade" });
+        self.counts.fault(match (goes_back, self.cluster.founder == Release::V0_1) {
+            (true, true) => "return to 0.1.0",
+            (true, false) => "return to 0.2.0",
+            (false, true) => "upgrade from 0.1.0",
+            (false, false) => "upgrade from 0.2.0",
+        });
         self.kernel.note(format_args!("{id} gets another version; back: {goes_back}"));
         if self.up[id.0] { self.crash_for(id) } else { Ok(()) }
     }

@@ -34,6 +34,7 @@ use crate::client::port::Port;
 use crate::kernel::{
     Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, PeerEnvelope, Rpc, SECOND, Timer, wall,
 };
+use crate::release::Release;
 
 /// What every daemon and client knows from its start.
 #[derive(Debug, Clone)]
@@ -55,6 +56,8 @@ pub(crate) struct Cluster {
     /// Of a thousand steps of the coordinator, so many are lost on their way, which holds up the transaction.
     pub steps_lost: u32,
     pub bug: Option<Bug>,
+    /// The release that founded the cluster. Stores go back to it.
+    pub founder: Release,
 }
 
 impl Cluster {

@@ -55,10 +55,10 @@ impl Registry {
         self.store.open(kernel, &self.me)?;
         self.store.found_alone(GROUP)?;
         let cluster_id = Bytes::copy_from_slice(&self.cluster.id.0);
-        // As an older version founds it: it always switches to the new level later.
         let found = pb::FoundCluster {
             cluster_id,
             replicas: self.cluster.replicas,
+            level: self.cluster.founder.level(),
             keep_ns: self.cluster.keep,
             grace_ns: self.cluster.grace,
             ..Default::default()

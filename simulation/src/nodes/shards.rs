@@ -13,7 +13,7 @@ use eggs_machine::group::{self, Applied};
 use eggs_machine::hash::StateHash;
 use eggs_machine::{MemoryTable, Table, TableError, Tx};
 use eggs_proto::access::Caller;
-use eggs_proto::limits::{LEVEL, LEVEL_MOVES_IN_WRITING};
+use eggs_proto::limits::LEVEL;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ServiceError, SessionId, ShardError, ShardId, Time, pb};
@@ -26,6 +26,7 @@ use rand::RngCore;
 use super::{Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, register, reply_header};
 use crate::bug::{Bug, BuggyShard};
 use crate::kernel::{Envelope, Kernel, MILLISECOND, PeerEnvelope, Rpc, Timer};
+use crate::release::Release;
 use crate::store::{Offered, Store, Turned, Waiter};
 
 pub(crate) struct ShardStore {
@@ -42,10 +43,12 @@ pub(crate) struct ShardStore {
     parked: Vec<(Waiter, ShardId, Op)>,
     /// Groups whose clock is being moved by an empty command.
     settling: BTreeSet<GroupId>,
-    /// What its program can apply: stores are upgraded while they serve, and may go back.
+    /// The version of its program: stores are upgraded while they serve, and may go back.
+    release: Release,
+    /// The level of that version, for the machines of its groups.
     program: Arc<AtomicU32>,
-    /// Older programs cannot open its directory any more.
-    closed: bool,
+    /// Programs below this level cannot open its directory any more.
+    closed_below: u32,
     /// The next write to the log fails.
     pub fail_next_write: bool,
     pub full: bool,
@@ -98,9 +101,9 @@ fn storage(error: impl std::fmt::Display) -> Stop {
 }
 
 impl ShardStore {
-    pub fn new(kernel: &mut Kernel, me: Me, cluster: Cluster, program: u32) -> ShardStore {
+    pub fn new(kernel: &mut Kernel, me: Me, cluster: Cluster, release: Release) -> ShardStore {
         let (bug, line) = (cluster.bug, RegistryLine::new(&me, &cluster));
-        let program = Arc::new(AtomicU32::new(program));
+        let program = Arc::new(AtomicU32::new(release.level()));
         let here = Arc::clone(&program);
         let store = Store::new(kernel, &cluster, move |id: GroupId| {
             let shard = ShardId::try_from(u32::from(id.0)).ok()?;
@@ -116,29 +119,36 @@ impl ShardStore {
             reads: Reads::default(),
             parked: Vec::new(),
             settling: BTreeSet::new(),
+            release,
             program,
-            closed: false,
+            closed_below: 0,
             fail_next_write: false,
             full: false,
         }
     }
 
     pub fn is_old(&self) -> bool {
-        self.program.load(Ordering::Relaxed) < LEVEL
+        self.release != Release::Today
     }
 
     /// From its next start on it has the new program.
-    pub fn upgrade(&self) {
-        self.program.store(LEVEL, Ordering::Relaxed);
+    pub fn upgrade(&mut self) {
+        self.install(Release::Today);
     }
 
     /// From its next start on it has the old program again, if that can open the directory.
-    pub fn go_back(&self) -> bool {
-        let opens = !self.closed || self.cluster.bug == Some(Bug::OpenDirectories);
+    pub fn go_back(&mut self) -> bool {
+        let old = self.cluster.founder;
+        let opens = old.level() >= self.closed_below || self.cluster.bug == Some(Bug::OpenDirectories);
         if opens {
-            self.program.store(LEVEL_MOVES_IN_WRITING, Ordering::Relaxed);
+            self.install(old);
         }
         opens
+    }
+
+    fn install(&mut self, release: Release) {
+        self.release = release;
+        self.program.store(release.level(), Ordering::Relaxed);
     }
 
     /// The level that a group led here has.
@@ -440,7 +450,8 @@ impl ShardStore {
         let Some((time, map)) = self.line.go_on(kernel, &self.me) else { return Ok(()) };
         self.store.clock.observe(time, self.me.wall(kernel));
         self.services = eggs_shard_core::Cluster::from_map(&map);
-        self.closed |= !self.is_old() && eggs_proto::level::of_cluster(&map) >= LEVEL;
+        let common = eggs_proto::level::of_cluster(&map).min(self.release.level());
+        self.closed_below = self.closed_below.max(common);
         self.joined = true;
         self.store.follow(kernel, &self.me, &map).map_err(Stop::Storage)
     }
@@ -455,8 +466,8 @@ impl ShardStore {
         }
         let mut register = register(&self.me, self.store.id, kind, offset, led);
         register.full = self.store.is_almost_full;
-        register.level = self.program.load(Ordering::Relaxed);
-        register.closed_below = if self.closed { LEVEL } else { 0 };
+        register.level = self.release.level();
+        register.closed_below = self.closed_below;
         let time = self.store.clock.now(self.me.wall(kernel));
         let ops = vec![
             pb::registry_request::Op::RegisterStore(register),
@@ -470,7 +481,7 @@ impl ShardStore {
 
 impl Daemon for ShardStore {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
-        self.store.recycles_log = self.is_old();
+        self.store.recycles_log = self.release.recycles_log();
         self.store.open(kernel, &self.me)?;
         self.store.set_full(self.full);
         self.services = eggs_shard_core::Cluster::default();

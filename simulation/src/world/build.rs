@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use eggs_proto::ClusterId;
-use eggs_proto::limits::{LEVEL, LEVEL_MOVES_IN_WRITING};
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngCore};
 
@@ -23,10 +22,26 @@ use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
 use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me};
+use crate::release::Release;
 use crate::trace::Trace;
 
 /// Disks on one host.
 const DISKS_PER_HOST: usize = 2;
+
+/// The release that has founded the cluster, and the one that its stores of shards begin with.
+fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
+    // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level in its first seconds.
+    let at_once = (Release::V0_1, Release::Today);
+    // Clients change directories alone only after that switch.
+    if !options.faults || options.bug.is_some_and(Bug::is_of_directories) {
+        return at_once;
+    }
+    match kernel.rng.random_range(0..4) {
+        0 | 1 => (Release::V0_1, Release::V0_1),
+        2 => (Release::V0_2, Release::V0_2),
+        _ => at_once,
+    }
+}
 
 impl World {
     pub fn new(seed: u64, options: &Options, trace: Trace) -> Result<World, String> {
@@ -50,6 +65,7 @@ impl World {
         } else {
             0
         };
+        let (founder, first) = releases(&mut kernel, options);
         let cluster = Cluster {
             id: ClusterId(id),
             secret: Bytes::from(secret),
@@ -61,6 +77,7 @@ impl World {
             keep,
             steps_lost,
             bug: options.bug,
+            founder,
         };
         let common = Rc::new(Common {
             seed,
@@ -105,7 +122,7 @@ impl World {
             faults: options.faults,
             seed,
         };
-        world.build(options)?;
+        world.build(options, first)?;
         Ok(world)
     }
 
@@ -124,7 +141,7 @@ impl World {
         self.skews = self.clocks.iter().map(|(skew, _)| *skew).collect();
     }
 
-    fn build(&mut self, options: &Options) -> Result<(), String> {
+    fn build(&mut self, options: &Options, release: Release) -> Result<(), String> {
         let replicas = self.cluster.replicas as usize;
         let spare = match replicas {
             1 => 1,
@@ -142,14 +159,9 @@ impl World {
         if let Node::Registry(first) = &mut self.nodes[0] {
             first.found(&mut self.kernel)?;
         }
-        // In half of the runs people upgrade the cluster while it serves.
-        let is_old = self.faults && self.kernel.chance(500);
-        // What clients do to directories is of interest after that.
-        let is_old = is_old && !self.cluster.bug.is_some_and(Bug::is_of_directories);
-        let program = if is_old { LEVEL_MOVES_IN_WRITING } else { LEVEL };
         for machine in 0..machines {
             let me = self.me_on(machine);
-            let host = ShardStore::new(&mut self.kernel, me, cluster.clone(), program);
+            let host = ShardStore::new(&mut self.kernel, me, cluster.clone(), release);
             self.add(Node::Shards(Box::new(host)));
         }
         for machine in 0..machines {

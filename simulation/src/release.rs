@@ -1,0 +1,33 @@
+//! The versions that a store of shards can run.
+//!
+//! The simulation has only today's cores, so a release is today's code with the differences that are named here and in
+//! `bug::as_old_program`. Registries, coordinators, block services and clients always run today's version. The tests in
+//! `tests/tests/upgrade` run the real programs of each release.
+
+use eggs_proto::limits::{LEVEL, LEVEL_PAST};
+
+const _: () = assert!(LEVEL == LEVEL_PAST, "`as_old_program` must take out what 0.2.0 does not know");
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Release {
+    V0_1,
+    /// It has today's level and format, so a store can go back to it at any time.
+    V0_2,
+    Today,
+}
+
+impl Release {
+    /// What its stores can apply, and the level of a cluster that it founds.
+    pub fn level(self) -> u32 {
+        match self {
+            Release::V0_1 => 0,
+            Release::V0_2 => LEVEL_PAST,
+            Release::Today => LEVEL,
+        }
+    }
+
+    /// Whether it keeps purged files of the log for reuse.
+    pub fn recycles_log(self) -> bool {
+        self == Release::V0_1
+    }
+}
