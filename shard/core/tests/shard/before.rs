@@ -1,14 +1,14 @@
 //! SH-21: below level 2, commands leave the very bytes that 0.1.0 leaves. One replica that differs is no copy any more.
 //!
-//! `golden_f7b2a9d.txt` was computed by a model of 0.1.0's operations, written after its sources; the model also gives the rows of
+//! `golden_0.1.0.txt` was computed by a model of 0.1.0's operations, written after its sources; the model also gives the rows of
 //! `golden.txt` that it covers, which 0.1.0 made itself. To have 0.1.0 confirm it, run this file there. It uses only what that
-//! version has, too. `cargo xtask old 0.1.0` finds the commit and builds its programs; the tests need its sources:
+//! version has, too. CHANGELOG.md names its commit:
 //!
 //! ```text
-//! git worktree add ../f7b2a9d f7b2a9d
-//! cp shard/core/tests/shard/{before.rs,golden_f7b2a9d.txt} ../f7b2a9d/shard/core/tests/shard/
-//! echo 'mod before;' >> ../f7b2a9d/shard/core/tests/shard/main.rs
-//! (cd ../f7b2a9d && cargo test -p eggs-shard-core before)
+//! git worktree add ../0.1.0 COMMIT
+//! cp shard/core/tests/shard/{before.rs,golden_0.1.0.txt} ../0.1.0/shard/core/tests/shard/
+//! echo 'mod before;' >> ../0.1.0/shard/core/tests/shard/main.rs
+//! (cd ../0.1.0 && cargo test -p eggs-shard-core before)
 //! ```
 
 use eggs_proto::pb::write_op::Op;
@@ -83,10 +83,10 @@ fn sample() -> Shard {
 }
 
 #[test]
-fn rows_below_level_2_are_those_of_f7b2a9d() {
+fn rows_below_level_2_are_those_of_0_1_0() {
     let shard = sample();
     let ours = shard.table.iter().filter(|(key, _)| key[0] != eggs_machine::table::RESERVED);
     let rows: Vec<String> = ours.map(|(key, value)| format!("{} {}", hex(key), hex(value))).collect();
-    let golden: Vec<&str> = include_str!("golden_f7b2a9d.txt").lines().collect();
+    let golden: Vec<&str> = include_str!("golden_0.1.0.txt").lines().collect();
     assert_eq!(rows, golden);
 }

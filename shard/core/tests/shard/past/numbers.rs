@@ -32,7 +32,7 @@ fn a_shard_that_continues_with_its_last_copy_gives_other_numbers() {
     let mut shard = Shard::new(0);
     shard.apply(&skip());
     let meta: pb::ShardMetaRow = schema::get(&shard.table, schema::META_KEY).unwrap().unwrap();
-    assert_eq!(meta.next_number, 0, "f7b2a9d does not have it");
+    assert_eq!(meta.next_number, 0, "0.1.0 does not have it");
     shard.raise();
     assert_eq!(take(&mut shard), Ok(NUMBERS_TAKEN));
     shard.apply(&skip());
