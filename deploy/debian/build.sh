@@ -52,4 +52,6 @@ gzip --best --no-name "$made"/man/*
 "$target/release/eggsctl" completions fish >"$made/eggsctl.fish"
 licences | gzip --best --no-name >"$made/libraries.gz"
 
-cargo deb --locked --no-build --package eggsctl
+# For dpkg, 0.3.0~dev comes before 0.3.0, and 0.3.0-dev after it.
+version=$("$target/release/eggsctl" --version | cut -d ' ' -f 2 | tr - '~')
+cargo deb --locked --no-build --package eggsctl --deb-version "$version-1"
