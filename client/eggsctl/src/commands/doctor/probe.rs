@@ -15,7 +15,7 @@ const AT_ONCE: usize = 32;
 /// many.
 const BYTES_MAX: u64 = 4 << 20;
 const VERSION: &str = "eggs_build_info{version=\"";
-/// 0.1.0 does not describe its metrics. Its version is the same as that of later builds.
+/// 0.1.0 does not describe its metrics. That tells it from 0.2.0, whose programs also call themselves 0.1.0.
 const DESCRIBED: &str = "# HELP eggs_build_info ";
 
 /// What the services said.
@@ -72,9 +72,11 @@ async fn ask(address: &str) -> std::io::Result<Answer> {
     stream.take(BYTES_MAX).read_to_end(&mut answer).await?;
     let answer = String::from_utf8_lossy(&answer);
     let version = answer.split_once(VERSION).and_then(|(_, rest)| rest.split_once('"'));
-    version
-        .map(|(version, _)| Answer { version: version.to_owned(), is_earlier: !answer.contains(DESCRIBED) })
-        .ok_or_else(|| std::io::Error::other("it does not answer as a service of EggsFS"))
+    let (version, _) =
+        version.ok_or_else(|| std::io::Error::other("it does not answer as a service of EggsFS"))?;
+    let is_earlier = !answer.contains(DESCRIBED);
+    let version = if version == "0.1.0" && !is_earlier { "0.2.0" } else { version };
+    Ok(Answer { version: version.to_owned(), is_earlier })
 }
 
 #[cfg(test)]
@@ -93,6 +95,16 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
         });
         address
+    }
+
+    #[tokio::test]
+    async fn the_two_releases_that_call_themselves_0_1_0_are_told_apart() {
+        for (answer, release) in [
+            ("eggs_build_info{version=\"0.1.0\"} 1\n", "0.1.0"),
+            ("# HELP eggs_build_info Always 1\neggs_build_info{version=\"0.1.0\"} 1\n", "0.2.0"),
+        ] {
+            assert_eq!(ask(&port(answer).await).await.unwrap().version, release);
+        }
     }
 
     #[tokio::test]

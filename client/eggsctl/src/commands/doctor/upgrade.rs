@@ -1,4 +1,5 @@
-//! Finds hosts that an upgrade has not reached yet.
+//! Finds hosts that keep the cluster below today's level: those that run 0.1.0. A host of 0.2.0 holds nothing back, and is named
+//! among the services of several versions.
 
 use std::collections::BTreeSet;
 
@@ -28,8 +29,7 @@ pub fn is_finished(map: &ClusterMapReply, probed: &Probed) -> bool {
     map.level >= LEVEL_PAST && earlier_hosts(map, probed).is_empty()
 }
 
-/// Versions do not tell them apart, since 0.1.0 has the version of later builds. Stores report their level, but a registry
-/// of that commit does not pass it on. Then their answers show it.
+/// Stores report their level, but a registry of 0.1.0 does not pass it on. Then their answers show it.
 fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo) -> bool {
     let has_level = map.access.is_some() && store.last_seen != 0;
     has_level && store.level < LEVEL || probed.earlier.contains(&store.address)
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_of_an_earlier_version_is_named_though_its_version_is_the_same() {
+    fn a_host_of_an_earlier_version_is_named() {
         let mut map = upgraded();
         assert!(find(&map, &probed(&[])).is_none() && is_finished(&map, &probed(&[])));
         // Only its block service is old.
