@@ -186,7 +186,8 @@ fn help_names_every_key() {
                 assert!(keys.contains(&name), "--{name} is not expected");
             }
         }
-        assert!(run(program(name).arg("--version"), b"", TOO_LONG).ok().text().starts_with(name));
+        let version = run(program(name).arg("--version"), b"", TOO_LONG).ok().text();
+        assert_eq!(version, format!("{name} {}\n", eggs_daemon::VERSION));
         let wrong = run(program(name).arg("--nonsense"), b"", TOO_LONG).code(2);
         wrong.says(&["--nonsense"]);
     }

@@ -65,6 +65,7 @@ fn the_json_behind_it_counts_right() {
     assert_eq!(status["failure_domains"].as_array().unwrap().len(), 7);
     assert_eq!(status["crossdir"]["alive"], true);
     assert_eq!(json(address, "/api/v1/version")["api"], 1);
+    assert_eq!(json(address, "/api/v1/version")["version"], eggs_daemon::VERSION);
 
     let shards = json(address, "/api/v1/shards")["shards"].clone();
     let shards = shards.as_array().unwrap();
