@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 
+use crate::api;
 use crate::docs;
 use crate::features;
 use crate::layers;
@@ -39,6 +40,7 @@ pub struct Ci {
 enum Step {
     Fmt,
     Clippy,
+    Api,
     Layers,
     Features,
     Docs,
@@ -59,6 +61,7 @@ impl Ci {
             match step {
                 Step::Fmt => steps.step("fmt", || run(cargo(&["fmt", "--all", "--check"]))),
                 Step::Clippy => steps.step("clippy", || run(clippy())),
+                Step::Api => steps.step("api", api::check),
                 Step::Layers => steps.step("layers", layers::check),
                 Step::Features => steps.step("features", features::check),
                 Step::Docs => steps.step("docs", docs::check),

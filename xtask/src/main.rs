@@ -4,6 +4,7 @@
 //! checks by itself (`layers`, `features`, `docs`, `package`), `dev`, `proto`, `old`, and `programs`: those behind `sim`
 //! (simulation/) and `bench` (xtask/bench/).
 
+mod api;
 mod ci;
 mod dev;
 mod docs;
@@ -39,6 +40,8 @@ enum Command {
     Dev(dev::Dev),
     /// Gather the crates' invariants in docs/invariants.md
     Docs(docs::Docs),
+    /// List the public Rust API in client/api.txt, and check that it keeps what releases have promised
+    Api,
     /// Write the Rust code of the messages after a change in proto/proto/
     Proto,
     /// Measure a release build of a cluster and print the figures
@@ -54,6 +57,7 @@ fn main() -> ExitCode {
         Command::Sim(command) => command.run(),
         Command::Dev(command) => command.run(),
         Command::Docs(command) => command.run(),
+        Command::Api => api::write(),
         Command::Proto => proto::write(),
         Command::Bench(rest) => programs::bench(&rest),
         Command::Old(command) => command.run(),

@@ -1,0 +1,162 @@
+//! `cargo xtask api`: the listing of the public Rust API, and the check that programs written for a release still compile.
+//!
+//! `client/api.txt` lists today's API, and `tests/compat/RELEASE/api.txt` that of a release. Each line of a release must still be in
+//! today's listing. That also refuses additions that break callers: `listing` writes lines that name all fields of a struct, all
+//! variants of an enum and all required items of a trait.
+//!
+//! cargo-semver-checks does more, but it takes many minutes to build, and it follows no types into other crates.
+
+mod listing;
+mod signature;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use crate::programs::{FIRST, binary};
+use crate::steps::{cargo, root, run};
+
+const LISTING: &str = "client/api.txt";
+const RELEASES: &str = "tests/compat";
+/// The library for programs, and then the crates whose types it exposes.
+const CRATES: [&str; 2] = ["eggs-client", "eggs-proto"];
+const RUSTDOC: &str = "xtask/src/api/rustdoc.sh";
+/// Some hidden items are promised.
+const RUSTDOC_FLAGS: &str =
+    "-Zunstable-options --output-format=json --document-hidden-items --cap-lints=allow";
+/// The version of rustdoc's JSON that `listing` and `signature` read.
+const FORMAT: u64 = 57;
+
+/// Writes today's listing, and fails if it breaks a promise.
+pub fn write() -> Result<()> {
+    let today = today()?;
+    fs::write(root().join(LISTING), &today).context(LISTING)?;
+    keeps_promises(&today)
+}
+
+pub fn check() -> Result<()> {
+    let today = today()?;
+    keeps_promises(&today)?;
+    let written = fs::read_to_string(root().join(LISTING)).context(LISTING)?;
+    ensure!(written == today, "{LISTING} is out of date: run cargo xtask api");
+    Ok(())
+}
+
+fn today() -> Result<String> {
+    let mut doc = cargo(&["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
+    // With `FIRST`, dependencies have the features that they have in the whole workspace, so what clippy has checked is used again.
+    doc.args(FIRST.iter().chain(&CRATES).flat_map(|package| ["--package", package]));
+    doc.env("RUSTDOC", root().join(RUSTDOC)).env("RUSTDOCFLAGS", RUSTDOC_FLAGS);
+    run(doc)?;
+    let read = |name: &&str| read(&binary("doc", &format!("{}.json", name.replace('-', "_")))?);
+    listing::of(&CRATES.iter().map(read).collect::<Result<Vec<_>>>()?)
+}
+
+fn read(path: &Path) -> Result<Value> {
+    let json: Value = serde_json::from_slice(&fs::read(path).with_context(|| path.display().to_string())?)?;
+    let format = &json["format_version"];
+    ensure!(format == FORMAT, "rustdoc writes format {format}, and xtask/src/api reads format {FORMAT}");
+    Ok(json)
+}
+
+fn keeps_promises(today: &str) -> Result<()> {
+    let folders = fs::read_dir(root().join(RELEASES)).context(RELEASES)?;
+    let files = folders.flatten().map(|folder| folder.path().join("api.txt"));
+    let files: BTreeSet<PathBuf> = files.filter(|file| file.exists()).collect();
+    ensure!(!files.is_empty(), "no release in {RELEASES} has an api.txt");
+    for file in files {
+        let promised = fs::read_to_string(&file)?;
+        let broken = broken(&promised, today);
+        if !broken.is_empty() {
+            bail!(
+                "programs rely on these lines of {}, which hold no more:\n{}",
+                file.display(),
+                broken.join("\n")
+            );
+        }
+    }
+    Ok(())
+}
+
+fn broken<'a>(promised: &'a str, today: &str) -> Vec<&'a str> {
+    let today: BTreeSet<&str> = today.lines().collect();
+    promised.lines().filter(|line| !today.contains(line)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    const RELEASED: &str = "
+        mod types {
+            #[derive(Clone)] pub struct Metadata { pub size: u64, /*metadata*/ }
+            #[non_exhaustive] pub struct Space { pub free: u64, /*space*/ }
+            pub enum Refusal { Busy { tries: u8, /*busy*/ }, /*refusal*/ }
+            #[non_exhaustive] pub enum Role { Reader, /*role*/ }
+        }
+        mod inner { pub struct Unnamed(pub i8); }
+        pub use types::*;
+        pub trait Observer { fn seen(&self); /*observer*/ }
+        pub struct Client { id: u16, /*client*/ }
+        impl Client {
+            pub async fn stat(&self, path: impl AsRef<[u8]>) -> Option<Metadata> { None }
+            #[doc(hidden)] pub fn hidden<T: Copy>(value: T) -> inner::Unnamed { inner::Unnamed(0) }
+            /*methods*/
+        }";
+
+    fn listing(source: &str) -> String {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("library.rs"), source).unwrap();
+        let mut rustdoc = Command::new(root().join(RUSTDOC));
+        rustdoc.args(RUSTDOC_FLAGS.split(' ')).args(["--edition=2024", "library.rs"]).current_dir(&folder);
+        run(rustdoc).unwrap();
+        listing::of(&[read(&folder.path().join("doc/library.json")).unwrap()]).unwrap()
+    }
+
+    #[test]
+    fn what_breaks_callers_is_refused() {
+        let promised = listing(RELEASED);
+        for (from, to, line) in [
+            ("/*metadata*/", "pub links: u32", "library::Metadata: has only size"),
+            ("/*metadata*/", "links: u32", "library::Metadata: has only size"),
+            ("#[derive(Clone)]", "#[derive(Clone)] #[non_exhaustive]", "library::Metadata: has only size"),
+            ("#[derive(Clone)]", "", "library::Metadata: impl Clone for Metadata"),
+            ("size: u64", "size: u32", "library::Metadata.size: u64"),
+            ("/*refusal*/", "Full", "library::Refusal: has only Busy"),
+            ("/*busy*/", "why: u8", "library::Refusal::Busy: has only tries"),
+            ("/*observer*/", "fn done(&self);", "library::Observer: requires only seen"),
+            ("/*client*/", "cell: std::cell::Cell<u8>", "library::Client: impl Sync for Client"),
+            (
+                "pub async fn",
+                "async fn",
+                "library::Client::stat: async fn(&Self, impl AsRef<[u8]>) -> Option<Metadata>",
+            ),
+            ("T: Copy", "T: Copy + Ord", "library::Client::hidden: fn<T: Copy>(T) -> Unnamed"),
+            ("pub i8", "pub i16", "library::?::Unnamed.0: i8"),
+        ] {
+            assert_eq!(broken(&promised, &listing(&RELEASED.replace(from, to))), [line], "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn the_rest_may_grow_and_move() {
+        let changes = [
+            ("/*space*/", "pub used: u64"),
+            ("/*role*/", "Writer"),
+            ("/*observer*/", "fn done(&self) {}"),
+            ("/*client*/", "pub name: String"),
+            ("/*methods*/", "pub fn new() {}"),
+            ("types", "moved"),
+            ("path:", "name:"),
+        ];
+        let source = changes.iter().fold(RELEASED.to_owned(), |source, (from, to)| source.replace(from, to));
+        let (promised, today) = (listing(RELEASED), listing(&source));
+        assert_eq!(broken(&promised, &today), [""; 0]);
+        assert_eq!(today.lines().count(), promised.lines().count() + 5, "{today}");
+    }
+}

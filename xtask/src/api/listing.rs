@@ -1,0 +1,202 @@
+//! Turns rustdoc's JSON into sorted lines, each of which is one fact that a caller can rely on.
+//!
+//! The listing has all that the first crate exports, and the types of our other crates that appear in it. Items are named by their
+//! public paths, so moving one to another file changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use super::signature::{Signatures, list, tagged, text};
+
+/// Modules that are left out. The first is for the janitor only. The messages in the second may get more fields and variants, and
+/// `proto/tests/promised.rs` checks the rest.
+const LEFT_OUT: [&str; 2] = ["eggs_client::upkeep::", "eggs_proto::pb::"];
+/// Traits that the compiler implements, and that programs do not ask for.
+const UNINTERESTING: [&str; 6] =
+    ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
+
+/// An item, with the JSON of its crate.
+#[derive(Clone, Copy)]
+struct Item<'a> {
+    krate: &'a Value,
+    json: &'a Value,
+}
+
+impl<'a> Item<'a> {
+    fn root(krate: &'a Value) -> Item<'a> {
+        Item { krate, json: &krate["index"][krate["root"].to_string()] }
+    }
+
+    fn name(self) -> &'a str {
+        text(&self.json["name"])
+    }
+
+    /// The public items among those with these ids.
+    fn children(self, ids: &'a Value) -> impl Iterator<Item = Item<'a>> {
+        let found = list(ids).iter().filter_map(move |id| self.krate["index"].get(id.to_string()));
+        found.map(move |json| Item { json, ..self })
+    }
+}
+
+struct Listing<'a> {
+    /// All items of the crates, by the path at which they are defined.
+    defined: BTreeMap<String, Item<'a>>,
+    /// Where the types of our crates are defined that the lines name.
+    exposed: Vec<String>,
+    lines: BTreeSet<String>,
+}
+
+pub fn of(crates: &[Value]) -> Result<String> {
+    let mut listing = Listing { defined: BTreeMap::new(), exposed: Vec::new(), lines: BTreeSet::new() };
+    for krate in crates {
+        let items = krate["index"].as_object().context("no index")?.values();
+        let defined = items.filter_map(|json| Some((definition(krate, &json["id"])?, Item { krate, json })));
+        listing.defined.extend(defined);
+    }
+    let roots: Vec<Item<'_>> = crates.iter().map(Item::root).collect();
+    let exports = roots.iter().map(|root| listing.exports(root.name(), *root)).collect::<Result<Vec<_>>>()?;
+    for (path, item) in &exports[0] {
+        listing.describe(path, *item);
+    }
+    let mut seen = BTreeSet::new();
+    while let Some(definition) = listing.exposed.pop() {
+        let (krate, _) = definition.split_once("::").unwrap_or_default();
+        let is_ours = krate.starts_with("eggs_") || krate == roots[0].name();
+        if !is_ours || !seen.insert(definition.clone()) {
+            continue;
+        }
+        let item = listing.find(&definition)?;
+        let paths = exports.iter().flatten().filter(|(_, other)| std::ptr::eq(other.json, item.json));
+        let paths = paths.map(|(path, _)| path).filter(|path| path.starts_with(&format!("{krate}::")));
+        // Callers can use a type that they cannot name.
+        let unnamed = format!("{krate}::?::{}", item.name());
+        listing.describe(paths.min_by_key(|path| path.len()).unwrap_or(&unnamed), item);
+    }
+    Ok(listing.lines.iter().map(|line| format!("{line}\n")).collect())
+}
+
+/// The path at which an item is defined. It is the same in the JSON of every crate, and ids are not.
+fn definition(krate: &Value, id: &Value) -> Option<String> {
+    let path = krate["paths"][id.to_string()]["path"].as_array()?;
+    Some(path.iter().map(text).collect::<Vec<_>>().join("::"))
+}
+
+impl<'a> Listing<'a> {
+    fn find(&self, definition: &str) -> Result<Item<'a>> {
+        let missing = || {
+            format!("the API exposes {definition}: hide it, or add its crate to CRATES in xtask/src/api.rs")
+        };
+        self.defined.get(definition).copied().with_context(missing)
+    }
+
+    /// All public paths below a module.
+    fn exports(&self, path: &str, module: Item<'a>) -> Result<Vec<(String, Item<'a>)>> {
+        let mut found = Vec::new();
+        for mut item in module.children(&module.json["inner"]["module"]["items"]) {
+            let mut path_of_item = format!("{path}::{}", item.name());
+            if let ("use", used) = tagged(&item.json["inner"]) {
+                let definition = definition(item.krate, &used["id"]).unwrap_or_default();
+                // An item of a foreign crate is listed as the `use` that it is.
+                if let Some(json) = item.krate["index"].get(used["id"].to_string()) {
+                    item.json = json;
+                } else if definition.starts_with("eggs_") {
+                    item = self.find(&definition)?;
+                }
+                path_of_item = if used["is_glob"] == true {
+                    path.to_owned()
+                } else {
+                    format!("{path}::{}", text(&used["name"]))
+                };
+            }
+            match tagged(&item.json["inner"]) {
+                ("module", _) => found.extend(self.exports(&path_of_item, item)?),
+                _ => found.push((path_of_item, item)),
+            }
+        }
+        Ok(found)
+    }
+
+    fn describe(&mut self, path: &str, item: Item<'a>) {
+        if LEFT_OUT.iter().any(|module| path.starts_with(module)) {
+            return;
+        }
+        let (kind, inner) = tagged(&item.json["inner"]);
+        let mut signatures = Signatures::new(item.krate);
+        self.lines.insert(format!("{path}: {}", signatures.item(kind, inner)));
+        self.exposed.extend(signatures.named.iter().filter_map(|id| definition(item.krate, id)));
+        match (kind, tagged(&inner["kind"])) {
+            ("struct" | "variant", ("tuple", fields)) => {
+                self.members(path, ".", item, fields, list(fields).contains(&Value::Null));
+            }
+            ("struct" | "variant", (_, body)) => {
+                self.members(path, ".", item, &body["fields"], body["has_stripped_fields"] == true);
+            }
+            ("enum", _) => {
+                self.members(path, "::", item, &inner["variants"], inner["has_stripped_variants"] == true)
+            }
+            ("trait", _) => self.trait_items(path, item, &inner["items"]),
+            _ => {}
+        }
+        for block in item.children(&inner["impls"]) {
+            self.implementation(path, block);
+        }
+    }
+
+    /// Lists fields or variants. If callers can name all of them in a literal or a pattern, one line has all their names.
+    fn members(&mut self, path: &str, separator: &str, item: Item<'a>, ids: &'a Value, has_private: bool) {
+        for member in item.children(ids) {
+            self.describe(&format!("{path}{separator}{}", member.name()), member);
+        }
+        let is_open = has_private || list(&item.json["attrs"]).iter().any(|name| name == "non_exhaustive");
+        let is_plain_variant = item.json["inner"]["variant"]["kind"] == "plain";
+        if !is_open && !is_plain_variant {
+            self.lines.insert(format!("{path}: has only {}", names(item.children(ids))));
+        }
+    }
+
+    fn trait_items(&mut self, path: &str, item: Item<'a>, ids: &'a Value) {
+        for member in item.children(ids) {
+            self.describe(&format!("{path}::{}", member.name()), member);
+        }
+        let required = item.children(ids).filter(|member| match tagged(&member.json["inner"]) {
+            ("function", function) => function["has_body"] == false,
+            ("assoc_const", constant) => constant["value"].is_null(),
+            (_, associated) => associated["type"].is_null(),
+        });
+        self.lines.insert(format!("{path}: requires only {}", names(required)));
+    }
+
+    fn implementation(&mut self, path: &str, block: Item<'a>) {
+        let inner = &block.json["inner"]["impl"];
+        if inner["trait"].is_null() {
+            for member in block.children(&inner["items"]) {
+                self.describe(&format!("{path}::{}", member.name()), member);
+            }
+            return;
+        }
+        let is_uninteresting = UNINTERESTING.iter().any(|name| text(&inner["trait"]["path"]) == *name);
+        if is_uninteresting || inner["is_negative"] == true || !inner["blanket_impl"].is_null() {
+            return;
+        }
+        let mut signatures = Signatures::new(block.krate);
+        let mut line = format!("{path}: {}", signatures.item("impl", inner));
+        for member in block.children(&inner["items"]) {
+            if let ("assoc_type", associated) = tagged(&member.json["inner"]) {
+                line += &format!(", {} = {}", member.name(), signatures.of_type(&associated["type"]));
+            }
+        }
+        // A conversion from a type of our inner crates is not for programs.
+        let mut named = signatures.named.iter().filter_map(|id| definition(block.krate, id));
+        if named.all(|name| !name.starts_with("eggs_") || self.defined.contains_key(&name)) {
+            self.lines.insert(line);
+        }
+    }
+}
+
+fn names<'a>(items: impl Iterator<Item = Item<'a>>) -> String {
+    let mut names: Vec<&str> = items.map(Item::name).collect();
+    names.sort_unstable();
+    if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
+}
