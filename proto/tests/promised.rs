@@ -1,7 +1,7 @@
 //! Messages, fields, enums and calls of a released version are there as they were: other programs and stored rows have them.
 //!
-//! `tests/compat/VERSION/messages.txt` has a line for each. A line that does not hold any more is a broken promise, not a file
-//! to be updated; [`record`] writes that of the next version.
+//! `tests/compat/RELEASE/messages.txt` has a line for each. A line that does not hold any more is a broken promise, not a file
+//! to be updated; [`record`] writes that of the next release.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,11 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, ServiceDescriptorProto};
 
 /// Whose promises hold.
-const RELEASED: &str = "f7b2a9d";
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
+
+fn messages_of(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(release).join("messages.txt")
+}
 
 /// What the `.proto` files say, a line for each thing that others rely on.
 fn facts() -> BTreeSet<String> {
@@ -72,19 +76,20 @@ fn of_service(service: &ServiceDescriptorProto) -> Vec<String> {
 
 #[test]
 fn nothing_on_the_wire_or_in_storage_was_changed() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(RELEASED);
-    let promised = std::fs::read_to_string(folder.join("messages.txt")).unwrap();
     let now = facts();
-    let broken: Vec<&str> = promised.lines().filter(|fact| !now.contains(*fact)).collect();
-    assert!(broken.is_empty(), "programs of {RELEASED} rely on:\n{}", broken.join("\n"));
-    assert!(promised.lines().count() > 500, "{} lines promise little", promised.lines().count());
+    for release in RELEASES {
+        let promised = std::fs::read_to_string(messages_of(release)).unwrap();
+        let broken: Vec<&str> = promised.lines().filter(|fact| !now.contains(*fact)).collect();
+        assert!(broken.is_empty(), "programs of {release} rely on:\n{}", broken.join("\n"));
+        assert!(promised.lines().count() > 500, "{} lines promise little", promised.lines().count());
+    }
 }
 
-/// Writes what holds now into the folder `EGGS_COMPAT_RECORD`.
+/// Writes what holds now, for the release `EGGS_COMPAT_RECORD`.
 #[test]
 #[ignore = "for a new release"]
 fn record() {
-    let into = PathBuf::from(std::env::var_os("EGGS_COMPAT_RECORD").expect("EGGS_COMPAT_RECORD"));
+    let release = std::env::var("EGGS_COMPAT_RECORD").expect("EGGS_COMPAT_RECORD");
     let text: String = facts().iter().map(|fact| format!("{fact}\n")).collect();
-    std::fs::write(into.join("messages.txt"), text).unwrap();
+    std::fs::write(messages_of(&release), text).unwrap();
 }

@@ -1,8 +1,8 @@
 //! The two promises: what a released version stored opens whole, and what was written against it keeps working.
 //!
-//! `tests/compat/VERSION/` has what a version stored (`stored.tar.zst`), what was in it (`*.json`) and what its programs
+//! `tests/compat/RELEASE/` has what a release stored (`stored.tar.zst`), what was in it (`*.json`) and what its programs
 //! offered (`programs.txt`). A fact of such a file that does not hold any more is a broken promise, not a file to be updated.
-//! [`record`] writes the files of the next version.
+//! [`record`] writes the files of the next release.
 
 mod archive;
 mod facts;
@@ -18,30 +18,30 @@ use serde_json::Value;
 use crate::together::{asked, shards};
 
 /// Whose promises hold.
-const RELEASED: &str = "f7b2a9d";
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
 /// The programs, and the commands that have commands.
 const PROGRAMS: [&str; 6] =
     ["eggsctl", "eggs-shuckle", "eggs-shard", "eggs-crossdir", "eggs-blockd", "eggs-janitor"];
 
-fn folder() -> PathBuf {
-    checkout().join("tests/compat").join(RELEASED)
+fn folder(release: &str) -> PathBuf {
+    checkout().join("tests/compat").join(release)
 }
 
 /// Puts a copy of a stored cluster into `data`.
-pub fn unpack(name: &str, data: &Path) {
-    archive::unpack(&folder().join("stored.tar.zst"), name, data);
+pub fn unpack(release: &str, name: &str, data: &Path) {
+    archive::unpack(&folder(release).join("stored.tar.zst"), name, data);
 }
 
 /// Opens a copy of a stored cluster and compares.
-fn opens_whole(name: &str) {
+fn opens_whole(release: &str, name: &str) {
     let scratch = scratch();
     let data = scratch.path().join(name);
-    unpack(name, &data);
-    let expected = std::fs::read(folder().join(format!("{name}.json"))).expect("what was in it");
+    unpack(release, name, &data);
+    let expected = std::fs::read(folder(release).join(format!("{name}.json"))).expect("what was in it");
     let expected: Value = serde_json::from_slice(&expected).expect("JSON");
     let up = Up::start(&data);
-    let differences = stored::differences(&expected, &stored::describe(&up.ctl()));
-    assert!(differences.is_empty(), "{name} is not as it was:\n{}", differences.join("\n"));
+    let differences = stored::differences(&expected, &stored::describe(release, &up.ctl()));
+    assert!(differences.is_empty(), "{name} of {release} is not as it was:\n{}", differences.join("\n"));
     stored::change(&up.ctl());
     up.stop();
     // And once more, by the version that has written into it.
@@ -51,26 +51,36 @@ fn opens_whole(name: &str) {
 }
 
 #[test]
-fn a_cluster_that_was_stopped_opens_whole() {
-    opens_whole("one-stopped");
+fn a_stopped_cluster_of_0_1_0_opens_whole() {
+    opens_whole("0.1.0", "one-stopped");
 }
 
 #[test]
-fn a_cluster_that_was_killed_opens_whole() {
-    opens_whole("one-killed");
+fn a_killed_cluster_of_0_1_0_opens_whole() {
+    opens_whole("0.1.0", "one-killed");
 }
 
 #[test]
-fn a_cluster_of_three_replicas_opens_whole() {
-    opens_whole("three-stopped");
+fn three_replicas_of_0_1_0_open_whole() {
+    opens_whole("0.1.0", "three-stopped");
 }
 
-/// It had no effect then, so its owners have not seen what it would take.
+#[test]
+fn a_killed_cluster_of_0_2_0_opens_whole() {
+    opens_whole("0.2.0", "one-killed");
+}
+
+#[test]
+fn three_replicas_of_0_2_0_open_whole() {
+    opens_whole("0.2.0", "three-stopped");
+}
+
+/// It had no effect in 0.1.0, so its owners have not seen what it would take.
 #[test]
 fn a_stored_policy_collects_nothing_until_it_is_set_again() {
     let scratch = scratch();
     let data = scratch.path().join("one-stopped");
-    unpack("one-stopped", &data);
+    unpack("0.1.0", "one-stopped", &data);
     let up = Up::start(&data);
     let ctl = up.ctl();
     let old = || ctl.ok("gc status --json").json()["old_policies"].as_array().unwrap().len();
@@ -88,7 +98,7 @@ fn a_stored_policy_collects_nothing_until_it_is_set_again() {
 fn stored_directories_keep_new_ones_on_their_shards() {
     let scratch = scratch();
     let data = scratch.path().join("one-stopped");
-    unpack("one-stopped", &data);
+    unpack("0.1.0", "one-stopped", &data);
     let up = Up::start(&data);
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let ctl = up.ctl();
@@ -120,11 +130,15 @@ fn offered() -> Facts {
 
 #[test]
 fn commands_options_and_defaults_are_still_there() {
-    let promised = Facts::read(&folder().join("programs.txt"));
-    let mut broken = promised.broken_by(&offered());
-    // The one exception: there it asks for sizes that people read, as it does everywhere else, and help is at `--help`.
-    broken.retain(|fact| !["eggsctl ls: -h", "eggsctl df: -h"].contains(&fact.as_str()));
-    assert!(broken.is_empty(), "scripts written for {RELEASED} rely on:\n{}", broken.join("\n"));
+    let offered = offered();
+    for release in RELEASES {
+        let mut broken = Facts::read(&folder(release).join("programs.txt")).broken_by(&offered);
+        if release == "0.1.0" {
+            // The one exception: since 0.2.0 it asks for sizes that people read, and help is at `--help`.
+            broken.retain(|fact| !["eggsctl ls: -h", "eggsctl df: -h"].contains(&fact.as_str()));
+        }
+        assert!(broken.is_empty(), "scripts written for {release} rely on:\n{}", broken.join("\n"));
+    }
 }
 
 #[test]
@@ -137,6 +151,10 @@ fn exit_codes_mean_what_they_did() {
         (0, "ls /; ls -a; mkdir /d; mkdir -p /d; rm -f /nothing; status; fsck; verify -r /; df"),
         (1, "ls /nothing; mkdir /d; rm /d; rm /nothing; rmdir /nothing; cat /d; purge /d; undelete /d"),
         (2, "ls relative; ls --nonsense; nonsense; mkdir; up --replicas 2; policy set /d span=1"),
+        // These came with 0.2.0.
+        (0, "du /; find /; tree /; log /d; snapshot create s /d; snapshot ls; gc status; user ls; mounts"),
+        (1, "du /nothing; log /nothing; snapshot create s /d; snapshot rm t; user rm u; publish /nothing /d"),
+        (2, "sync; ls --at nonsense /; user add u --role nonsense; snapshot; publish /d"),
     ] {
         for command in commands.split("; ") {
             assert_eq!(code(command), Some(expected), "eggsctl {command}");
@@ -147,17 +165,18 @@ fn exit_codes_mean_what_they_did() {
     assert_eq!(code("ls / --timeout 300ms"), Some(3));
 }
 
-/// Writes what the programs in `EGGS_BIN_DIR` offer and hold, into `EGGS_COMPAT_RECORD`.
+/// Writes what the programs in `EGGS_BIN_DIR` offer and hold, for the release `EGGS_COMPAT_RECORD`.
 #[test]
 #[ignore = "for a new release"]
 fn record() {
-    let into = PathBuf::from(std::env::var_os("EGGS_COMPAT_RECORD").expect("EGGS_COMPAT_RECORD"));
+    let release = std::env::var("EGGS_COMPAT_RECORD").expect("EGGS_COMPAT_RECORD");
+    let into = folder(&release);
     offered().write(&into.join("programs.txt"));
-    for name in ["one-stopped", "one-killed", "three-stopped"] {
+    for name in ["one-killed", "three-stopped"] {
         let scratch = scratch();
-        archive::unpack(&into.join("stored.tar.zst"), name, scratch.path());
+        unpack(&release, name, scratch.path());
         let up = Up::start(scratch.path());
-        let held = serde_json::to_string_pretty(&stored::describe(&up.ctl())).expect("JSON");
+        let held = serde_json::to_string_pretty(&stored::describe(&release, &up.ctl())).expect("JSON");
         std::fs::write(into.join(format!("{name}.json")), held + "\n").expect("a file");
         up.stop();
     }

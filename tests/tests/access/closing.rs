@@ -111,7 +111,7 @@ fn a_cluster_of_an_earlier_version_stays_open_until_it_is_closed() {
     let Some(user) = OtherUser::new() else { return };
     let folder = scratch();
     let data = folder.path().join("one-stopped");
-    unpack("one-stopped", &data);
+    unpack("0.1.0", "one-stopped", &data);
     let up = Up::start(&data);
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let theirs = up.ctl().run_by(&user);

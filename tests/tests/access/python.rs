@@ -58,16 +58,16 @@ fn documented(words: &str) -> String {
 fn programs_in_python_get_in() {
     let folder = scratch();
     let Some(python) = Python::new(folder.path().join("python")) else { return };
-    one_of_f7b2a9d(&python, &folder.path().join("data"));
+    one_of_0_1_0(&python, &folder.path().join("data"));
     // The program is a stranger to a cluster that another user runs.
     let Some(user) = OtherUser::new() else { return };
     one_with_a_login(&python, &user);
 }
 
 /// Its cluster is run by the same user, so it needs no login.
-fn one_of_f7b2a9d(python: &Python, data: &Path) {
+fn one_of_0_1_0(python: &Python, data: &Path) {
     let up = Up::start(data);
-    let program = checkout().join("tests/compat/f7b2a9d/client.py");
+    let program = checkout().join("tests/compat/0.1.0/client.py");
     let said = python.shell(&format!("PYTHONPATH=. python3 {} {}", program.display(), up.address()));
     assert_eq!(said.ok().text(), "greeting 5 True\nhello\n");
     assert_eq!(up.ctl().ok("cat /greeting").text(), "hello");

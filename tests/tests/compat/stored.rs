@@ -7,7 +7,8 @@ use eggs_tests::Ctl;
 use serde_json::{Value, json};
 
 /// Everything that does not depend on when and where it is asked: names, attributes, checksums of contents, dead entries.
-pub fn describe(ctl: &Ctl) -> Value {
+/// After 0.1.0 also special files, versions, snapshots and users.
+pub fn describe(release: &str, ctl: &Ctl) -> Value {
     let entries = ctl.ok("ls -R --json /").json();
     let of_type = |kind: &str| -> Vec<OsString> {
         let rows = entries.as_array().expect("rows").iter();
@@ -19,22 +20,42 @@ pub fn describe(ctl: &Ctl) -> Value {
         let paths: Vec<_> = paths.iter().map(OsString::as_os_str).collect();
         ctl.with(words, &paths).ok().json()
     };
-    let attributes = ask("stat --json", &[&directories[..], &files, &links].concat());
-    json!({
+    let special = ["FIFO", "SOCKET", "CHARACTER_DEVICE", "BLOCK_DEVICE"].map(of_type).concat();
+    let attributes = ask("stat --json", &[&directories[..], &files, &links, &special].concat());
+    let mut held = json!({
         "entries": entries,
-        "attributes": attributes.as_array().expect("documents").iter().map(lasting).collect::<Vec<_>>(),
+        // The janitor may move blocks.
+        "attributes": without(attributes, "spans"),
         "dead": ask("ls --dead --json", &directories),
         "checksums": ask("checksum -a sha256 --json", &files),
         "fsck": ctl.ok("fsck --json").json()["clean"],
         "faults": ctl.ok("verify -r / --json").json()["faults"],
-    })
+    });
+    if release != "0.1.0" {
+        let versions = |file| without(ask("log --json", std::slice::from_ref(file)), "command");
+        held["versions"] = files.iter().map(versions).collect();
+        held["snapshots"] = ctl.ok("snapshot ls --json").json();
+        held["kept"] = held["snapshots"].as_array().expect("rows").iter().map(|row| kept(ctl, row)).collect();
+        held["users"] = ctl.ok("user ls --json").json();
+    }
+    held
 }
 
-/// Without the blocks: the janitor may move them.
-fn lasting(document: &Value) -> Value {
-    let mut document = document.clone();
-    document.as_object_mut().expect("a document").remove("spans");
-    document
+/// The names and contents that a snapshot keeps.
+fn kept(ctl: &Ctl, snapshot: &Value) -> Value {
+    let ask =
+        |words: &str, path: OsString| ctl.with(&format!("{words} --at {}", snapshot["at_ns"]), &[&path]).ok();
+    let entries = ask("ls -R --json", path_of(snapshot)).json();
+    let files = entries.as_array().expect("rows").iter().filter(|row| row["type"] == "FILE");
+    let contents: Vec<String> = files.map(|row| ask("cat", path_of(row)).text()).collect();
+    json!({ "entries": entries, "contents": contents })
+}
+
+fn without(mut documents: Value, field: &str) -> Value {
+    for document in documents.as_array_mut().expect("documents") {
+        document.as_object_mut().expect("a document").remove(field);
+    }
+    documents
 }
 
 fn path_of(row: &Value) -> OsString {

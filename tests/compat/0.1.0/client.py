@@ -1,4 +1,4 @@
-"""A program as it was written for commit f7b2a9d, when clusters had no logins: it stores a file, lists its directory and reads it back.
+"""A program as it was written for 0.1.0, when clusters had no logins: it stores a file, lists its directory and reads it back.
 
 client.py HOST:PORT, with the address of a registry.
 """
