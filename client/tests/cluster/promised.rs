@@ -1,7 +1,9 @@
-//! Programs written against f7b2a9d go on working: each of its calls is made here with the types it had then, once. What does
+//! Programs written against 0.1.0 go on working: each of its calls is made here with the types it had then, once. What does
 //! not compile or fit any more is a broken promise, not a test to be updated.
 //!
 //! Calls that replace or erase blocks are made with nothing to do: the janitor's tests have the rest.
+
+mod since_0_2_0;
 
 use std::borrow::Cow;
 use std::io::Cursor;
@@ -21,17 +23,20 @@ use eggs_proto::{ClusterId, GroupId, InodeId, InodeType, ShardId, SpecialFile, S
 
 use super::World;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn programs_of_a_released_version_go_on_working() {
-    let world = World::start().await;
+fn secret_of(world: &World) -> Vec<u8> {
     let secret = std::fs::read_to_string(world.directory.path().join("cluster/secret")).unwrap();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
-    let secret: Vec<u8> = secret.trim().as_bytes().chunks(2).map(byte).collect();
+    secret.trim().as_bytes().chunks(2).map(byte).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_of_0_1_0_go_on_working() {
+    let world = World::start().await;
     let options = Options {
         shuckle: vec![world.cluster.address().to_string()],
         timeout: Duration::from_secs(10),
         another_after: Duration::from_millis(500),
-        secret: Some(ClusterSecret::new(secret)),
+        secret: Some(ClusterSecret::new(secret_of(&world))),
         block_timeout: Duration::from_secs(10),
         hedge: true,
         hedge_after_max: Duration::from_secs(1),
