@@ -20,29 +20,32 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// The folder with the programs of an earlier version, from `EGGS_OLD_BIN_DIR`. `None`, and a line that says so, without it.
-///
-/// # Panics
-/// When they are not there.
-pub fn old_programs() -> Option<PathBuf> {
-    let Some(folder) = std::env::var_os("EGGS_OLD_BIN_DIR").filter(|folder| !folder.is_empty()) else {
-        println!("skipped: EGGS_OLD_BIN_DIR names no folder with the programs of an earlier version");
-        return None;
+/// The folder with the programs of a release: `RELEASE/release` in `EGGS_OLD_DIR`, or else in `old` of the target directory. `None`,
+/// and a line that says so, if they are not there.
+pub fn old_programs(release: &str) -> Option<PathBuf> {
+    let old = match std::env::var_os("EGGS_OLD_DIR").filter(|folder| !folder.is_empty()) {
+        Some(folder) => checkout().join(folder),
+        None => profile_folder().with_file_name("old"),
     };
-    let folder = checkout().join(folder);
-    for program in PACKAGES {
-        assert!(folder.join(program).is_file(), "{} has no {program}", folder.display());
+    let folder = old.join(release).join("release");
+    if let Some(missing) = PACKAGES.iter().find(|program| !folder.join(program).is_file()) {
+        println!("skipped: {} has no {missing}: cargo xtask old {release}", folder.display());
+        return None;
     }
     Some(folder)
+}
+
+/// `TARGET/PROFILE`. This program is `TARGET/PROFILE/deps/cluster-0123456789abcdef`.
+fn profile_folder() -> PathBuf {
+    let test = std::env::current_exe().expect("path of this program");
+    test.parent().and_then(Path::parent).expect("tests are in TARGET/PROFILE/deps").to_owned()
 }
 
 fn folder() -> PathBuf {
     if let Some(folder) = std::env::var_os("EGGS_BIN_DIR").filter(|folder| !folder.is_empty()) {
         return std::path::absolute(folder).expect("EGGS_BIN_DIR");
     }
-    // TARGET/PROFILE/deps/tour-0123456789abcdef
-    let test = std::env::current_exe().expect("path of this program");
-    let folder = test.parent().and_then(Path::parent).expect("tests are in TARGET/PROFILE/deps").to_owned();
+    let folder = profile_folder();
     build_once(&folder);
     folder
 }

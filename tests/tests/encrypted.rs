@@ -1,22 +1,21 @@
-//! What passes between hosts is encrypted, except to and from programs that cannot do that.
+//! What passes between hosts is encrypted. `upgrade/plain_text.rs` has the exception: hosts of 0.1.0.
 //!
 //! Needs root and network namespaces; says so and passes where it has none.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::sync::Arc;
 
 use eggs_client::{Client, ClusterSecret, CreateOptions, Options};
 use eggs_daemon::Secret;
-use eggs_tests::{Hosts, HostsConfig, Network, old_programs, scratch, seed};
+use eggs_tests::{Hosts, HostsConfig, Network, scratch, seed};
 
 const HOSTS: usize = 3;
 /// Enough that every host leads some of their shards.
 const DIRECTORIES: usize = 12;
 
 /// Stores files, small and large ones, with `word` in their names and contents.
-fn store(network: &Arc<Network>, hosts: &Hosts, secret: Option<&Secret>, word: &'static str) {
+pub fn store(network: &Arc<Network>, hosts: &Hosts, secret: Option<&Secret>, word: &'static str) {
     let secret = secret.map(|secret| ClusterSecret::new(secret.to_bytes()));
     let options = Options { shuckle: hosts.shuckles(), secret, ..Options::default() };
     let runtime = network.client_runtime();
@@ -36,7 +35,7 @@ fn store(network: &Arc<Network>, hosts: &Hosts, secret: Option<&Secret>, word: &
     runtime.block_on(stored).expect("a client");
 }
 
-fn secret_of(hosts: &Hosts) -> Secret {
+pub fn secret_of(hosts: &Hosts) -> Secret {
     Secret::load(&hosts.secret()).expect("a secret")
 }
 
@@ -65,40 +64,4 @@ fn nobody_on_the_network_reads_what_hosts_say() {
     let hosts = (0..HOSTS).map(|host| network.address(host)).collect::<BTreeSet<Ipv4Addr>>();
     assert!(!seen[1].is_empty());
     assert!(seen[1].iter().all(|(from, to)| !hosts.contains(from) || !hosts.contains(to)), "{:?}", seen[1]);
-}
-
-/// This needs the programs of an earlier version, as `upgrade.rs` does.
-#[test]
-fn hosts_of_an_earlier_version_go_on_in_plain_text() {
-    let Some(old) = old_programs() else { return };
-    seed();
-    let Some(network) = Network::new(HOSTS) else { return };
-    let network = Arc::new(network);
-    let folder = scratch();
-    let programs = Some(old.clone());
-    let config = HostsConfig { network: Some(Arc::clone(&network)), programs, ..HostsConfig::new(HOSTS) };
-    let mut hosts = Hosts::start(folder.path(), config);
-    let secret = secret_of(&hosts);
-    let install = |hosts: &mut Hosts, host: usize, programs: Option<&Path>| {
-        hosts.stop_host(host);
-        hosts.install(host, programs);
-        hosts.launch_host(host);
-        hosts.wait_until_whole();
-    };
-    install(&mut hosts, 0, None);
-    install(&mut hosts, 1, None);
-    install(&mut hosts, 1, Some(&old));
-    install(&mut hosts, 1, None);
-
-    let tap = network.tap(&["mixed"]);
-    store(&network, &hosts, Some(&secret), "mixed");
-    let seen = tap.finish().remove(0);
-    let last = network.address(2);
-    assert!(!seen.is_empty());
-    assert!(seen.iter().all(|(from, to)| *from == last || *to == last), "{seen:?}");
-
-    install(&mut hosts, 2, None);
-    let tap = network.tap(&["upgraded"]);
-    store(&network, &hosts, Some(&secret), "upgraded");
-    assert_eq!(tap.finish(), [BTreeSet::new()]);
 }

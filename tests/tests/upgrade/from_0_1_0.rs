@@ -1,0 +1,113 @@
+//! The upgrade from 0.1.0, which changes the level of the cluster and the format of its data directories.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use eggs_client::CreateOptions;
+use eggs_proto::{Device, SpecialFile};
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, scratch, until_upgraded};
+
+use super::{HOSTS, Upgrade, closed, install, with_release};
+
+/// Parts of a host whose data directory is closed to earlier versions.
+const REPLICATED: [&str; 3] = ["shuckle", "shard", "crossdir"];
+
+fn start(folder: &Path, network: &Arc<Network>, old: &Path) -> Hosts {
+    let (programs, network) = (Some(old.to_owned()), Some(Arc::clone(network)));
+    Hosts::start(folder, HostsConfig { programs, network, ..HostsConfig::new(HOSTS) })
+}
+
+#[test]
+fn hosts_are_upgraded_one_by_one_under_load() {
+    with_release("0.1.0", |network, old| {
+        let folder = scratch();
+        let mut upgrade = Upgrade::begin(start(folder.path(), network, old), old, None);
+        upgrade.install(0, None);
+        upgrade.install(1, None);
+        upgrade.compare_replicas();
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 2"; 9], "until here every host can go back");
+        upgrade.install(2, None);
+        upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 3"; 9]);
+        upgrade.goes_on();
+        upgrade.compare_replicas();
+        upgrade.finish();
+    });
+}
+
+#[test]
+fn a_host_goes_back_under_load() {
+    with_release("0.1.0", |network, old| {
+        let folder = scratch();
+        let mut upgrade = Upgrade::begin(start(folder.path(), network, old), old, None);
+        upgrade.install(1, None);
+        upgrade.install(1, Some(old));
+        upgrade.compare_replicas();
+        upgrade.finish();
+    });
+}
+
+#[test]
+fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
+    with_release("0.1.0", |network, old| {
+        let (folder, runtime) = (scratch(), runtime());
+        let mut hosts = start(folder.path(), network, old);
+        let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
+        (0..HOSTS).for_each(|host| install(&mut hosts, host, None));
+        runtime.block_on(async { until_upgraded(&hosts.client().await).await });
+
+        the_new_level_works(&ctl);
+        old_ctl.run_with(["put", "-", "/new/from-old"], b"still").ok();
+        assert_eq!(old_ctl.ok("cat /new/from-old").text(), "still");
+        // To 0.1.0, a pipe is an empty file.
+        runtime.block_on(async {
+            let directory = hosts.client().await.directory("/new").await.unwrap();
+            let (pipe, device) = (SpecialFile::Fifo, Device::default());
+            directory.mknod("pipe", pipe, device, &CreateOptions::default()).await.unwrap();
+        });
+        assert!(old_ctl.ok("ls /new").text().contains("pipe\n"));
+        assert_eq!(old_ctl.ok("cat /new/pipe").text(), "");
+        an_earlier_version_is_refused(&mut hosts, old);
+        assert_eq!(ctl.ok("cat /new/from-old").text(), "still");
+        closed::close_under_load(&hosts, network, &runtime);
+        assert_ne!(old_ctl.run(["ls", "/", "--timeout", "2s"]).code, Some(0), "0.1.0 has no logins");
+        (0..HOSTS).for_each(|host| hosts.stop_host(host));
+    });
+}
+
+/// What the data directories say of their format.
+fn formats(hosts: &Hosts) -> Vec<String> {
+    let parts = (0..HOSTS).flat_map(|host| REPLICATED.map(|part| hosts.data(host, part)));
+    let first_line = |data: PathBuf| {
+        let format = std::fs::read_to_string(data.join("FORMAT")).expect("FORMAT");
+        format.lines().next().unwrap_or_default().to_owned()
+    };
+    parts.map(first_line).collect()
+}
+
+/// Uses what waits until all hosts are upgraded.
+fn the_new_level_works(ctl: &Ctl) {
+    ctl.ok("mkdir /new");
+    ctl.ok("mkdir /new/a /new/b");
+    let shard = |path: &str| ctl.ok(&format!("stat --json {path}")).json()["shard"].clone();
+    assert_eq!([shard("/new/a"), shard("/new/b")], [shard("/new"), shard("/new")]);
+    ctl.run_with(["put", "-", "/new/a/f"], b"then").ok();
+    let at = ctl.ok("snapshot create --json before /new").json()["at_ns"].clone();
+    ctl.ok("mv /new/a/f /new/b/g");
+    let log = ctl.ok("log /new/a/f").text();
+    assert!(log.contains("moved to /new/b/g"), "{log}");
+    assert_eq!(ctl.ok(&format!("cat --at {at} /new/a/f")).text(), "then");
+    ctl.ok("policy set /new keep=30d");
+}
+
+/// The directories of an upgraded host are closed to 0.1.0, which says so and changes nothing.
+fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
+    hosts.stop_host(0);
+    hosts.install(0, Some(old));
+    for part in REPLICATED {
+        hosts.run(0, part, &[]).refused(&["has format 3", "newer build"]);
+    }
+    hosts.install(0, None);
+    hosts.launch_host(0);
+    hosts.wait_until_whole();
+}

@@ -1,0 +1,72 @@
+//! The upgrade from 0.2.0, of a cluster that was closed from its beginning: hosts and clients of both versions encrypt, and accept
+//! each other's logins and passes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use eggs_client::Login;
+use eggs_daemon::VERSION;
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, scratch, write_private};
+
+use super::{HOSTS, Upgrade, with_release};
+
+/// Founds a closed cluster with the programs in `old` alone. Returns it, and the login of its admin.
+fn found(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, Login) {
+    let (programs, network) = (Some(old.to_owned()), Some(Arc::clone(network)));
+    let config = HostsConfig { programs, network, closed: true, ..HostsConfig::new(HOSTS) };
+    let mut hosts = Hosts::prepare(folder, config);
+    hosts.launch(0, "shuckle");
+    let first = Ctl::new(hosts.address(0, "shuckle")).with_secret(hosts.secret()).with_programs(old);
+    let login = hosts.on_host(0, || first.add_user("admin", "admin"));
+    write_private(&hosts.login(), &login);
+    for host in 1..HOSTS {
+        let invitation = hosts.on_host(0, || first.run(["host", "invite"]).code(0).text());
+        let (join, file) = (format!("host join {} --secret-file", invitation.trim()), hosts.secret_of(host));
+        let _ = hosts.on_host(host, || first.with(&join, &[file.as_os_str()])).code(0);
+    }
+    (0..HOSTS).for_each(|host| hosts.spawn_host(host));
+    hosts.wait_until_whole();
+    (hosts, Login::parse(&login).expect("a login"))
+}
+
+#[test]
+fn hosts_are_upgraded_one_by_one_under_load() {
+    with_release("0.2.0", |network, old| {
+        let folder = scratch();
+        let (hosts, login) = found(folder.path(), network, old);
+        let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
+        let mut upgrade = Upgrade::begin(hosts, old, Some(login));
+        old_ctl.ok("mkdir /site");
+        old_ctl.run_with(["put", "-", "/site/index"], b"then").ok();
+        let at = old_ctl.ok("snapshot create --json before /site").json()["at_ns"].clone();
+
+        upgrade.install(0, None);
+        let said = ctl.run(["doctor"]).code(1).text();
+        assert!(said.contains("versions: 0.2.0 at ") && said.contains(&format!("; {VERSION} at ")), "{said}");
+        ctl.run_with(["put", "-", "/site/index"], b"now").ok();
+        upgrade.install(1, None);
+        upgrade.compare_replicas();
+        upgrade.install(2, None);
+        let hosts = upgrade.finish();
+
+        for ctl in [ctl, old_ctl] {
+            assert_eq!(ctl.ok("cat /site/index").text(), "now");
+            assert_eq!(ctl.ok(&format!("cat --at {at} /site/index")).text(), "then");
+            assert_eq!(ctl.ok("snapshot ls --json").json()[0]["at_ns"], at);
+        }
+        Ctl::new(hosts.shuckles().join(",")).refused("ls /", &["eggsctl login"]);
+    });
+}
+
+#[test]
+fn a_host_goes_back_under_load() {
+    with_release("0.2.0", |network, old| {
+        let folder = scratch();
+        let (hosts, login) = found(folder.path(), network, old);
+        let mut upgrade = Upgrade::begin(hosts, old, Some(login));
+        upgrade.install(1, None);
+        upgrade.install(1, Some(old));
+        upgrade.compare_replicas();
+        upgrade.finish();
+    });
+}
