@@ -19,7 +19,7 @@
 //! - **WI-11** A closed cluster sends no secret or pass unencrypted to another host, and no message reopens it
 //!   (`only_invited_hosts_get_in_and_only_encrypted`, `a_copy_of_the_secret_says_that_the_cluster_is_closed`).
 //! - **WI-12** A cluster that was not closed answers the programs of 0.1.0 as 0.1.0 did
-//!   (`other_hosts_may_speak_plain_text_until_the_cluster_is_closed`, `hosts_are_upgraded_one_by_one_under_load_and_one_goes_back`).
+//!   (`other_hosts_may_speak_plain_text_until_the_cluster_is_closed`, `hosts_are_upgraded_one_by_one_under_load`).
 //! - **WI-13** A caller that shows a pass has the role in it, or no role if the pass is invalid, even if it is the local user who
 //!   runs the cluster (`an_invalid_pass_never_makes_its_sender_the_local_user`).
 
