@@ -1,4 +1,4 @@
-//! Mountpoints: what may be mounted there, and how a mount goes.
+//! Mountpoints: what may be mounted there, and what a dead mount leaves behind.
 //!
 //! Nothing here looks into a mount of ours: the answer would come from its process, which may be dead, stuck, or this one (MT-11). Only
 //! [`is_dead`] does, for processes that have no mount themselves, or none any more.
@@ -7,45 +7,10 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::mpsc;
-use std::thread;
-use std::time::Duration;
 
-use rustix::io::Errno;
-use rustix::mount::UnmountFlags;
+use eggs_mount_point::{Mounted, Unfit, check_directory, full, is_dead, unmount};
 
 use crate::record::Running;
-use crate::table::Mounted;
-
-/// Unmounts for users who are not root; of the Debian package fuse3.
-const HELPER: &str = "fusermount3";
-/// Of more programs that use a mount, the first are named.
-const USERS_MAX: usize = 5;
-/// For a dead process the kernel answers at once, but a busy host may need long to run a thread.
-const DEAD_WITHIN: Duration = Duration::from_secs(5);
-
-/// Why nothing can be mounted somewhere.
-#[derive(Debug, thiserror::Error)]
-pub enum Unfit {
-    #[error("not a directory")]
-    NotDirectory,
-    #[error("the directory is not empty, and a mount would hide what is in it")]
-    NotEmpty,
-    #[error("process {0} has mounted something there; `eggsctl umount` it first")]
-    Mounted(u32),
-    #[error("another user has mounted something there")]
-    MountedByOther,
-    /// It has no record.
-    #[error("a live process has mounted something there; `eggsctl umount` it first")]
-    MountedByUnknown,
-    #[error(
-        "systemd would mount there when a program looks, and the mount process would wait for itself: leave x-systemd.automount out"
-    )]
-    Automount,
-    #[error("{0}")]
-    Io(#[from] io::Error),
-}
 
 /// The full path of a place to mount at: an empty directory, or a mount whose process has died. That one stays until the next is ready to
 /// take its place, so that programs get errors, and do not write to the directory below it.
@@ -94,97 +59,6 @@ pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
     if is_dead(mountpoint) { Ok(true) } else { Err(Unfit::MountedByUnknown) }
 }
 
-/// Whether the process of the mount at a place has ended, by the word of the kernel: for a dead process it refuses, and a live one is asked.
-/// That may take as long as it likes, so it happens on a thread that is left behind then.
-pub fn is_dead(mountpoint: &Path) -> bool {
-    let (sender, answer) = mpsc::channel();
-    let place = mountpoint.to_owned();
-    let ask = move || {
-        let _ = sender.send(rustix::fs::statfs(&place).err());
-    };
-    let asking = thread::Builder::new().name("eggs-dead".to_owned()).spawn(ask);
-    let refused = asking.ok().and_then(|_| answer.recv_timeout(DEAD_WITHIN).ok()).flatten();
-    matches!(refused, Some(Errno::NOTCONN | Errno::CONNABORTED))
-}
-
-fn check_directory(mountpoint: &Path) -> Result<(), Unfit> {
-    if Mounted::at(mountpoint)?.is_some_and(|mounted| mounted.is_automount()) {
-        return Err(Unfit::Automount);
-    }
-    if !mountpoint.metadata()?.is_dir() {
-        return Err(Unfit::NotDirectory);
-    }
-    match mountpoint.read_dir()?.next() {
-        None => Ok(()),
-        Some(_) => Err(Unfit::NotEmpty),
-    }
-}
-
-/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is mounted at the end: a slash
-/// there would be one.
-///
-/// # Errors
-/// There is no such place.
-pub fn full(mountpoint: &Path) -> io::Result<PathBuf> {
-    let without_slash: PathBuf = mountpoint.components().collect();
-    without_slash.canonicalize()
-}
-
-/// Unmounts. `lazy`: also if programs use it, which may then go on; nobody else finds it any more.
-///
-/// # Errors
-/// `ResourceBusy`: programs use it.
-pub fn unmount(mountpoint: &Path, lazy: bool) -> io::Result<()> {
-    let flags = if lazy { UnmountFlags::NOFOLLOW | UnmountFlags::DETACH } else { UnmountFlags::NOFOLLOW };
-    match rustix::mount::unmount(mountpoint, flags) {
-        Err(Errno::PERM) => unmount_as_user(mountpoint, lazy),
-        unmounted => Ok(unmounted?),
-    }
-}
-
-fn unmount_as_user(mountpoint: &Path, lazy: bool) -> io::Result<()> {
-    let mut helper = Command::new(HELPER);
-    helper.arg("-u").args(lazy.then_some("-z")).arg("--").arg(mountpoint);
-    let helped = helper.stdin(Stdio::null()).output().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => without_helper(),
-        _ => error,
-    })?;
-    let said = String::from_utf8_lossy(&helped.stderr);
-    match helped.status.success() {
-        true => Ok(()),
-        false if said.contains("busy") => Err(io::ErrorKind::ResourceBusy.into()),
-        false => Err(io::Error::other(format!("{HELPER}: {}", said.trim()))),
-    }
-}
-
-/// Why a user who may not mount can neither mount nor unmount.
-pub(crate) fn without_helper() -> io::Error {
-    io::Error::other(format!("{HELPER} is not installed (package fuse3), and only root can do without it"))
-}
-
-/// Other programs that have something of a mount open, or are in it: `PID (name)`. Only those of this user, unless that is root.
-pub fn users(mountpoint: &Path) -> Vec<String> {
-    let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let users = processes.flatten().filter_map(|process| {
-        let pid: u32 = process.file_name().to_str()?.parse().ok()?;
-        if pid == std::process::id() {
-            return None;
-        }
-        // Links of /proc are read, not followed: no mount is asked.
-        let mut links = vec![process.path().join("cwd"), process.path().join("root")];
-        links.extend(
-            std::fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten().map(|fd| fd.path()),
-        );
-        let is_in_it =
-            |link: &PathBuf| std::fs::read_link(link).is_ok_and(|path| path.starts_with(mountpoint));
-        links.iter().any(is_in_it).then(|| {
-            let name = std::fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-            format!("{pid} ({})", name.trim())
-        })
-    });
-    users.take(USERS_MAX).collect()
-}
-
 /// The full path of a place that a mount process writes to. It must not be in a mount of ours, or below the new mountpoint: then the
 /// process would wait for itself (MT-11).
 ///
@@ -215,7 +89,7 @@ pub(crate) fn widen_read_ahead(mountpoint: &Path) {
     /// What one request can carry, unless `fs.fuse.max_pages_limit` says otherwise.
     const KIB: &str = "1024";
     let Ok(Some(mounted)) = Mounted::at(mountpoint) else { return };
-    let setting = Path::new("/sys/class/bdi").join(&mounted.device).join("read_ahead_kb");
+    let setting = Path::new("/sys/class/bdi").join(mounted.device()).join("read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, KIB) {
         tracing::debug!(setting = %setting.display(), %error, "the kernel reads ahead as much as usual");
     }
@@ -251,19 +125,5 @@ mod tests {
             assert!(prepare_stage(inside, &mountpoint).is_err(), "{}", inside.display());
         }
         assert_eq!(prepare_stage(&path.join("a/b"), &mountpoint).unwrap(), path.join("a/b"));
-    }
-
-    #[test]
-    fn who_is_in_a_directory_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().canonicalize().unwrap();
-        let _open = std::fs::File::create(path.join("f")).unwrap();
-        let mut other = Command::new("cat").current_dir(&path).stdin(Stdio::piped()).spawn().unwrap();
-        let found = users(&path);
-        other.kill().unwrap();
-        other.wait().unwrap();
-        assert!(found.contains(&format!("{} (cat)", other.id())), "{found:?}");
-        let own = format!("{} (", std::process::id());
-        assert!(!found.iter().any(|user| user.starts_with(&own)), "who asks is left out: {found:?}");
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientError};
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::{Names, Settings, View};
+use eggs_mount_point::{explained, unmount};
 use futures_util::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -15,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::cluster::{Cluster, found};
 use crate::heartbeat::{first_report, heartbeat};
 use crate::kernel::Session;
-use crate::life::{clear, is_left_behind, prepare_stage, unmount, widen_read_ahead, without_helper};
+use crate::life::{clear, is_left_behind, prepare_stage, widen_read_ahead};
 use crate::options::Options;
 use crate::record::{Record, STORED, STORING};
 use crate::staging::Staging;
@@ -106,20 +107,6 @@ pub fn serve<'a>(
     })
 }
 
-/// What the crate `fuser` says if it cannot mount, for people.
-fn explained(error: io::Error) -> io::Error {
-    match (error.kind(), error.raw_os_error()) {
-        // The mountpoint was there just now.
-        (io::ErrorKind::NotFound, Some(_)) => io::Error::other("this host has no /dev/fuse"),
-        (io::ErrorKind::NotFound, None) => without_helper(),
-        // The mountpoint could be read. What mount(2) refuses is tried with fusermount3, or comes without a number.
-        (io::ErrorKind::PermissionDenied, Some(_)) => io::Error::other("not allowed to open /dev/fuse"),
-        (_, Some(_)) => error,
-        // fusermount3 ends its lines.
-        (kind, None) => io::Error::new(kind, error.to_string().trim().to_owned()),
-    }
-}
-
 fn named(files: &[String]) -> String {
     let first = files[..files.len().min(NAMED_MAX)].join(", ");
     match files.len().saturating_sub(NAMED_MAX) {
@@ -208,14 +195,5 @@ mod tests {
         let files: Vec<String> = (0..7).map(|n| format!("/{n}")).collect();
         assert_eq!(named(&files[..2]), "/0, /1");
         assert_eq!(named(&files), "/0, /1, /2, /3, /4 and 2 more");
-    }
-
-    #[test]
-    fn what_keeps_a_mount_away_is_said_in_words() {
-        let missing = |error: io::Error| explained(error).to_string();
-        assert!(missing(io::ErrorKind::NotFound.into()).contains("fusermount3 is not installed"));
-        assert!(missing(rustix::io::Errno::NOENT.into()).contains("/dev/fuse"));
-        assert!(missing(rustix::io::Errno::ACCESS.into()).contains("/dev/fuse"));
-        assert_eq!(missing(io::Error::other("fusermount3: refused\n")), "fusermount3: refused");
     }
 }

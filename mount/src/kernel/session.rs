@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use eggs_mount_core::Notice;
+use eggs_mount_point::SUBTYPE;
 use fuser::{BackgroundSession, INodeNo, MountOption, Notifier, SessionACL};
 use tokio_util::sync::CancellationToken;
 
@@ -15,8 +16,6 @@ use super::Kernel;
 use crate::options::Options;
 use crate::turn::Mount;
 
-/// What /proc/self/mountinfo shows as the type of our mounts, after `fuse.`.
-pub(crate) const SUBTYPE: &str = "eggsfs";
 /// On hosts with up to two processors, one thread reads requests faster than two do.
 const ONE_THREAD_UP_TO: usize = 2;
 const THREADS_MAX: usize = 4;

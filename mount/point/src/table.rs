@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::kernel::session::SUBTYPE;
+/// What the table shows as the type of a cluster's mount, after `fuse.`.
+pub const SUBTYPE: &str = "eggsfs";
 
 /// A mount of this host, of any kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,14 +18,23 @@ pub struct Mounted {
     /// Who has mounted it, if it is ours.
     pub user: Option<u32>,
     kind: String,
-    /// Major and minor number, which are also the name of its settings in /sys.
-    pub(crate) device: String,
+    device: String,
 }
 
 impl Mounted {
     /// Whether it is a directory of an EggsFS cluster.
     pub fn is_ours(&self) -> bool {
-        self.kind.strip_prefix("fuse.") == Some(SUBTYPE)
+        self.is_fuse(SUBTYPE)
+    }
+
+    /// Whether its type is `fuse.SUBTYPE`.
+    pub fn is_fuse(&self, subtype: &str) -> bool {
+        self.kind.strip_prefix("fuse.") == Some(subtype)
+    }
+
+    /// Major and minor number, which are also the name of its settings in /sys.
+    pub fn device(&self) -> &str {
+        &self.device
     }
 
     /// Whether systemd mounts something there as soon as a program looks.
@@ -50,7 +60,7 @@ impl Mounted {
     ///
     /// # Errors
     /// As [`Mounted::all`].
-    pub(crate) fn over(path: &Path) -> io::Result<Option<Mounted>> {
+    pub fn over(path: &Path) -> io::Result<Option<Mounted>> {
         let above = Mounted::all()?.into_iter().filter(|mounted| path.starts_with(&mounted.mountpoint));
         // Of several at one mountpoint, the last one.
         Ok(above.max_by_key(|mounted| mounted.mountpoint.as_os_str().len()))

@@ -1,0 +1,183 @@
+//! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting.
+//!
+//! This is all that the mount of a cluster and `eggsctl chaos` have in common.
+
+mod table;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+
+pub use table::{Mounted, SUBTYPE};
+
+/// Unmounts for users who are not root; of the Debian package fuse3.
+const HELPER: &str = "fusermount3";
+/// Of more programs that use a mount, the first are named.
+const USERS_MAX: usize = 5;
+/// For a dead process the kernel answers at once, but a busy host may need long to run a thread.
+const DEAD_WITHIN: Duration = Duration::from_secs(5);
+
+/// Why nothing can be mounted somewhere.
+#[derive(Debug, thiserror::Error)]
+pub enum Unfit {
+    #[error("not a directory")]
+    NotDirectory,
+    #[error("the directory is not empty, and a mount would hide what is in it")]
+    NotEmpty,
+    #[error("process {0} has mounted something there; `eggsctl umount` it first")]
+    Mounted(u32),
+    #[error("another user has mounted something there")]
+    MountedByOther,
+    /// It has no record.
+    #[error("a live process has mounted something there; `eggsctl umount` it first")]
+    MountedByUnknown,
+    #[error(
+        "systemd would mount there when a program looks, and the mount process would wait for itself: leave x-systemd.automount out"
+    )]
+    Automount,
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+/// Whether the process of the mount at a place has ended, by the word of the kernel: for a dead process it refuses, and a live one is asked.
+/// That may take as long as it likes, so it happens on a thread that is left behind then.
+pub fn is_dead(mountpoint: &Path) -> bool {
+    let (sender, answer) = mpsc::channel();
+    let place = mountpoint.to_owned();
+    let ask = move || {
+        let _ = sender.send(rustix::fs::statfs(&place).err());
+    };
+    let asking = thread::Builder::new().name("eggs-dead".to_owned()).spawn(ask);
+    let refused = asking.ok().and_then(|_| answer.recv_timeout(DEAD_WITHIN).ok()).flatten();
+    matches!(refused, Some(Errno::NOTCONN | Errno::CONNABORTED))
+}
+
+/// Checks that a place is an empty directory. It looks into what is mounted there.
+///
+/// # Errors
+/// See [`Unfit`].
+pub fn check_directory(mountpoint: &Path) -> Result<(), Unfit> {
+    if Mounted::at(mountpoint)?.is_some_and(|mounted| mounted.is_automount()) {
+        return Err(Unfit::Automount);
+    }
+    if !mountpoint.metadata()?.is_dir() {
+        return Err(Unfit::NotDirectory);
+    }
+    match mountpoint.read_dir()?.next() {
+        None => Ok(()),
+        Some(_) => Err(Unfit::NotEmpty),
+    }
+}
+
+/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is mounted at the end: a slash
+/// there would be one.
+///
+/// # Errors
+/// There is no such place.
+pub fn full(mountpoint: &Path) -> io::Result<PathBuf> {
+    let without_slash: PathBuf = mountpoint.components().collect();
+    without_slash.canonicalize()
+}
+
+/// Unmounts. `lazy`: also if programs use it, which may then go on; nobody else finds it any more.
+///
+/// # Errors
+/// `ResourceBusy`: programs use it.
+pub fn unmount(mountpoint: &Path, lazy: bool) -> io::Result<()> {
+    let flags = if lazy { UnmountFlags::NOFOLLOW | UnmountFlags::DETACH } else { UnmountFlags::NOFOLLOW };
+    match rustix::mount::unmount(mountpoint, flags) {
+        Err(Errno::PERM) => unmount_as_user(mountpoint, lazy),
+        unmounted => Ok(unmounted?),
+    }
+}
+
+fn unmount_as_user(mountpoint: &Path, lazy: bool) -> io::Result<()> {
+    let mut helper = Command::new(HELPER);
+    helper.arg("-u").args(lazy.then_some("-z")).arg("--").arg(mountpoint);
+    let helped = helper.stdin(Stdio::null()).output().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => without_helper(),
+        _ => error,
+    })?;
+    let said = String::from_utf8_lossy(&helped.stderr);
+    match helped.status.success() {
+        true => Ok(()),
+        false if said.contains("busy") => Err(io::ErrorKind::ResourceBusy.into()),
+        false => Err(io::Error::other(format!("{HELPER}: {}", said.trim()))),
+    }
+}
+
+/// Why a user who may not mount can neither mount nor unmount.
+fn without_helper() -> io::Error {
+    io::Error::other(format!("{HELPER} is not installed (package fuse3), and only root can do without it"))
+}
+
+/// What the crate `fuser` says if it cannot mount, for people.
+pub fn explained(error: io::Error) -> io::Error {
+    match (error.kind(), error.raw_os_error()) {
+        // The mountpoint was there just now.
+        (io::ErrorKind::NotFound, Some(_)) => io::Error::other("this host has no /dev/fuse"),
+        (io::ErrorKind::NotFound, None) => without_helper(),
+        // The mountpoint could be read. What mount(2) refuses is tried with fusermount3, or comes without a number.
+        (io::ErrorKind::PermissionDenied, Some(_)) => io::Error::other("not allowed to open /dev/fuse"),
+        (_, Some(_)) => error,
+        // fusermount3 ends its lines.
+        (kind, None) => io::Error::new(kind, error.to_string().trim().to_owned()),
+    }
+}
+
+/// Other programs that have something of a mount open, or are in it: `PID (name)`. Only those of this user, unless that is root.
+pub fn users(mountpoint: &Path) -> Vec<String> {
+    let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };
+    let users = processes.flatten().filter_map(|process| {
+        let pid: u32 = process.file_name().to_str()?.parse().ok()?;
+        if pid == std::process::id() {
+            return None;
+        }
+        // Links of /proc are read, not followed: no mount is asked.
+        let mut links = vec![process.path().join("cwd"), process.path().join("root")];
+        links.extend(
+            std::fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten().map(|fd| fd.path()),
+        );
+        let is_in_it =
+            |link: &PathBuf| std::fs::read_link(link).is_ok_and(|path| path.starts_with(mountpoint));
+        links.iter().any(is_in_it).then(|| {
+            let name = std::fs::read_to_string(process.path().join("comm")).unwrap_or_default();
+            format!("{pid} ({})", name.trim())
+        })
+    });
+    users.take(USERS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_keeps_a_mount_away_is_said_in_words() {
+        let missing = |error: io::Error| explained(error).to_string();
+        assert!(missing(io::ErrorKind::NotFound.into()).contains("fusermount3 is not installed"));
+        assert!(missing(rustix::io::Errno::NOENT.into()).contains("/dev/fuse"));
+        assert!(missing(rustix::io::Errno::ACCESS.into()).contains("/dev/fuse"));
+        assert_eq!(missing(io::Error::other("fusermount3: refused\n")), "fusermount3: refused");
+    }
+
+    #[test]
+    fn who_is_in_a_directory_is_found() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().canonicalize().unwrap();
+        let _open = std::fs::File::create(path.join("f")).unwrap();
+        let mut other = Command::new("cat").current_dir(&path).stdin(Stdio::piped()).spawn().unwrap();
+        let found = users(&path);
+        other.kill().unwrap();
+        other.wait().unwrap();
+        assert!(found.contains(&format!("{} (cat)", other.id())), "{found:?}");
+        let own = format!("{} (", std::process::id());
+        assert!(!found.iter().any(|user| user.starts_with(&own)), "who asks is left out: {found:?}");
+    }
+}
