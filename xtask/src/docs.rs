@@ -37,6 +37,7 @@ const CRATES: &[&str] = &[
     "client",
     "mount/core",
     "mount",
+    "chaos/core",
     "daemon",
     "deploy/embedded",
     "simulation",

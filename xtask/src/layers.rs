@@ -29,6 +29,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-mount-core", &["eggs-proto"]),
     ("eggs-mount-point", &[]),
     ("eggs-mount", &["eggs-proto", "eggs-client", "eggs-mount-core", "eggs-mount-point"]),
+    // The mount of a cluster gets no knob.
+    ("eggs-chaos-core", &[]),
+    ("eggs-chaos", &["eggs-chaos-core", "eggs-mount-point"]),
     ("eggs-shard", &SERVICE_OF_SHARD),
     ("eggs-crossdir", &SERVICE_OF_CROSSDIR),
     ("eggs-shuckle", &SERVICE_OF_SHUCKLE),
@@ -55,6 +58,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-daemon",
             "eggs-embedded",
             "eggs-mount",
+            "eggs-chaos",
             "eggs-shuckle-core",
             "eggs-janitor-core",
         ],
@@ -112,6 +116,7 @@ const PURE: &[&str] = &[
     "eggs-client-core",
     "eggs-janitor-core",
     "eggs-mount-core",
+    "eggs-chaos-core",
 ];
 
 /// What brings clocks, chance, threads or devices. Behind a feature it may come: the shells ask for it.

@@ -209,6 +209,7 @@ commands! {
     Mount(mount) = "mount";
     Umount(umount) = "umount";
     Mounts(mounts) = "mounts";
+    Chaos(chaos) = "chaos";
     Ls(ls) = "ls";
     Tree(tree) = "tree";
     Find(find) = "find";
@@ -248,7 +249,7 @@ commands! {
 impl Command {
     /// These drain on a signal by themselves, and say where their logs go. Every other command is simply dropped.
     pub fn is_service(&self) -> bool {
-        matches!(self, Command::Up(_) | Command::Mount(_))
+        matches!(self, Command::Up(_) | Command::Mount(_) | Command::Chaos(_))
     }
 }
 

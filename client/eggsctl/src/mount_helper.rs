@@ -4,6 +4,8 @@
 //! `mount.eggsfs HOST:PORT:/PATH MOUNTPOINT -o OPTIONS` becomes `eggsctl mount`. Options of that command are written without dashes in
 //! front: `ro,allow_other,uid=1000`. `umount.fuse.eggsfs` becomes `eggsctl umount`, which waits until everything is stored. So a host that
 //! shuts down does that, too.
+//!
+//! Under the name `chaosfs`, this program is `eggsctl chaos`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -14,6 +16,7 @@ use crate::failure::{Failure, Outcome};
 const MOUNT: &str = "mount.eggsfs";
 const REMOUNT: &str = "mount.fuse.eggsfs";
 const UMOUNT: &str = "umount.fuse.eggsfs";
+const CHAOS: &str = "chaosfs";
 const USAGE: &str = "usage: mount.eggsfs HOST:PORT:/PATH MOUNTPOINT [-o OPTIONS]";
 
 /// Options that are for others, for mount(8) and systemd, and those that say what mounts do anyway.
@@ -64,6 +67,9 @@ pub fn arguments(given: Vec<OsString>) -> Outcome<Option<Vec<OsString>>> {
     match program {
         Some(MOUNT | REMOUNT) => mount(Line::read(given)),
         Some(UMOUNT) => Ok(Some(umount(Line::read(given)))),
+        Some(CHAOS) => Ok(Some(
+            ["eggsctl".into(), "chaos".into()].into_iter().chain(given.into_iter().skip(1)).collect(),
+        )),
         _ => Ok(Some(given)),
     }
 }

@@ -1,6 +1,7 @@
 //! One file per command: what it takes (clap) and what it does.
 
 pub mod cat;
+pub mod chaos;
 pub mod checksum;
 pub mod chmod;
 pub mod close;

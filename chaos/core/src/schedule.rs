@@ -1,0 +1,94 @@
+//! The order of a recorded run: whose turn it is in a replay, and when a program has left that order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use crate::{Asked, FileId, Op};
+
+/// A program may take this much longer for its next request than twice the recorded time. A busy machine needs that.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The requests of a trace that have not had their turn.
+#[derive(Debug, Clone, Default)]
+pub struct Schedule {
+    turns: VecDeque<(Asked, Duration)>,
+    /// How many of each kind are left.
+    left: BTreeMap<(String, Op, FileId), usize>,
+    paths: BTreeSet<String>,
+    taken: usize,
+    last: Duration,
+}
+
+impl Schedule {
+    /// Adds a request at the end, with its recorded time.
+    pub fn push(&mut self, asked: Asked, time: Duration) {
+        *self.left.entry(kind(&asked)).or_default() += 1;
+        self.paths.insert(asked.path.clone());
+        self.turns.push_back((asked, time));
+    }
+
+    /// Whether such a request still has a turn.
+    pub fn expects(&self, asked: &Asked) -> bool {
+        self.left.get(&kind(asked)).is_some_and(|left| *left > 0)
+    }
+
+    /// Whether it is the turn of this request. A path that is nowhere in the trace counts as a random name, and stands for any other.
+    pub fn is_next(&self, asked: &Asked) -> bool {
+        self.next().is_some_and(|next| {
+            (&next.client, next.op, next.file) == (&asked.client, asked.op, asked.file)
+                && (next.path == asked.path || !self.paths.contains(&asked.path))
+        })
+    }
+
+    pub fn next(&self) -> Option<&Asked> {
+        self.turns.front().map(|(asked, _)| asked)
+    }
+
+    /// The recorded time of the next request, or of the last one at the end.
+    pub fn time(&self) -> Duration {
+        self.turns.front().map_or(self.last, |(_, time)| *time)
+    }
+
+    /// Ends the turn of the next request.
+    pub fn advance(&mut self) {
+        let Some((asked, time)) = self.turns.pop_front() else { return };
+        self.left.entry(kind(&asked)).and_modify(|left| *left -= 1);
+        (self.taken, self.last) = (self.taken + 1, time);
+    }
+
+    /// How many requests have had their turns.
+    pub fn taken(&self) -> usize {
+        self.taken
+    }
+
+    /// How long other requests are held for the next one.
+    pub fn patience(&self) -> Duration {
+        PATIENCE + 2 * self.time().saturating_sub(self.last)
+    }
+}
+
+fn kind(asked: &Asked) -> (String, Op, FileId) {
+    (asked.client.clone(), asked.op, asked.file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lookup(client: &str, path: &str) -> Asked {
+        Asked { client: client.into(), op: Op::Lookup, file: FileId::ROOT, path: path.into() }
+    }
+
+    #[test]
+    fn requests_take_turns_and_random_names_stand_for_recorded_ones() {
+        let mut schedule = Schedule::default();
+        for (seconds, asked) in [(1, lookup("a", "tmp123")), (4, lookup("b", "f"))] {
+            schedule.push(asked, Duration::from_secs(seconds));
+        }
+        assert!(schedule.expects(&lookup("b", "f")) && !schedule.is_next(&lookup("b", "f")));
+        assert!(schedule.is_next(&lookup("a", "tmp456")) && !schedule.is_next(&lookup("a", "f")));
+        schedule.advance();
+        assert!(!schedule.expects(&lookup("a", "tmp123")) && schedule.is_next(&lookup("b", "f")));
+        assert_eq!((schedule.time().as_secs(), schedule.patience().as_secs()), (4, 8));
+    }
+}

@@ -1,0 +1,222 @@
+//! The clients of one backing, and what their rules have in common. The rules are in `names`, `contents` and `failures`.
+
+mod contents;
+mod failures;
+mod names;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+pub use failures::{Injected, Reach};
+pub use names::NameChange;
+
+use crate::dice::{Dice, Purpose, fraction, hash, mix};
+use crate::locks::Locks;
+use crate::past::{Change, Overwritten, Past, Subject};
+use crate::{Cause, ClientId, FileId, Knobs, Op, Preset, Reason};
+
+/// The memory for what changes have replaced (CH-4).
+pub const FORMER_BYTES_MAX: usize = 256 << 20;
+
+/// A request, as far as all rules need it.
+#[derive(Debug, Clone, Copy)]
+pub struct Call<'a> {
+    pub client: ClientId,
+    pub op: Op,
+    /// For an operation on a name, the directory.
+    pub file: FileId,
+    /// Below the top of the backing. A rename has two.
+    pub paths: &'a [&'a Path],
+    /// It never goes back.
+    pub now: Duration,
+}
+
+#[derive(Debug)]
+struct Client {
+    name: String,
+    knobs: Knobs,
+    /// For each of its faults, how many calls it has matched.
+    matched: Vec<u64>,
+}
+
+/// All clients of one backing.
+#[derive(Debug)]
+pub struct World {
+    clients: Vec<Client>,
+    past: Past,
+    locks: Locks,
+    dice: Dice,
+    /// Who took the last name of a file, and when.
+    removed: BTreeMap<FileId, (ClientId, Duration)>,
+    former_bytes_max: usize,
+    /// If there is such a set, all other causes are turned off.
+    causes: Option<BTreeSet<Cause>>,
+    reasons: Vec<Reason>,
+}
+
+impl World {
+    /// A world without clients. With `causes`, no others make an answer stale or fail.
+    pub fn new(former_bytes_max: usize, causes: Option<BTreeSet<Cause>>) -> World {
+        World {
+            clients: Vec::new(),
+            past: Past::default(),
+            locks: Locks::default(),
+            dice: Dice::default(),
+            removed: BTreeMap::new(),
+            former_bytes_max,
+            causes,
+            reasons: Vec::new(),
+        }
+    }
+
+    /// Adds a client, or gives new knobs to the one of that name. `None`: there are too many.
+    pub fn join(&mut self, name: &str, knobs: Knobs) -> Option<ClientId> {
+        let known = self.clients().find(|&client| self.name(client) == name);
+        let client = known.or_else(|| Some(ClientId(u16::try_from(self.clients.len() + 1).ok()? - 1)))?;
+        if known.is_none() {
+            self.clients.push(Client { name: name.to_owned(), knobs: knobs.clone(), matched: Vec::new() });
+        }
+        self.set(client, knobs);
+        Some(client)
+    }
+
+    /// Changes the knobs of a client. Its faults count their calls from 1 again. What is cached or delayed keeps its time.
+    pub fn set(&mut self, client: ClientId, knobs: Knobs) {
+        let client = &mut self.clients[usize::from(client.0)];
+        (client.matched, client.knobs) = (vec![0; knobs.faults.len()], knobs);
+    }
+
+    pub fn clients(&self) -> impl Iterator<Item = ClientId> + use<> {
+        (0..self.clients.len() as u16).map(ClientId)
+    }
+
+    pub fn name(&self, client: ClientId) -> &str {
+        &self.clients[usize::from(client.0)].name
+    }
+
+    pub fn knobs(&self, client: ClientId) -> &Knobs {
+        &self.clients[usize::from(client.0)].knobs
+    }
+
+    /// Makes the views of all clients current.
+    pub fn settle(&mut self) {
+        self.past = Past::default();
+    }
+
+    /// Takes the reasons for the answers since the last call (CH-3).
+    pub fn reasons(&mut self) -> Vec<Reason> {
+        std::mem::take(&mut self.reasons)
+    }
+
+    /// Forgets the changes that all clients see. Returns when the oldest of the others was made.
+    pub fn expire(&mut self, now: Duration) -> Option<Duration> {
+        self.past.expire(now);
+        self.past.oldest()
+    }
+
+    /// Forgets a file that has no name any more.
+    pub fn forget(&mut self, file: FileId) {
+        self.removed.remove(&file);
+        self.dice.forget(file);
+    }
+
+    /// The memory that changes take.
+    pub fn former_bytes(&self) -> usize {
+        self.past.bytes()
+    }
+
+    /// How long a request waits before it is looked at.
+    pub fn latency(&mut self, call: &Call<'_>) -> Duration {
+        self.time(call, call.file, Purpose::Latency, self.knobs(call.client).latency)
+    }
+
+    fn is_covered(&self, call: &Call<'_>) -> bool {
+        let only = &self.knobs(call.client).only;
+        only.is_empty() || only.iter().any(|glob| call.paths.iter().any(|path| glob.covers(path)))
+    }
+
+    /// The rules for this call.
+    fn preset(&self, call: &Call<'_>) -> Preset {
+        if self.is_covered(call) { self.knobs(call.client).preset } else { Preset::None }
+    }
+
+    /// How long something takes whose knob is `knob`.
+    fn time(&mut self, call: &Call<'_>, file: FileId, purpose: Purpose, knob: Duration) -> Duration {
+        let &Knobs { seed, draws, .. } = self.knobs(call.client);
+        match (knob.is_zero() || !self.is_covered(call), draws) {
+            (true, _) => Duration::ZERO,
+            (false, false) => knob,
+            (false, true) => {
+                knob.mul_f64(fraction(self.dice.throw(seed, call.client, call.op, file, purpose)))
+            }
+        }
+    }
+
+    /// The client asks the server about a subject, unless it has it cached. Returns whether it has seen something new.
+    fn look(&mut self, call: &Call<'_>, subject: &Subject, ttl: Duration) -> bool {
+        if self.is_covered(call) && !self.past.of(subject.clone()).cached_for(call.client, call.now).is_zero()
+        {
+            return false;
+        }
+        let until = call.now + self.time(call, subject.0, Purpose::Cache, ttl);
+        let history = self.past.of(subject.clone());
+        history.cache(call.client, until);
+        history.fetch(call.client, call.now)
+    }
+
+    /// Keeps a change, and makes room for it (CH-4).
+    fn record(&mut self, subject: Subject, change: Change, overwritten: Overwritten) {
+        self.past.record(subject, change, overwritten);
+        let mut early = 0;
+        while self.past.bytes() > self.former_bytes_max {
+            self.past.drop_oldest();
+            early += 1;
+        }
+        if early > 0 {
+            self.remark(format!(
+                "the memory for former bytes is full: the {early} oldest changes are visible early"
+            ));
+        }
+    }
+
+    /// Notes the reason for an answer. Returns false if its cause is turned off: then the answer must be that of a disk.
+    fn explain(&mut self, call: &Call<'_>, kind: &str, about: u64, text: String) -> bool {
+        // Twelve bits fewer, so that JSON readers get it exactly.
+        let cause = Cause(mix(hash(call.client.0.into(), kind.as_bytes()), about) >> 12);
+        let is_on = self.causes.as_ref().is_none_or(|causes| causes.contains(&cause));
+        if is_on {
+            self.reasons.push(Reason { text, cause: Some(cause) });
+        }
+        is_on
+    }
+
+    fn remark(&mut self, text: String) {
+        self.reasons.push(Reason { text, cause: None });
+    }
+
+    /// `a made it 212 ms ago (missing name cached for 1288 ms more)`.
+    fn story(
+        &mut self,
+        call: &Call<'_>,
+        subject: &Subject,
+        change: &Change,
+        did: &str,
+        cached: &str,
+    ) -> String {
+        let cached_for = self.past.of(subject.clone()).cached_for(call.client, call.now);
+        let delayed_for = change.visible.saturating_sub(call.now);
+        let why = if delayed_for.is_zero() {
+            format!("{cached} cached for {} ms more", cached_for.as_millis())
+        } else if self.knobs(change.by).preset.is_nfs() && !change.op.changes_names() {
+            "not closed or synced yet".to_owned()
+        } else {
+            format!("delayed for {} ms more", delayed_for.as_millis())
+        };
+        format!(
+            "{} {did} {} ms ago ({why})",
+            self.name(change.by),
+            call.now.saturating_sub(change.at).as_millis()
+        )
+    }
+}

@@ -1,0 +1,190 @@
+//! What a client sees of a file: attributes and bytes, and what opens, closes and locks do to them.
+
+use std::time::Duration;
+
+use super::{Call, World};
+use crate::dice::Purpose;
+use crate::past::{Change, Former, Overwritten, Part};
+use crate::{Attributes, Lock, Op, Preset};
+
+/// A file has at most this many locks.
+const LOCKS_MAX: usize = 10_000;
+
+impl World {
+    /// The attributes that the client sees of the file of the call.
+    pub fn stat(&mut self, call: &Call<'_>, truth: Attributes) -> Attributes {
+        let Some((change, seen)) = self.behind(call, &truth).filter(|(_, seen)| *seen != truth) else {
+            return truth;
+        };
+        let answer = match seen.size == truth.size || truth.is_directory() {
+            true => "the former attributes".to_owned(),
+            false => format!("size {} instead of {}", seen.size, truth.size),
+        };
+        if self.stays_behind(call, &change, &answer, "attributes") { seen } else { truth }
+    }
+
+    /// The bytes that the client reads when it asks for `size` from `offset` on. The backing has `truth` there.
+    pub fn read(
+        &mut self,
+        call: &Call<'_>,
+        attributes: &Attributes,
+        offset: u64,
+        size: usize,
+        truth: Vec<u8>,
+    ) -> Vec<u8> {
+        let Some((change, former)) = self.behind(call, attributes) else { return truth };
+        let mut seen = truth.clone();
+        seen.resize(former.size.saturating_sub(offset).min(size as u64) as usize, 0);
+        self.past.of((call.file, Part::File)).undo(call.client, offset, &mut seen);
+        let answer = match seen.len() == truth.len() {
+            true => "the former bytes".to_owned(),
+            false => format!("{} former bytes instead of {}", seen.len(), truth.len()),
+        };
+        if seen != truth && self.stays_behind(call, &change, &answer, "contents") { seen } else { truth }
+    }
+
+    /// Where an append goes. NFS has no append: its client writes at the end that it knows.
+    pub fn end(&mut self, call: &Call<'_>, truth: &Attributes) -> u64 {
+        if self.preset(call).is_nfs()
+            && let Some((change, seen)) = self.behind(call, truth).filter(|(_, seen)| seen.size != truth.size)
+            && self.stays_behind(
+                call,
+                &change,
+                &format!("appended at {} instead of {}", seen.size, truth.size),
+                "size",
+            )
+        {
+            return seen.size;
+        }
+        truth.size
+    }
+
+    /// Whether [`World::file_changed`] wants the `size` bytes that a call is about to overwrite.
+    pub fn wants_former(&self, call: &Call<'_>, size: u64) -> bool {
+        self.may_be_missed(call) && size <= self.former_bytes_max as u64
+    }
+
+    /// Notes that a call has changed attributes or contents of its file. Without `overwritten`, all clients see the change at once.
+    pub fn file_changed(&mut self, call: &Call<'_>, former: Attributes, overwritten: Option<Overwritten>) {
+        if !self.may_be_missed(call) {
+            return;
+        }
+        let subject = (call.file, Part::File);
+        let Some(overwritten) = overwritten else {
+            self.past.reveal(subject, self.clients());
+            return self.remark(
+                "the former bytes cannot be kept: the changes of this file are visible early".to_owned(),
+            );
+        };
+        let visible = call.now + self.time(call, call.file, Purpose::Delay, self.write_delay(call));
+        let change = Change {
+            by: call.client,
+            op: call.op,
+            file: call.file,
+            at: call.now,
+            visible,
+            former: Former::File(former),
+        };
+        self.record(subject, change, overwritten);
+        if call.op != Op::Write {
+            self.flush(call);
+        }
+    }
+
+    /// The file or directory of the call was opened. Close-to-open: the client asks the server whether it has changed.
+    pub fn opened(&mut self, call: &Call<'_>, truth: &Attributes) {
+        let preset = self.preset(call);
+        if preset.is_nfs() && preset != Preset::NfsNocto {
+            self.refresh(call);
+            if truth.is_directory() {
+                self.refresh_directory(call, call.file);
+            }
+        }
+        self.behind(call, truth);
+    }
+
+    /// The client sends what it has written to the server, as NFS does at a close, an fsync, and around locks.
+    pub fn flush(&mut self, call: &Call<'_>) {
+        if self.knobs(call.client).preset.is_nfs() {
+            self.past.of((call.file, Part::File)).flush(call.client, call.now);
+        }
+    }
+
+    /// A lock that keeps the client from getting `wanted`.
+    pub fn conflict(&mut self, call: &Call<'_>, wanted: Lock) -> Option<Lock> {
+        let is_local = |client| self.knobs(client).preset == Preset::NfsNolock && self.is_covered(call);
+        let is_unknown =
+            |held: &Lock| held.client != call.client && (is_local(held.client) || is_local(call.client));
+        let held = self.locks.conflicts(call.file, wanted).min_by_key(is_unknown)?;
+        let text = format!("free, but {} holds it (locks are per client)", self.name(held.client));
+        if is_unknown(&held) && self.explain(call, "lock", call.file.0, text) { None } else { Some(held) }
+    }
+
+    /// Gives the client a lock that has no [`World::conflict`]. Returns false if the file has too many.
+    pub fn lock(&mut self, call: &Call<'_>, lock: Lock) -> bool {
+        let has_room = self.locks.on(call.file).len() < LOCKS_MAX;
+        if has_room {
+            self.locks.set(call.file, lock);
+            self.flush(call);
+            if self.preset(call).is_nfs() {
+                self.refresh(call);
+            }
+        }
+        has_room
+    }
+
+    /// Takes a range out of the locks of its owner.
+    pub fn unlock(&mut self, call: &Call<'_>, range: Lock) {
+        self.flush(call);
+        self.locks.clear(call.file, range);
+    }
+
+    /// A descriptor was closed, or an open file released: the locks that end with it are given up.
+    pub fn closed(&mut self, call: &Call<'_>, ends: impl Fn(&Lock) -> bool) {
+        self.flush(call);
+        self.locks.remove(call.file, ends);
+    }
+
+    fn refresh(&mut self, call: &Call<'_>) {
+        self.past.of((call.file, Part::File)).cache(call.client, Duration::ZERO);
+    }
+
+    fn write_delay(&self, call: &Call<'_>) -> Duration {
+        if self.is_covered(call) { self.knobs(call.client).write_delay } else { Duration::ZERO }
+    }
+
+    /// Whether another client may not see at once what this call does to its file.
+    fn may_be_missed(&self, call: &Call<'_>) -> bool {
+        let is_watched = self.past.is_watched(&(call.file, Part::File), call.client, call.now);
+        self.clients.len() > 1 && (is_watched || !self.write_delay(call).is_zero())
+    }
+
+    /// Looks at the file of the call. Returns the first change that the client has not seen, and the attributes before it.
+    fn behind(&mut self, call: &Call<'_>, truth: &Attributes) -> Option<(Change, Attributes)> {
+        let (knobs, subject) = (self.knobs(call.client), (call.file, Part::File));
+        let ttl = if truth.is_directory() { knobs.directory_ttl } else { knobs.file_ttl };
+        // A program that sees a new time of a directory may rely on a new listing.
+        if self.look(call, &subject, ttl) && truth.is_directory() {
+            self.refresh_directory(call, call.file);
+        }
+        let change = self.past.of(subject).unseen(call.client)?;
+        let Former::File(seen) = change.former else { return None };
+        Some((change, seen))
+    }
+
+    /// Notes why the client gets a stale answer. If that cause is turned off, the client catches up instead.
+    fn stays_behind(&mut self, call: &Call<'_>, change: &Change, answer: &str, cached: &str) -> bool {
+        let did = match change.op {
+            Op::Write => "wrote to it".to_owned(),
+            Op::Truncate => "truncated it".to_owned(),
+            op => format!("changed it by {op}"),
+        };
+        let subject = (call.file, Part::File);
+        let story = self.story(call, &subject, change, &did, cached);
+        let is_on = self.explain(call, "file", call.file.0, format!("{answer}, but {story}"));
+        if !is_on {
+            self.past.of(subject).catch_up(call.client);
+        }
+        is_on
+    }
+}

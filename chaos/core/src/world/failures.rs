@@ -1,0 +1,134 @@
+//! Why a call fails that would succeed on a disk: injected errors, and files that are gone or must stay.
+
+use super::{Call, World};
+use crate::dice::{Purpose, fraction, mix};
+use crate::faults::When;
+use crate::past::{Former, Part};
+use crate::{Attributes, FileId, Op, Preset};
+
+/// With `nfs-soft`, the chance that the answer to a change is lost.
+const SOFT_CHANCE: f64 = 0.02;
+
+/// An error that the knobs ask for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Injected {
+    /// One of [`Fault::errnos`](crate::Fault::errnos).
+    pub errno: &'static str,
+    /// Whether the call has its effect first.
+    pub after: bool,
+}
+
+/// How a call comes to its file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Through an open file.
+    Handle,
+    /// By a path, to look at it.
+    Path,
+    /// By a path, to change it or to open it for writing.
+    PathToChange,
+}
+
+impl World {
+    /// The error that this call gets, if any.
+    pub fn inject(&mut self, call: &Call<'_>) -> Option<Injected> {
+        let (preset, is_covered) = (self.preset(call), self.is_covered(call));
+        let client = &mut self.clients[usize::from(call.client.0)];
+        let knobs = &client.knobs;
+        if !is_covered || (knobs.faults.is_empty() && knobs.drop_prob == 0.0 && preset != Preset::NfsSoft) {
+            return None;
+        }
+        let throw = self.dice.throw(knobs.seed, call.client, call.op, call.file, Purpose::Failure);
+        let hits = |rule: usize, chance: f64| fraction(mix(throw, rule as u64)) < chance;
+        let mut found = None;
+        if preset == Preset::NfsSoft && call.op.is_change() && hits(0, SOFT_CHANCE) {
+            found = Some((Injected { errno: "EIO", after: true }, "the soft mount timed out".to_owned()));
+        }
+        if call.op.is_dropped() && hits(1, knobs.drop_prob) {
+            found =
+                Some((Injected { errno: "EIO", after: false }, format!("--drop-prob {}", knobs.drop_prob)));
+        }
+        for (rule, (fault, matched)) in knobs.faults.iter().zip(&mut client.matched).enumerate() {
+            if !fault.matches(call.op, call.paths) {
+                continue;
+            }
+            *matched += 1;
+            let is_due = match fault.when {
+                When::Chance(chance) => hits(2 + rule, chance),
+                When::Nth(nth) => *matched == nth,
+            };
+            if is_due {
+                found =
+                    Some((Injected { errno: fault.errno, after: fault.after }, format!("--fail {fault}")));
+            }
+        }
+        let (injected, why) = found?;
+        let effect = if injected.after { "after its effect" } else { "without effect" };
+        self.explain(call, "injected", throw, format!("{} {effect} ({why})", injected.errno))
+            .then_some(injected)
+    }
+
+    /// Whether the error of this call is held back until its file is closed or synced. NFS writes in the background.
+    pub fn defers_error(&mut self, call: &Call<'_>) -> bool {
+        let text = "succeeds, and its error comes at the next close or fsync".to_owned();
+        call.op == Op::Write
+            && self.preset(call).is_nfs()
+            && self.explain(call, "deferred", call.file.0, text)
+    }
+
+    /// Notes that a close or fsync reports the error of an earlier write.
+    pub fn reports_error(&mut self, errno: &str) {
+        self.remark(format!("{errno}, which is the error of an earlier write"));
+    }
+
+    /// Whether the call fails with `ESTALE`, because another client has removed `file`.
+    pub fn is_stale(&mut self, call: &Call<'_>, file: FileId, reach: Reach) -> bool {
+        let Some(&(by, at)) = self.removed.get(&file).filter(|(by, _)| *by != call.client) else {
+            return false;
+        };
+        let is_nfs = self.preset(call).is_nfs();
+        let is_cached = !self.past.of((file, Part::File)).cached_for(call.client, call.now).is_zero();
+        // Without NFS's rules a client may read what is gone. What it wrote there would be lost (CH-1).
+        if (call.op == Op::Stat && is_cached) || !(is_nfs || reach == Reach::PathToChange) {
+            return false;
+        }
+        let text = format!(
+            "ESTALE: {} removed it {} ms ago",
+            self.name(by),
+            call.now.saturating_sub(at).as_millis()
+        );
+        if reach != Reach::Handle && self.drop_former_names(call) {
+            self.remark(format!("{text} (the kernel looks a path up once more)"));
+            return true;
+        }
+        is_nfs && self.explain(call, "gone", file.0, text)
+    }
+
+    /// The client drops all names that lead to former files: any part of the path may be one. Returns whether it had any.
+    fn drop_former_names(&mut self, call: &Call<'_>) -> bool {
+        let mut had_any = false;
+        for history in self.past.all() {
+            if history
+                .unseen(call.client)
+                .is_some_and(|change| matches!(change.former, Former::Name(Some(_))))
+            {
+                history.catch_up(call.client);
+                had_any = true;
+            }
+        }
+        had_any
+    }
+
+    /// The client takes a name from a file that it has open. Returns the name under which NFS keeps the file until it is closed.
+    pub fn silly_name(&mut self, call: &Call<'_>, file: FileId, truth: &Attributes) -> Option<String> {
+        let name = format!(".nfs{:016x}{:08x}", file.0, call.client.0);
+        let text = format!("the file is open, and stays as {name} until it is closed");
+        let is_last = self.preset(call).is_nfs() && truth.is_regular() && truth.links == 1;
+        (is_last && self.explain(call, "silly", file.0, text)).then_some(name)
+    }
+
+    /// Notes that the client may not remove or move a file that it keeps under such a name.
+    pub fn refuses_silly(&mut self) {
+        self.remark("EBUSY: the file was removed, and is still open".to_owned());
+    }
+}

@@ -1,0 +1,141 @@
+//! What a client sees of names: look-ups and listings.
+
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use super::{Call, World};
+use crate::dice::Purpose;
+use crate::past::{Change, Former, Overwritten, Part, Subject};
+use crate::{Attributes, Entry, FileId, Listing};
+
+/// One name that a call has changed in the backing.
+#[derive(Debug, Clone, Copy)]
+pub struct NameChange<'a> {
+    /// With its attributes before the call.
+    pub directory: (FileId, Attributes),
+    pub name: &'a OsStr,
+    pub former: Option<Entry>,
+    pub present: Option<Entry>,
+}
+
+impl World {
+    /// What a name in the directory of the call leads to for its client. In the backing it leads to `truth`.
+    pub fn lookup(&mut self, call: &Call<'_>, name: &OsStr, truth: Option<Entry>) -> Option<Entry> {
+        let subject = (call.file, Part::Name(name.to_owned()));
+        self.look(call, &subject, self.knobs(call.client).directory_ttl);
+        let Some(change) = self.past.of(subject.clone()).unseen(call.client) else { return truth };
+        let Former::Name(seen) = change.former else { return truth };
+        let (answer, did, cached) = match (seen, truth) {
+            _ if seen == truth => return truth,
+            (None, _) => ("ENOENT", "made it", "missing name"),
+            (_, None) => ("found", "removed it", "name"),
+            _ => ("the former file", "replaced it", "name"),
+        };
+        // Linux's client asks the server before it refuses a `mkdir` or `O_EXCL`. FUSE does not say what a look-up is for.
+        let must_ask = truth.is_none() && self.preset(call).is_nfs();
+        let story = self.story(call, &subject, &change, did, cached);
+        if !must_ask && self.explain(call, cached, change.file.0, format!("{answer}, but {story}")) {
+            return seen;
+        }
+        self.learn(call, call.file, name);
+        truth
+    }
+
+    /// The names that the client sees in the directory of the call.
+    pub fn list(&mut self, call: &Call<'_>, mut names: Listing) -> Listing {
+        let (client, listing) = (call.client, (call.file, Part::Listing));
+        if !self.is_covered(call) || self.past.of(listing.clone()).cached_for(client, call.now).is_zero() {
+            self.look(call, &listing, self.knobs(client).directory_ttl);
+            self.past.names(call.file).for_each(|(_, history)| _ = history.fetch(client, call.now));
+        }
+        let mut stale = Vec::new();
+        for (name, history) in self.past.names(call.file) {
+            if let Some(change @ Change { former: Former::Name(seen), .. }) = history.unseen(client)
+                && seen != names.get(name).copied()
+            {
+                stale.push((name.clone(), seen, change));
+            }
+        }
+        let Some((name, seen, change)) = stale.first() else { return names };
+        let (answer, did) = match (seen, names.contains_key(name)) {
+            (None, _) => ("lacks", "made it"),
+            (_, false) => ("has", "removed it"),
+            (_, true) => ("has the former", "replaced it"),
+        };
+        let mut text =
+            format!("{answer} {name:?}, but {}", self.story(call, &listing, change, did, "listing"));
+        if stale.len() > 1 {
+            text += &format!("; {} more names differ", stale.len() - 1);
+        }
+        let is_on = self.explain(call, "listing", call.file.0, text);
+        for (name, seen, _) in stale {
+            match seen {
+                _ if !is_on => self.learn(call, call.file, &name),
+                Some(entry) => _ = names.insert(name, entry),
+                None => _ = names.remove(&name),
+            }
+        }
+        names
+    }
+
+    /// The server has told the client what a name leads to, as when it refuses to make it again.
+    pub fn learn(&mut self, call: &Call<'_>, directory: FileId, name: &OsStr) {
+        self.past.of((directory, Part::Name(name.to_owned()))).catch_up(call.client);
+    }
+
+    /// Notes the names that a call has changed. `relinked`: the files that have more or fewer names now, as they were before, and
+    /// whether they have any left.
+    pub fn names_changed(
+        &mut self,
+        call: &Call<'_>,
+        names: &[NameChange<'_>],
+        relinked: &[(FileId, Attributes, bool)],
+    ) {
+        let file_of =
+            |name: &NameChange<'_>| name.present.or(name.former).map_or(call.file, |entry| entry.file);
+        let first = names.first().map_or(call.file, file_of);
+        let delay = self.time(call, first, Purpose::Delay, self.knobs(call.client).rename_delay);
+        for (index, name) in names.iter().enumerate() {
+            let (directory, attributes) = name.directory;
+            let subject = (directory, Part::Name(name.name.to_owned()));
+            self.keep(call, subject, file_of(name), Former::Name(name.former), delay);
+            if names[..index].iter().all(|earlier| earlier.directory.0 != directory) {
+                self.keep(call, (directory, Part::File), directory, Former::File(attributes), delay);
+                // The server's answer shows whether others have changed the directory, too.
+                if self.preset(call).is_nfs() {
+                    self.refresh_directory(call, directory);
+                }
+            }
+        }
+        for &(file, attributes, has_names) in relinked {
+            self.keep(call, (file, Part::File), file, Former::File(attributes), delay);
+            if !has_names {
+                self.removed.insert(file, (call.client, call.now));
+            }
+        }
+    }
+
+    fn keep(&mut self, call: &Call<'_>, subject: Subject, file: FileId, former: Former, delay: Duration) {
+        let is_listed = subject.1 != Part::File
+            && self.past.is_watched(&(subject.0, Part::Listing), call.client, call.now);
+        if self.clients.len() > 1
+            && (!delay.is_zero() || is_listed || self.past.is_watched(&subject, call.client, call.now))
+        {
+            let change = Change {
+                by: call.client,
+                op: call.op,
+                file,
+                at: call.now,
+                visible: call.now + delay,
+                former,
+            };
+            self.record(subject, change, Overwritten::default());
+        }
+    }
+
+    /// The client drops the listing of a directory, and the names in it that have changed.
+    pub(super) fn refresh_directory(&mut self, call: &Call<'_>, directory: FileId) {
+        self.past.of((directory, Part::Listing)).cache(call.client, Duration::ZERO);
+        self.past.names(directory).for_each(|(_, history)| _ = history.fetch(call.client, call.now));
+    }
+}

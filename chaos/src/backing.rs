@@ -1,0 +1,407 @@
+//! The backing: which file has which number, and the descriptors that lead there.
+//!
+//! Every file is reached from the descriptor of its directory, by one name that is never followed. So no link leads out of the backing,
+//! whatever programs make of it meanwhile. Calls that take no such descriptor get its link in `/proc`, which leads to exactly that file.
+
+use std::collections::{HashMap, VecDeque};
+use std::ffi::{OsStr, OsString};
+use std::fs::{File, Metadata};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use eggs_chaos_core::{Attributes, ClientId, Entry, FileId, Listing};
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid};
+use rustix::io::{Errno, Result};
+use rustix::process::{Resource, geteuid, getrlimit};
+
+use crate::error::errno_of;
+use crate::request::{New, Wanted, writes};
+
+/// Descriptors that are kept only to save a walk.
+const CACHED_MAX: usize = 128;
+/// A file stays reachable this long after it has lost its name: the kernel may have looked it up just before.
+const UNNAMED_FOR: Duration = Duration::from_secs(5);
+/// Changes from outside can make the known places a loop.
+const DEPTH_MAX: usize = 10_000;
+
+const SET_GID: u32 = 0o2000;
+
+#[derive(Debug)]
+struct Node {
+    /// Device and inode.
+    identity: (u64, u64),
+    kind: u32,
+    /// Directory and name where it was last seen.
+    place: (FileId, OsString),
+    /// Opened with `O_PATH`.
+    descriptor: Option<Arc<File>>,
+    /// When it lost its place. Then only its descriptor leads to it.
+    unnamed: Option<Duration>,
+    opens: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Backing {
+    nodes: HashMap<FileId, Node>,
+    by_identity: HashMap<(u64, u64), FileId>,
+    /// Files whose descriptors may be closed, oldest first.
+    cached: VecDeque<FileId>,
+    unnamed: VecDeque<(Duration, FileId)>,
+    /// Each has a descriptor, so they get a quarter of those.
+    unnamed_max: usize,
+    made: HashMap<u16, u32>,
+}
+
+/// Opens the top of a backing.
+pub(crate) fn open_root(path: &Path) -> Result<File> {
+    fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map(File::from)
+}
+
+impl Backing {
+    pub fn new(root: File) -> Result<Backing> {
+        let metadata = root.metadata().map_err(errno_of)?;
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let mut backing = Backing {
+            nodes: HashMap::new(),
+            by_identity: HashMap::new(),
+            cached: VecDeque::new(),
+            unnamed: VecDeque::new(),
+            unnamed_max: descriptors.min(1 << 20) as usize / 4,
+            made: HashMap::new(),
+        };
+        backing.add(FileId::ROOT, &metadata, FileId::ROOT, OsStr::new(""));
+        let node = backing.node(FileId::ROOT)?;
+        (node.descriptor, node.opens) = (Some(Arc::new(root)), 1);
+        Ok(backing)
+    }
+
+    fn node(&mut self, file: FileId) -> Result<&mut Node> {
+        self.nodes.get_mut(&file).ok_or(Errno::STALE)
+    }
+
+    fn add(&mut self, file: FileId, metadata: &Metadata, directory: FileId, name: &OsStr) {
+        let (identity, kind, place) =
+            (identity(metadata), attributes(metadata).kind(), (directory, name.to_owned()));
+        self.nodes.insert(file, Node { identity, kind, place, descriptor: None, unnamed: None, opens: 0 });
+        // The inode of a file that was removed from outside is in use again.
+        if let Some(former) = self.by_identity.insert(identity, file) {
+            self.nodes.remove(&former);
+        }
+    }
+
+    /// The file and the directories above it, without the top.
+    fn upwards(&self, file: FileId) -> impl Iterator<Item = (FileId, &Node)> {
+        let with_node = |file| Some((file, self.nodes.get(&file).filter(|_| file != FileId::ROOT)?));
+        std::iter::successors(with_node(file), move |(_, node)| with_node(node.place.0)).take(DEPTH_MAX)
+    }
+
+    /// Where the file was last seen, below the top.
+    pub fn path(&self, file: FileId) -> PathBuf {
+        let names: Vec<&OsString> = self.upwards(file).map(|(_, node)| &node.place.1).collect();
+        names.into_iter().rev().collect()
+    }
+
+    pub fn parent(&self, file: FileId) -> FileId {
+        self.nodes.get(&file).map_or(file, |node| node.place.0)
+    }
+
+    pub fn descriptor(&mut self, file: FileId) -> Result<Arc<File>> {
+        let closed = self.upwards(file).take_while(|(_, node)| node.descriptor.is_none());
+        let closed: Vec<FileId> = closed.map(|(file, _)| file).collect();
+        let start = closed.last().map_or(file, |&highest| self.parent(highest));
+        let mut descriptor = self.node(start)?.descriptor.clone().ok_or(Errno::STALE)?;
+        for &below in closed.iter().rev() {
+            let node = self.node(below)?;
+            descriptor = match open_name(&descriptor, &node.place.1) {
+                Ok((opened, metadata)) if identity(&metadata) == node.identity => Arc::new(opened),
+                Ok(_) | Err(Errno::NOENT) => return Err(Errno::STALE),
+                Err(errno) => return Err(errno),
+            };
+        }
+        if !closed.is_empty() {
+            self.node(file)?.descriptor = Some(Arc::clone(&descriptor));
+            self.cached.push_back(file);
+        }
+        Ok(descriptor)
+    }
+
+    /// Calls `call` with a path that leads to exactly this file.
+    pub fn by_path<T>(&mut self, file: FileId, call: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+        let descriptor = self.descriptor(file)?;
+        call(&link_in_proc(&descriptor))
+    }
+
+    pub fn stat(&mut self, file: FileId) -> Result<Attributes> {
+        Ok(attributes(&self.descriptor(file)?.metadata().map_err(errno_of)?))
+    }
+
+    /// What a name leads to.
+    pub fn find(&mut self, directory: FileId, name: &OsStr) -> Result<Option<(Entry, Attributes)>> {
+        let metadata = match open_name(&*self.descriptor(directory)?, name) {
+            Err(Errno::NOENT) => return Ok(None),
+            opened => opened?.1,
+        };
+        let found = attributes(&metadata);
+        let known = self.by_identity.get(&identity(&metadata)).copied();
+        let file = match known.and_then(|file| Some((file, self.nodes.get_mut(&file)?))) {
+            Some((file, node)) if node.kind == found.kind() => {
+                node.place = (directory, name.to_owned());
+                self.cached.extend(node.unnamed.take().map(|_| file));
+                file
+            }
+            _ => {
+                let mut file = FileId::found(directory, name.as_bytes());
+                while self.nodes.contains_key(&file) {
+                    file = FileId::found(file, name.as_bytes());
+                }
+                self.add(file, &metadata, directory, name);
+                file
+            }
+        };
+        Ok(Some((Entry { file, kind: found.kind() }, found)))
+    }
+
+    /// The names in a directory that is open for reading.
+    pub fn list(&mut self, directory: FileId, opened: &File) -> Result<Listing> {
+        let mut listing = Listing::new();
+        for entry in fs::Dir::read_from(opened)? {
+            let entry = entry?;
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            if name != "." && name != ".." {
+                listing.extend(self.find(directory, name)?.map(|(found, _)| (name.to_owned(), found)));
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Makes a name that does not exist, and returns a new file also opened.
+    pub fn make(
+        &mut self,
+        client: ClientId,
+        (directory, name): (FileId, &OsStr),
+        new: &New,
+        mode: u32,
+        owner: (u32, u32),
+    ) -> Result<Option<File>> {
+        let (above, permissions, mut opened) = (self.descriptor(directory)?, Mode::from_raw_mode(mode), None);
+        match new {
+            New::File(flags) => {
+                let flags = open_flags(*flags) | OFlags::CREATE | OFlags::EXCL;
+                opened = Some(fs::openat(&above, name, flags, permissions)?.into());
+            }
+            New::Directory => fs::mkdirat(&above, name, permissions)?,
+            New::Symlink(target) => fs::symlinkat(target, &above, name)?,
+            New::Node { device } => {
+                fs::mknodat(&above, name, FileType::from_raw_mode(mode), permissions, (*device).into())?
+            }
+        }
+        let (_, metadata) = open_name(&above, name)?;
+        let count = self.made.entry(client.0).or_default();
+        *count = count.wrapping_add(1);
+        let file = FileId::made(client, *count);
+        self.add(file, &metadata, directory, name);
+        // It has got the owner and the umask of this process, and should have those of the program.
+        let mut wanted = Wanted::default();
+        if geteuid().is_root() && (metadata.uid(), metadata.gid()) != owner {
+            let inherits_group = self.stat(directory)?.mode & SET_GID != 0;
+            (wanted.uid, wanted.gid) = (Some(owner.0), Some(owner.1).filter(|_| !inherits_group));
+        }
+        if !metadata.is_symlink() && (wanted.uid.is_some() || metadata.mode() & 0o777 != mode & 0o777) {
+            wanted.mode = Some(metadata.mode() & 0o7000 | mode & 0o777);
+        }
+        // The name is made, so the call has succeeded (CH-1), also on a backing that has no modes or owners.
+        let _ = self.set(file, &wanted);
+        Ok(opened)
+    }
+
+    /// Opens a file or directory. A file that is written is also opened for reading if that is allowed: for its former bytes.
+    pub fn open(&mut self, file: FileId, flags: OFlags) -> Result<File> {
+        let kind = FileType::from_raw_mode(self.node(file)?.kind);
+        if !matches!(kind, FileType::RegularFile | FileType::Directory) {
+            return Err(Errno::INVAL);
+        }
+        let open = |path: &str, flags| fs::open(path, flags, Mode::empty()).map(File::from);
+        self.by_path(file, |path| match open(path, open_flags(flags)) {
+            Err(Errno::ACCESS) if flags.contains(OFlags::WRONLY) => {
+                open(path, open_flags(flags) - OFlags::RDWR | OFlags::WRONLY)
+            }
+            opened => opened,
+        })
+    }
+
+    /// Sets all that is wanted but the size.
+    pub fn set(&mut self, file: FileId, wanted: &Wanted) -> Result<()> {
+        self.by_path(file, |path| {
+            if wanted.uid.is_some() || wanted.gid.is_some() {
+                fs::chown(
+                    path,
+                    wanted.uid.map(Uid::from_raw_unchecked),
+                    wanted.gid.map(Gid::from_raw_unchecked),
+                )?;
+            }
+            wanted.mode.map_or(Ok(()), |mode| fs::chmod(path, Mode::from_raw_mode(mode)))?;
+            wanted
+                .times
+                .as_ref()
+                .map_or(Ok(()), |times| fs::utimensat(fs::CWD, path, times, AtFlags::empty()))
+        })
+    }
+
+    /// A program has opened the file, which stays reachable until [`Backing::closed`].
+    pub fn opened(&mut self, file: FileId) -> Result<()> {
+        self.descriptor(file)?;
+        self.node(file).map(|node| node.opens += 1)
+    }
+
+    pub fn closed(&mut self, file: FileId) {
+        if let Ok(node) = self.node(file) {
+            node.opens = node.opens.saturating_sub(1);
+            let unnamed = node.unnamed.filter(|_| node.opens == 0);
+            self.unnamed.extend(unnamed.map(|since| (since, file)));
+            self.cached.push_back(file);
+        }
+    }
+
+    /// The file has lost its place. The caller has asked for its descriptor before that.
+    pub fn unname(&mut self, file: FileId, now: Duration) {
+        if let Ok(node) = self.node(file) {
+            node.unnamed = Some(now);
+            self.unnamed.push_back((now, file));
+        }
+    }
+
+    /// Closes the descriptors that are not needed. Clients may still see what was there at `oldest`. Returns the files that are gone.
+    pub fn trim(&mut self, now: Duration, oldest: Option<Duration>) -> Vec<FileId> {
+        for file in self.cached.drain(..self.cached.len().saturating_sub(CACHED_MAX)) {
+            if let Some(node) =
+                self.nodes.get_mut(&file).filter(|node| node.opens == 0 && node.unnamed.is_none())
+            {
+                node.descriptor = None;
+            }
+        }
+        let mut gone = Vec::new();
+        let is_over =
+            |since: Duration| since + UNNAMED_FOR < now && oldest.is_none_or(|oldest| since < oldest);
+        while let Some(&(since, file)) = self.unnamed.front()
+            && (is_over(since) || self.unnamed.len() > self.unnamed_max)
+        {
+            self.unnamed.pop_front();
+            let Some(node) =
+                self.nodes.get_mut(&file).filter(|node| node.opens == 0 && node.unnamed == Some(since))
+            else {
+                continue;
+            };
+            // A file with another name keeps its number.
+            let metadata = node.descriptor.take().and_then(|descriptor| descriptor.metadata().ok());
+            node.unnamed = None;
+            if metadata.is_none_or(|metadata| metadata.is_dir() || metadata.nlink() == 0) {
+                self.by_identity.remove(&node.identity);
+                self.nodes.remove(&file);
+                gone.push(file);
+            }
+        }
+        gone
+    }
+}
+
+fn open_name(directory: &File, name: &OsStr) -> Result<(File, Metadata)> {
+    if name == ".." || name.as_bytes().contains(&b'/') {
+        return Err(Errno::INVAL);
+    }
+    let opened = File::from(fs::openat(
+        directory,
+        name,
+        OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?);
+    let metadata = opened.metadata().map_err(errno_of)?;
+    Ok((opened, metadata))
+}
+
+/// Appends and truncations are done here, and not by the backing.
+fn open_flags(asked: OFlags) -> OFlags {
+    let access = if writes(asked) { OFlags::RDWR } else { OFlags::RDONLY };
+    access | asked & OFlags::SYNC | OFlags::CLOEXEC
+}
+
+fn link_in_proc(descriptor: &File) -> String {
+    format!("/proc/self/fd/{}", descriptor.as_raw_fd())
+}
+
+fn identity(metadata: &Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
+}
+
+fn attributes(metadata: &Metadata) -> Attributes {
+    let since_1970 = Duration::new(metadata.ctime().max(0).unsigned_abs(), metadata.ctime_nsec() as u32);
+    Attributes {
+        mode: metadata.mode(),
+        links: u32::try_from(metadata.nlink()).unwrap_or(u32::MAX),
+        uid: metadata.uid(),
+        gid: metadata.gid(),
+        device: metadata.rdev() as u32,
+        size: metadata.size(),
+        blocks: metadata.blocks(),
+        accessed: metadata.accessed().unwrap_or(SystemTime::UNIX_EPOCH),
+        modified: metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH),
+        changed: SystemTime::UNIX_EPOCH.checked_add(since_1970).unwrap_or(SystemTime::UNIX_EPOCH),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn find(backing: &mut Backing, directory: FileId, name: &str) -> Result<FileId> {
+        Ok(backing.find(directory, OsStr::new(name))?.ok_or(Errno::NOENT)?.0.file)
+    }
+
+    #[test]
+    fn no_link_leads_out() {
+        let folder = tempfile::tempdir().unwrap();
+        let [inside, outside] = ["inside", "outside"].map(|name| folder.path().join(name));
+        std::fs::create_dir_all(inside.join("d")).unwrap();
+        std::fs::create_dir(&outside).unwrap();
+        std::fs::write(outside.join("f"), "kept").unwrap();
+        symlink(outside.join("f"), inside.join("link")).unwrap();
+        let before = attributes(&outside.join("f").metadata().unwrap());
+        let mut backing = Backing::new(open_root(&inside).unwrap()).unwrap();
+
+        assert_eq!(find(&mut backing, FileId::ROOT, ".."), Err(Errno::INVAL));
+        let link = find(&mut backing, FileId::ROOT, "link").unwrap();
+        assert!(backing.open(link, OFlags::RDWR).is_err());
+        let _ = backing.set(link, &Wanted { mode: Some(0o777), ..Wanted::default() });
+        let create = New::File(OFlags::RDWR);
+        let made = backing.make(ClientId(0), (FileId::ROOT, OsStr::new("link")), &create, 0o644, (0, 0));
+        assert_eq!(made.err(), Some(Errno::EXIST));
+
+        // A directory that is known becomes a link.
+        let directory = find(&mut backing, FileId::ROOT, "d").unwrap();
+        std::fs::rename(inside.join("d"), inside.join("moved")).unwrap();
+        symlink(&outside, inside.join("d")).unwrap();
+        assert_eq!(find(&mut backing, directory, "f"), Err(Errno::STALE));
+        assert_eq!(attributes(&outside.join("f").metadata().unwrap()), before);
+    }
+
+    #[test]
+    fn few_descriptors_serve_many_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
+        let mut files = Vec::new();
+        for size in 0..3 * CACHED_MAX {
+            std::fs::write(folder.path().join(size.to_string()), vec![0; size]).unwrap();
+            files.push(find(&mut backing, FileId::ROOT, &size.to_string()).unwrap());
+        }
+        for (size, &file) in files.iter().enumerate().chain(files.iter().enumerate()) {
+            assert_eq!(backing.stat(file).unwrap().size, size as u64);
+            backing.trim(Duration::ZERO, None);
+        }
+        assert_eq!(backing.nodes.values().filter(|node| node.descriptor.is_some()).count(), CACHED_MAX + 1);
+    }
+}

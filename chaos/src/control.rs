@@ -1,0 +1,243 @@
+//! What commands do with the server of a backing: be it, join it, change it, and leave it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use eggs_chaos_core::{FORMER_BYTES_MAX, FileId, Settings, World};
+use eggs_mount_point::{Mounted, full};
+
+use crate::backing::open_root;
+use crate::cluster::{PrivateMount, last_words, spawn_quietly};
+use crate::error::{At as _, Error, Result};
+use crate::server::Server;
+use crate::socket::{self, Order, PATIENCE, POLL, Response, Wire};
+use crate::{Joined, LogPlace, MountOptions, Stop, places};
+
+/// How long a server may take to start. With a cluster, that includes connecting to it.
+const START: Duration = Duration::from_secs(180);
+const RETRY_EVERY: Duration = Duration::from_millis(5);
+
+/// What is mounted.
+pub enum Source<'a> {
+    Folder(&'a Path),
+    /// `name` is the same for all who mean this directory of this cluster. `mount` makes the command that mounts it at a place: that
+    /// prints a line when it is ready, and stays until the mount ends.
+    Cluster {
+        name: &'a str,
+        mount: &'a dyn Fn(&Path) -> Command,
+    },
+}
+
+impl std::fmt::Debug for Source<'_> {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Source::Folder(path) => path.fmt(out),
+            Source::Cluster { name, .. } => name.fmt(out),
+        }
+    }
+}
+
+impl Source<'_> {
+    pub(crate) fn socket_name(&self) -> Result<String> {
+        Ok(socket::name(&match self {
+            Source::Folder(path) => {
+                let metadata = open_root(path).at(path)?.metadata().at(path)?;
+                format!("{:x}-{:x}", metadata.dev(), metadata.ino())
+            }
+            Source::Cluster { name, .. } => format!("{:x}", FileId::found(FileId::ROOT, name.as_bytes()).0),
+        }))
+    }
+}
+
+/// Is the server of a backing, until its last mount has ended or `stop` says so. Returns at once if another process is.
+///
+/// # Errors
+/// The backing cannot be opened.
+pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
+    // The signals of a terminal are for the command in its foreground.
+    let _ = rustix::process::setsid();
+    let name = source.socket_name()?;
+    let listener = match socket::listen(&name) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(()),
+        listener => listener.at(&name)?,
+    };
+    let (private, root) = match source {
+        Source::Folder(path) => (None, open_root(path).at(path)?),
+        Source::Cluster { mount, .. } => {
+            PrivateMount::start(mount).map(|(private, root)| (Some(private), root))?
+        }
+    };
+    let (server, began) =
+        (Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None)?, Instant::now());
+    while !stop() && !server.has_ended(4 * POLL, began.elapsed() > PATIENCE) {}
+    server.close();
+    private.into_iter().for_each(PrivateMount::finish);
+    Ok(())
+}
+
+/// A mount that this process has made.
+#[derive(Debug)]
+pub struct Connection {
+    pub joined: Joined,
+    mounted: Mounted,
+    wire: Wire,
+}
+
+/// Mounts a backing. If it has no server, `server` makes the command that calls [`serve`]. In the `foreground`, the mount ends with the
+/// connection, however this process ends.
+///
+/// # Errors
+/// A place is not fit, or the kernel refuses.
+pub fn mount(
+    source: &Source<'_>,
+    options: &MountOptions,
+    foreground: bool,
+    server: &dyn Fn() -> Command,
+    stop: Stop<'_>,
+) -> Result<Connection> {
+    let name = source.socket_name()?;
+    let mountpoint = places::free_mountpoint(&options.mountpoint)?;
+    if let Source::Folder(typed) = source {
+        let backing = typed.canonicalize().at(typed)?;
+        if backing.starts_with(&mountpoint) || mountpoint.starts_with(&backing) {
+            return Err(Error::at(
+                &options.mountpoint,
+                "the mountpoint and the backing must not be inside each other",
+            ));
+        }
+    }
+    let outside = |path: &PathBuf| places::outside_mounts(path, Some(&mountpoint));
+    let log = match &options.log {
+        None => None,
+        Some(LogPlace::File(path)) => Some(LogPlace::File(outside(path)?)),
+        Some(LogPlace::Directory(path)) => Some(LogPlace::Directory(outside(path)?)),
+    };
+    let trace = options.trace.as_ref().map(outside).transpose()?;
+    let options = Box::new(MountOptions { mountpoint: mountpoint.clone(), log, trace, ..options.clone() });
+    let (order, began, mut started) = (Order::Mount { options, foreground }, Instant::now(), None);
+    while began.elapsed() < START {
+        match ask(&name, &order, START, stop).at(&mountpoint)? {
+            Some((Response::Joined(joined), wire)) => {
+                let mounted = places::at(&mountpoint)?
+                    .ok_or_else(|| Error::at(&mountpoint, "it was unmounted at once"))?;
+                return Ok(Connection { joined, mounted, wire });
+            }
+            Some((other, _)) => return Err(refusal(other)),
+            None => start_server(&mut started, server)?,
+        }
+        std::thread::sleep(RETRY_EVERY);
+    }
+    Err(Error::at(&mountpoint, "no server has started"))
+}
+
+/// Starts a server, unless the one that was started is still running. Fails if that one has failed.
+fn start_server(started: &mut Option<(Child, File)>, server: &dyn Fn() -> Command) -> Result<()> {
+    if let Some((mut child, said)) = started.take() {
+        match child.try_wait().at("the server")? {
+            None => *started = Some((child, said)),
+            Some(status) if !status.success() => return Err(last_words(said)),
+            Some(_) => {}
+        }
+        return Ok(());
+    }
+    *started = Some(spawn_quietly(server().stdout(Stdio::null()))?);
+    Ok(())
+}
+
+impl Connection {
+    /// Hands the lines of the log to `show` until the mount has ended. Unmounts when `stop` says so.
+    ///
+    /// # Errors
+    /// The server has died. Its mount is removed.
+    pub fn follow(mut self, stop: Stop<'_>, show: &mut dyn FnMut(&str)) -> Result<()> {
+        while let Ok(Some(Response::Log(line))) = self.wire.receive(Duration::MAX, stop) {
+            show(&line);
+        }
+        let mountpoint = &self.mounted.mountpoint;
+        let is_left = places::at(mountpoint).is_ok_and(|top| top.as_ref() == Some(&self.mounted));
+        let is_busy = is_left && places::detach(&self.mounted)?;
+        if is_left && !stop() {
+            return Err(Error::at(mountpoint, format!("its server, process {}, has died", self.joined.pid)));
+        }
+        while !is_busy && let Ok(Some(Response::Log(line))) = self.wire.receive(PATIENCE, &|| false) {
+            show(&line);
+        }
+        Ok(())
+    }
+}
+
+/// Unmounts a chaos mount, also a dead one, or detaches it if it is in use. Returns whether there was one.
+///
+/// # Errors
+/// There is no such place, another filesystem is mounted there, or the kernel refuses.
+pub fn unmount(typed: &Path) -> Result<bool> {
+    /// A server that is stopped must not hold up the sweep.
+    const ANSWER: Duration = Duration::from_secs(2);
+    // The table may have a path that cannot be walked, below a dead mount.
+    let mountpoint = if places::at(typed)?.is_some() { typed.to_owned() } else { full(typed).at(typed)? };
+    let Some(mounted) = places::at(&mountpoint)? else { return Ok(false) };
+    let watch = ask(&mounted.source, &Order::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
+    if let (false, Some((_, mut wire))) = (places::detach(&mounted)?, watch) {
+        // Afterwards all that was written is in the backing, and the log is complete.
+        let _ = wire.receive::<Response>(PATIENCE, &|| false);
+    }
+    Ok(true)
+}
+
+/// Changes the knobs of the client whose mount a path is in.
+///
+/// # Errors
+/// It is in no live chaos mount of this user.
+pub fn set(path: &Path, settings: &Settings) -> Result<Joined> {
+    match ask_mount(path, |mountpoint| Order::Set { mountpoint, settings: settings.clone() })? {
+        Response::Joined(joined) => Ok(joined),
+        other => Err(refusal(other)),
+    }
+}
+
+/// Makes the views of all clients current, of the backing whose mount a path is in.
+///
+/// # Errors
+/// As [`set`].
+pub fn settle(path: &Path) -> Result<()> {
+    match ask_mount(path, |_| Order::Settle)? {
+        Response::Done => Ok(()),
+        other => Err(refusal(other)),
+    }
+}
+
+fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Response> {
+    let mounted =
+        places::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))?;
+    let answer = ask(&mounted.source, &order(mounted.mountpoint), PATIENCE, &|| false).at(path)?;
+    answer
+        .map(|(response, _)| response)
+        .ok_or_else(|| Error::at(path, "its server has died; `eggsctl chaos umount` removes the mount"))
+}
+
+/// `None`: there is no server, or it has ended meanwhile.
+fn ask(name: &str, order: &Order, limit: Duration, stop: Stop<'_>) -> io::Result<Option<(Response, Wire)>> {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset};
+    match Wire::connect(name).and_then(|mut wire| wire.send(order).map(|()| wire)) {
+        Ok(mut wire) => Ok(wire.receive(limit, stop)?.map(|response| (response, wire))),
+        Err(error) if matches!(error.kind(), ConnectionRefused | ConnectionReset | BrokenPipe) => {
+            if stop() {
+                Err(io::Error::other("interrupted"))
+            } else {
+                Ok(None)
+            }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn refusal(response: Response) -> Error {
+    match response {
+        Response::Refused(reason) => Error(reason),
+        other => Error(format!("the server has answered {other:?}")),
+    }
+}

@@ -1,0 +1,41 @@
+//! The demos: scripts that run over two mounts, as those of users do.
+
+use std::path::Path;
+
+use eggs_chaos_core::{Knobs, Plan, Preset};
+
+use crate::error::Result;
+use crate::trial::{Trial, Verdict, Workplace};
+use crate::{LogPlace, Stop, places};
+
+/// No demo takes this long on any machine.
+const TIMEOUT_MS: u64 = 300_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Demo {
+    /// The truth and the views of two clients, side by side.
+    Race,
+    /// Two clients make one Python environment.
+    Venv,
+}
+
+/// Runs a demo, which prints to the output of this process. With `log_dir`, each client has a log there.
+///
+/// # Errors
+/// The mounts could not be made, or `stop` has ended it.
+pub fn demo(demo: Demo, log_dir: Option<&Path>, stop: Stop<'_>) -> Result<Verdict> {
+    let (script, preset) = match demo {
+        Demo::Race => (include_str!("../demos/race.sh"), Preset::Classic),
+        Demo::Venv => (include_str!("../demos/venv.sh"), Preset::Nfs),
+    };
+    let trial = Trial {
+        command: &["sh", "-c", script].map(Into::into),
+        plan: Plan { timeout_ms: Some(TIMEOUT_MS), ..Plan::default() },
+        mounts: ["a", "b"].map(|client| (client.to_owned(), Knobs::of(preset, 0))).into(),
+        schedule: None,
+        is_shown: true,
+        log: log_dir.map(|path| places::outside_mounts(path, None).map(LogPlace::Directory)).transpose()?,
+    };
+    let workplace = Workplace::new(None, None)?;
+    Ok(trial.run(&workplace.path.join("run"), stop, &mut |_| {})?.verdict)
+}

@@ -1,0 +1,342 @@
+//! When a request is answered: at once, after its latency, at its turn in a replay, or when a lock is free.
+//!
+//! One mutex puts the requests of all mounts of a backing into one order. A request that has to wait is kept here, and no thread waits
+//! for it.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use eggs_chaos_core::{Asked, Call, Op, Record, Schedule};
+use rustix::io::Errno;
+
+use crate::error::errno_name;
+use crate::filesystem::Filesystem;
+use crate::journal::Journal;
+use crate::kernel::Reply;
+use crate::request::{Answer, MountId, Request, What};
+
+/// Of more requests that would wait, locks are refused and the others are answered at once.
+const KEPT_MAX: usize = 4096;
+/// How often the callers of kept requests are checked for signals.
+const SIGNALS_EVERY: Duration = Duration::from_millis(50);
+/// How often removed files are let go of while nothing is asked.
+const IDLE_EVERY: Duration = Duration::from_secs(1);
+const SIGKILL: u64 = 1 << 8;
+
+#[derive(Debug)]
+struct Kept {
+    request: Request<'static>,
+    reply: Reply,
+    /// When its latency is over.
+    due: Instant,
+    /// Whether its caller had a signal at the last check. Another thread may take a signal that is seen only once.
+    was_signalled: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Engine {
+    /// `None` once the server has ended.
+    pub filesystem: Option<Filesystem>,
+    pub journal: Journal,
+    /// Where the program has left the trace that was replayed.
+    pub departure: Option<String>,
+    schedule: Option<Schedule>,
+    /// When the last request of a replay had its turn.
+    last_turn: Instant,
+    /// The core's time at an instant.
+    clock: (Duration, Instant),
+    /// Requests that wait for their latency or their turn.
+    held: Vec<Kept>,
+    /// Requests that wait for a lock, oldest first.
+    blocked: Vec<Kept>,
+    signals_checked: Instant,
+}
+
+/// An engine with the threads of its mounts and its timer around it.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    engine: Mutex<Engine>,
+    /// The timer may have to wake up earlier.
+    changed: Condvar,
+}
+
+impl Shared {
+    /// With a schedule, requests take their turns in it.
+    pub fn new(filesystem: Filesystem, schedule: Option<Schedule>) -> Shared {
+        let now = Instant::now();
+        let engine = Engine {
+            filesystem: Some(filesystem),
+            journal: Journal::default(),
+            departure: None,
+            schedule,
+            last_turn: now,
+            clock: (Duration::ZERO, now),
+            held: Vec::new(),
+            blocked: Vec::new(),
+            signals_checked: now,
+        };
+        Shared { engine: Mutex::new(engine), changed: Condvar::new() }
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Engine> {
+        self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn submit(&self, request: Request<'_>, reply: Reply) {
+        let mut engine = self.lock();
+        let kept = engine.held.len() + engine.blocked.len();
+        engine.submit(request, reply);
+        if engine.held.len() + engine.blocked.len() > kept {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Does what is due, until [`Shared::close`].
+    pub fn keep_time(&self) {
+        let mut engine = self.lock();
+        while engine.filesystem.is_some() {
+            let pause = engine.tick();
+            engine = self.changed.wait_timeout(engine, pause).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Lets go of the backing. Requests that are kept, and all later ones, fail.
+    pub fn close(&self) {
+        let mut engine = self.lock();
+        engine.held.clear();
+        engine.blocked.clear();
+        while let Some(&mount) = engine.journal.logs.keys().next() {
+            engine.unmounted(mount);
+        }
+        engine.filesystem = None;
+        self.changed.notify_one();
+    }
+}
+
+impl Engine {
+    /// Whole microseconds, as the trace has them.
+    fn now(&self) -> Duration {
+        let running = || self.clock.0 + Duration::from_micros(self.clock.1.elapsed().as_micros() as u64);
+        self.schedule.as_ref().map_or_else(running, Schedule::time)
+    }
+
+    fn submit(&mut self, request: Request<'_>, reply: Reply) {
+        let keep = |request: Request<'_>, reply, due| Kept {
+            request: request.into_owned(),
+            reply,
+            due,
+            was_signalled: false,
+        };
+        let has_room = self.held.len() < KEPT_MAX;
+        if let Some((schedule, filesystem)) = self.schedule.as_ref().zip(self.filesystem.as_ref()) {
+            let asked = asked(filesystem, &request, &paths(filesystem, &request));
+            if has_room && schedule.expects(&asked) {
+                if self.held.is_empty() {
+                    self.last_turn = Instant::now();
+                }
+                self.held.push(keep(request, reply, Instant::now()));
+                return self.take_turns();
+            }
+            // The recorded run may have ended before its last releases came.
+            if asked.op != Op::Release {
+                self.depart(request.caller.mount, &asked);
+            }
+        }
+        // No program waits for a release, so its next request would overtake it.
+        let latency = if has_room && request.what.op() != Op::Release {
+            self.latency(&request)
+        } else {
+            Duration::ZERO
+        };
+        match latency {
+            Duration::ZERO => self.serve(request, reply),
+            latency => self.held.push(keep(request, reply, Instant::now() + latency)),
+        }
+    }
+
+    fn latency(&mut self, request: &Request<'_>) -> Duration {
+        let now = self.now();
+        let is_slow =
+            |filesystem: &&mut Filesystem| !filesystem.world.knobs(request.caller.client).latency.is_zero();
+        let Some(filesystem) = self.filesystem.as_mut().filter(is_slow) else { return Duration::ZERO };
+        let paths = paths(filesystem, request);
+        filesystem.world.latency(&call(request, &paths.iter().map(PathBuf::as_path).collect::<Vec<_>>(), now))
+    }
+
+    /// Serves the held requests whose turn it is.
+    fn take_turns(&mut self) {
+        while let Some((schedule, filesystem)) = self.schedule.as_ref().zip(self.filesystem.as_ref()) {
+            let is_next = |kept: &Kept| {
+                schedule.is_next(&asked(filesystem, &kept.request, &paths(filesystem, &kept.request)))
+            };
+            let Some(next) = self.held.iter().position(is_next) else { return };
+            let Kept { request, reply, .. } = self.held.remove(next);
+            self.serve(request, reply);
+            self.schedule.iter_mut().for_each(Schedule::advance);
+            self.last_turn = Instant::now();
+        }
+    }
+
+    /// Ends the replay, because the program has asked something else. From here on the seed decides.
+    fn depart(&mut self, mount: MountId, asked: &Asked) {
+        let Some(schedule) = self.schedule.take() else { return };
+        let recorded = schedule.next().map_or_else(|| "has ended".to_owned(), |next| format!("has `{next}`"));
+        let number = schedule.taken() + 1;
+        let text =
+            format!("request {number} is `{asked}`, but the trace {recorded}; from here on the seed decides");
+        self.journal.log(mount, &text);
+        (self.departure, self.clock) = (Some(text), (schedule.time(), Instant::now()));
+        for Kept { request, reply, .. } in std::mem::take(&mut self.held) {
+            self.serve(request, reply);
+        }
+    }
+
+    /// Answers a request now, or keeps it until a lock is free.
+    fn serve(&mut self, request: Request<'_>, reply: Reply) {
+        let op = request.what.op();
+        match self.answer(&request, false) {
+            Ok(Answer::Waits) if self.blocked.len() >= KEPT_MAX => reply.fail(Errno::NOLCK),
+            Ok(Answer::Waits) => {
+                self.blocked.push(Kept {
+                    request: request.into_owned(),
+                    reply,
+                    due: Instant::now(),
+                    was_signalled: false,
+                });
+            }
+            answer => {
+                reply.send(answer);
+                if matches!(op, Op::Lock | Op::Unlock | Op::Close | Op::Release) {
+                    self.wake();
+                }
+            }
+        }
+    }
+
+    /// Gives locks that have become free to those who wait for them.
+    fn wake(&mut self) {
+        for kept in std::mem::take(&mut self.blocked) {
+            match self.answer(&kept.request, true) {
+                Ok(Answer::Waits) => self.blocked.push(kept),
+                answer => kept.reply.send(answer),
+            }
+        }
+    }
+
+    /// Asks the filesystem, and notes the answer. `woken`: the request has waited for a lock.
+    fn answer(&mut self, request: &Request<'_>, woken: bool) -> rustix::io::Result<Answer> {
+        let now = self.now();
+        let filesystem = self.filesystem.as_mut().ok_or(Errno::NOTCONN)?;
+        filesystem.expire(now);
+        let paths = paths(filesystem, request);
+        let borrowed: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
+        let call = call(request, &borrowed, now);
+        let answer =
+            if woken { filesystem.perform(&call, request) } else { filesystem.answer(&call, request) };
+        let said = match &answer {
+            Ok(Answer::Waits) if woken => return answer,
+            Ok(Answer::Waits) => "waits".to_owned(),
+            Ok(_) => "ok".to_owned(),
+            Err(errno) => errno_name(*errno),
+        };
+        let record = Record {
+            time_us: now.as_micros() as u64,
+            asked: asked(filesystem, request, &paths),
+            to: paths.get(1).map(|to| to.to_string_lossy().into_owned()),
+            answer: said,
+            woken,
+            reasons: filesystem.world.reasons(),
+        };
+        self.journal.request(request.caller.mount, record);
+        answer
+    }
+
+    /// A mount has ended: its files are closed, and its locks are free.
+    pub fn unmounted(&mut self, mount: MountId) {
+        let now = self.now();
+        self.held.retain(|kept| kept.request.caller.mount != mount);
+        self.blocked.retain(|kept| kept.request.caller.mount != mount);
+        if let Some(filesystem) = &mut self.filesystem {
+            filesystem.unmounted(mount, now);
+            filesystem.world.reasons();
+        }
+        self.journal.logs.remove(&mount);
+        self.wake();
+    }
+
+    /// Does what is due. Returns how long nothing else is.
+    fn tick(&mut self) -> Duration {
+        if self.signals_checked.elapsed() >= SIGNALS_EVERY {
+            self.signals_checked = Instant::now();
+            interrupt(&mut self.blocked, u64::MAX);
+            interrupt(&mut self.held, SIGKILL);
+        }
+        let pause = if self.held.is_empty() && self.blocked.is_empty() { IDLE_EVERY } else { SIGNALS_EVERY };
+        if let Some((schedule, filesystem)) = self.schedule.as_ref().zip(self.filesystem.as_ref()) {
+            if let Some(Kept { request, .. }) =
+                self.held.first().filter(|_| self.last_turn.elapsed() > schedule.patience())
+            {
+                self.depart(request.caller.mount, &asked(filesystem, request, &paths(filesystem, request)));
+            }
+            return pause;
+        }
+        let (instant, now) = (Instant::now(), self.now());
+        for Kept { request, reply, .. } in
+            self.held.extract_if(.., |kept| kept.due <= instant).collect::<Vec<_>>()
+        {
+            self.serve(request, reply);
+        }
+        self.filesystem.iter_mut().for_each(|filesystem| filesystem.expire(now));
+        self.held
+            .iter()
+            .map(|kept| kept.due.saturating_duration_since(Instant::now()))
+            .fold(pause, Duration::min)
+    }
+}
+
+/// Fails the requests whose callers have one of these signals. `fuser` does not pass on interrupts, and without an answer not even
+/// SIGKILL would end a program that waits for a lock.
+fn interrupt(all: &mut Vec<Kept>, signals: u64) {
+    let is_interrupted = |kept: &mut Kept| {
+        let is_signalled =
+            pending_signals(kept.request.caller.pid).is_some_and(|pending| pending & signals != 0);
+        std::mem::replace(&mut kept.was_signalled, is_signalled) && is_signalled
+    };
+    all.extract_if(.., is_interrupted).for_each(|kept| kept.reply.fail(Errno::INTR));
+}
+
+/// Unlike `stat` or `cmdline`, `status` can be read while its process waits for a mount.
+fn pending_signals(pid: u32) -> Option<u64> {
+    let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let mask =
+        |name| u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix(name))?.trim(), 16).ok();
+    Some((mask("SigPnd:")? | mask("ShdPnd:")?) & !mask("SigBlk:")?)
+}
+
+/// The path that a request is about, and the new one of a rename.
+fn paths(filesystem: &Filesystem, request: &Request<'_>) -> Vec<PathBuf> {
+    let mut paths = vec![filesystem.backing.path(request.file)];
+    paths[0].extend(request.what.name());
+    if let What::Rename { to, new_name, .. } = &request.what {
+        paths.push(filesystem.backing.path(*to).join(new_name));
+    }
+    paths
+}
+
+fn call<'a>(request: &Request<'_>, paths: &'a [&'a Path], now: Duration) -> Call<'a> {
+    Call { client: request.caller.client, op: request.what.op(), file: request.file, paths, now }
+}
+
+fn asked(filesystem: &Filesystem, request: &Request<'_>, paths: &[PathBuf]) -> Asked {
+    let path = Some(paths[0].to_string_lossy())
+        .filter(|path| !path.is_empty())
+        .map_or_else(|| ".".to_owned(), String::from);
+    Asked {
+        client: filesystem.world.name(request.caller.client).to_owned(),
+        op: request.what.op(),
+        file: request.file,
+        path,
+    }
+}

@@ -1,0 +1,81 @@
+//! Errors for people, and the names of those that programs get.
+
+use std::fmt;
+use std::path::Path;
+
+use rustix::io::Errno;
+
+/// Why something was not done, as one line for people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Error(pub(crate) String);
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl Error {
+    /// `PATH: no such file or directory`.
+    pub(crate) fn at(subject: impl AsRef<Path>, reason: impl fmt::Display) -> Error {
+        let reason = reason.to_string();
+        let words = reason.split_once(" (os error").map_or(reason.clone(), |(words, _)| words.to_lowercase());
+        Error(format!("{}: {words}", subject.as_ref().display()))
+    }
+
+    pub(crate) fn interrupted() -> Error {
+        Error("interrupted".to_owned())
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// Says what an error is about.
+pub(crate) trait At<T> {
+    fn at(self, subject: impl AsRef<Path>) -> Result<T>;
+}
+
+impl<T, E: fmt::Display> At<T> for Result<T, E> {
+    fn at(self, subject: impl AsRef<Path>) -> Result<T> {
+        self.map_err(|error| Error::at(subject, error))
+    }
+}
+
+macro_rules! errnos {
+    ($($name:ident)*) => {
+        const ERRNOS: &[(&str, Errno)] =
+            &[("EACCES", Errno::ACCESS), $((concat!("E", stringify!($name)), Errno::$name),)*];
+    };
+}
+
+errnos!(
+    AGAIN BADF BUSY DQUOT EXIST FBIG INTR INVAL IO ISDIR LOOP MFILE MLINK NAMETOOLONG NODATA NOENT NOLCK NOMEM NOSPC NOTDIR NOTEMPTY
+    OPNOTSUPP PERM ROFS STALE TIMEDOUT XDEV
+);
+
+pub(crate) fn errno_name(errno: Errno) -> String {
+    let known = ERRNOS.iter().find(|(_, known)| *known == errno);
+    known.map_or_else(|| format!("errno {}", errno.raw_os_error()), |(name, _)| (*name).to_owned())
+}
+
+pub(crate) fn errno_named(name: &str) -> Errno {
+    ERRNOS.iter().find(|(known, _)| *known == name).map_or(Errno::IO, |(_, errno)| *errno)
+}
+
+pub(crate) fn errno_of(error: std::io::Error) -> Errno {
+    Errno::from_io_error(&error).unwrap_or(Errno::IO)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_error_that_can_be_injected_has_its_number() {
+        for name in eggs_chaos_core::Fault::errnos() {
+            assert_eq!(errno_name(errno_named(name)), name);
+        }
+    }
+}

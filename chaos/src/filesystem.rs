@@ -1,0 +1,207 @@
+//! Answers one request: asks or changes the backing, and lets the core say what the client sees of that.
+
+mod contents;
+mod names;
+
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsString;
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_chaos_core::{Call, ClientId, Entry, FileId, Op, Reach, World};
+use rustix::fs::{self, AtFlags, OFlags};
+use rustix::io::{Errno, Result};
+
+use crate::backing::Backing;
+use crate::error::errno_named;
+use crate::request::{Answer, Caller, MountId, Request, What, writes};
+
+/// Linux has no longer extended attribute, or list of their names.
+const XATTR_BYTES_MAX: usize = 64 << 10;
+
+/// An open file or directory.
+#[derive(Debug)]
+struct Handle {
+    caller: Caller,
+    file: FileId,
+    opened: Arc<File>,
+    flags: OFlags,
+    /// Of a write that was answered as if it had succeeded.
+    error: Option<Errno>,
+    /// Of a directory, as it was when its reader began.
+    names: Vec<(OsString, Entry)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Filesystem {
+    pub backing: Backing,
+    pub world: World,
+    handles: HashMap<u64, Handle>,
+    handles_made: u64,
+    /// Directory and name of the files that a client has removed while it has them open.
+    sillies: BTreeMap<(ClientId, FileId), (FileId, OsString)>,
+}
+
+impl Filesystem {
+    pub fn new(backing: Backing, world: World) -> Filesystem {
+        Filesystem { backing, world, handles: HashMap::new(), handles_made: 0, sillies: BTreeMap::new() }
+    }
+
+    /// Answers a request, with the failures that the knobs ask for.
+    pub fn answer(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
+        let can_fail = match request.what {
+            What::Close { handle, .. } => writes(self.handle(handle)?.flags),
+            _ => true,
+        };
+        let answer = match can_fail.then(|| self.world.inject(call)).flatten() {
+            None => self.perform(call, request),
+            // A descriptor is closed whatever its close returns.
+            Some(injected) if injected.after || call.op == Op::Close => {
+                if let Ok(Answer::Created(_, _, handle)) = self.perform(call, request) {
+                    self.release(call, handle);
+                }
+                Err(errno_named(injected.errno))
+            }
+            Some(injected) => Err(errno_named(injected.errno)),
+        };
+        if let (&Err(errno), &What::Write { handle, .. }) = (&answer, &request.what)
+            && !self.handle(handle)?.is_synchronous()
+            && self.world.defers_error(call)
+        {
+            self.handle(handle)?.error = Some(errno);
+            return Ok(Answer::Written(request.bytes.len()));
+        }
+        answer
+    }
+
+    /// Does what a request asks for.
+    pub fn perform(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
+        let (file, caller) = (request.file, request.caller);
+        let other = match request.what {
+            What::Link { target: other, .. } | What::Rename { to: other, .. } => {
+                Some((other, Reach::PathToChange))
+            }
+            _ => None,
+        };
+        let mut reached = request.what.reach().map(|reach| (file, reach)).into_iter().chain(other);
+        if reached.any(|(file, reach)| self.world.is_stale(call, file, reach)) {
+            return Err(Errno::STALE);
+        }
+        let done = |()| Answer::Done;
+        match &request.what {
+            What::Lookup { name } => self.lookup(call, name),
+            What::Make { name, new, mode, owner } => self.make(call, caller, name, new, *mode, *owner),
+            What::Link { name, target } => self.link(call, name, *target),
+            What::Remove { name, is_directory } => self.remove(call, name, *is_directory).map(done),
+            What::Rename { name, to, new_name, flags } => {
+                self.rename(call, name, (*to, new_name), *flags).map(done)
+            }
+            What::List { handle, offset } => self.list(call, *handle, *offset),
+            What::Stat { .. } => {
+                Ok(Answer::Attributes(file, self.world.stat(call, self.backing.stat(file)?)))
+            }
+            What::SetAttr { handle, wanted } => self.set_attributes(call, *handle, wanted),
+            What::Access(access) => self
+                .backing
+                .by_path(file, |path| fs::accessat(fs::CWD, path, *access, AtFlags::empty()))
+                .map(done),
+            What::ReadLink => {
+                Ok(Answer::Bytes(fs::readlinkat(self.backing.descriptor(file)?, "", [])?.into_bytes()))
+            }
+            What::StatFs => fs::fstatvfs(self.backing.descriptor(FileId::ROOT)?).map(Answer::Space),
+            What::Open(flags) => self.open(call, caller, *flags).map(Answer::Opened),
+            What::Read { handle, offset, size } => {
+                self.read(call, *handle, *offset, *size).map(Answer::Bytes)
+            }
+            What::Write { handle, offset, clears_set_id } => {
+                self.write(call, *handle, *offset, &request.bytes, *clears_set_id).map(Answer::Written)
+            }
+            What::Allocate { handle, offset, length, flags } => {
+                self.allocate(call, *handle, *offset, *length, *flags).map(done)
+            }
+            What::Sync { handle, only_data } => self.sync(call, *handle, *only_data).map(done),
+            What::Close { handle, owner } => {
+                self.world.closed(call, |lock| lock.owner == (caller.mount.0, *owner));
+                self.earlier_error(*handle).map(done)
+            }
+            What::Release { handle } => {
+                self.release(call, *handle);
+                Ok(Answer::Done)
+            }
+            What::TestLock(lock) => Ok(Answer::Conflict(self.world.conflict(call, *lock))),
+            What::Lock { lock, waits } => match self.world.conflict(call, *lock) {
+                Some(_) if *waits => Ok(Answer::Waits),
+                Some(_) => Err(Errno::AGAIN),
+                None => self.world.lock(call, *lock).then_some(Answer::Done).ok_or(Errno::NOLCK),
+            },
+            What::Unlock(range) => {
+                self.world.unlock(call, *range);
+                Ok(Answer::Done)
+            }
+            What::GetXattr { name } => self.get_xattr(file, name.as_ref()).map(Answer::Bytes),
+            What::SetXattr { name, flags } => self.backing.by_path(file, |path| match flags {
+                Some(flags) => fs::setxattr(path, name, &request.bytes, *flags).map(done),
+                None => fs::removexattr(path, name).map(done),
+            }),
+        }
+    }
+
+    /// Forgets what no client can see any more.
+    pub fn expire(&mut self, now: Duration) {
+        for gone in self.backing.trim(now, self.world.expire(now)) {
+            self.world.forget(gone);
+        }
+    }
+
+    /// Releases what was open in a mount that has ended.
+    pub fn unmounted(&mut self, mount: MountId, now: Duration) {
+        let open = self.handles.iter().filter(|(_, handle)| handle.caller.mount == mount);
+        for (number, client, file) in
+            open.map(|(number, handle)| (*number, handle.caller.client, handle.file)).collect::<Vec<_>>()
+        {
+            self.release(&Call { client, op: Op::Release, file, paths: &[], now }, number);
+        }
+    }
+
+    fn handle(&mut self, number: u64) -> Result<&mut Handle> {
+        self.handles.get_mut(&number).ok_or(Errno::BADF)
+    }
+
+    fn add_handle(&mut self, caller: Caller, file: FileId, opened: File, flags: OFlags) -> Result<u64> {
+        self.backing.opened(file)?;
+        self.handles_made += 1;
+        let handle = Handle { caller, file, opened: Arc::new(opened), flags, error: None, names: Vec::new() };
+        self.handles.insert(self.handles_made, handle);
+        Ok(self.handles_made)
+    }
+
+    fn has_open(&self, client: ClientId, file: FileId) -> bool {
+        self.handles.values().any(|handle| (handle.caller.client, handle.file) == (client, file))
+    }
+
+    fn release(&mut self, call: &Call<'_>, number: u64) {
+        let Some(Handle { file, .. }) = self.handles.remove(&number) else { return };
+        let call = Call { file, ..*call };
+        self.world.closed(&call, |lock| lock.handle == number);
+        self.remove_silly(&call);
+        self.backing.closed(file);
+    }
+
+    fn get_xattr(&mut self, file: FileId, name: Option<&OsString>) -> Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(XATTR_BYTES_MAX);
+        let room = rustix::buffer::spare_capacity(&mut bytes);
+        self.backing.by_path(file, |path| match name {
+            Some(name) => fs::getxattr(path, name, room),
+            None => fs::listxattr(path, room),
+        })?;
+        Ok(bytes)
+    }
+}
+
+impl Handle {
+    /// Whether each write goes to the server before it returns.
+    fn is_synchronous(&self) -> bool {
+        self.flags.intersects(OFlags::SYNC | OFlags::DIRECT)
+    }
+}

@@ -1,0 +1,137 @@
+//! Requests about the attributes and bytes of one file.
+
+use std::fs::File;
+use std::ops::Range;
+use std::sync::Arc;
+
+use eggs_chaos_core::{Attributes, Call, Overwritten};
+use rustix::buffer::spare_capacity;
+use rustix::fs::{self, FallocateFlags, OFlags};
+use rustix::io::{Errno, Result, pread, pwrite, retry_on_intr};
+
+use super::Filesystem;
+use crate::error::errno_name;
+use crate::request::{Answer, Caller, Wanted, writes};
+
+impl Filesystem {
+    pub(super) fn open(&mut self, call: &Call<'_>, caller: Caller, flags: OFlags) -> Result<u64> {
+        let opened = self.backing.open(call.file, flags)?;
+        self.world.opened(call, &self.backing.stat(call.file)?);
+        self.add_handle(caller, call.file, opened, flags)
+    }
+
+    pub(super) fn read(&mut self, call: &Call<'_>, handle: u64, offset: u64, size: usize) -> Result<Vec<u8>> {
+        let truth = read_at(&self.handle(handle)?.opened, offset, size)?;
+        Ok(self.world.read(call, &self.backing.stat(call.file)?, offset, size, truth))
+    }
+
+    pub(super) fn write(
+        &mut self,
+        call: &Call<'_>,
+        handle: u64,
+        offset: Option<u64>,
+        bytes: &[u8],
+        clears_set_id: bool,
+    ) -> Result<usize> {
+        let (opened, former) = (self.handle(handle)?.opened.clone(), self.backing.stat(call.file)?);
+        let offset = offset.unwrap_or_else(|| self.world.end(call, &former));
+        let range = offset..offset.saturating_add(bytes.len() as u64);
+        let written = self.change_bytes(call, &opened, former, range, || {
+            retry_on_intr(|| pwrite(&opened, bytes, offset))
+        })?;
+        // The backing does not do that for root. Set-gid without the group's right to execute means something else.
+        let set_id = former.mode & if former.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
+        if clears_set_id && set_id != 0 {
+            let _ = self
+                .backing
+                .set(call.file, &Wanted { mode: Some(former.mode & !set_id), ..Wanted::default() });
+        }
+        if self.handle(handle)?.is_synchronous() {
+            self.world.flush(call);
+        }
+        Ok(written)
+    }
+
+    pub(super) fn allocate(
+        &mut self,
+        call: &Call<'_>,
+        handle: u64,
+        offset: u64,
+        length: u64,
+        flags: FallocateFlags,
+    ) -> Result<()> {
+        let (opened, former) = (self.handle(handle)?.opened.clone(), self.backing.stat(call.file)?);
+        let zeroes = flags.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE);
+        let range = if zeroes { offset..offset.saturating_add(length) } else { 0..0 };
+        self.change_bytes(call, &opened, former, range, || fs::fallocate(&opened, flags, offset, length))
+    }
+
+    pub(super) fn set_attributes(
+        &mut self,
+        call: &Call<'_>,
+        handle: Option<u64>,
+        wanted: &Wanted,
+    ) -> Result<Answer> {
+        let former = self.backing.stat(call.file)?;
+        if let Some(size) = wanted.size {
+            let handle = handle.and_then(|handle| self.handles.get(&handle));
+            let opened = match handle.filter(|handle| writes(handle.flags)) {
+                Some(handle) => handle.opened.clone(),
+                None => Arc::new(self.backing.open(call.file, OFlags::WRONLY)?),
+            };
+            self.change_bytes(call, &opened, former, size..u64::MAX, || fs::ftruncate(&opened, size))?;
+        }
+        self.backing.set(call.file, wanted)?;
+        if wanted.size.is_none() {
+            self.world.file_changed(call, former, Some(Overwritten::default()));
+        }
+        Ok(Answer::Attributes(call.file, self.backing.stat(call.file)?))
+    }
+
+    pub(super) fn sync(&mut self, call: &Call<'_>, handle: u64, only_data: bool) -> Result<()> {
+        self.world.flush(call);
+        let opened = &self.handle(handle)?.opened;
+        if only_data { fs::fdatasync(opened) } else { fs::fsync(opened) }?;
+        self.earlier_error(handle)
+    }
+
+    /// Fails once, if a write has failed unnoticed.
+    pub(super) fn earlier_error(&mut self, handle: u64) -> Result<()> {
+        let Some(errno) = self.handle(handle)?.error.take() else { return Ok(()) };
+        self.world.reports_error(&errno_name(errno));
+        Err(errno)
+    }
+
+    /// Lets `change` change a range of the file, and gives the core what was there if it wants that.
+    fn change_bytes<T>(
+        &mut self,
+        call: &Call<'_>,
+        opened: &File,
+        former: Attributes,
+        range: Range<u64>,
+        change: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let (offset, size) = (range.start, range.end.min(former.size).saturating_sub(range.start));
+        let bytes = self
+            .world
+            .wants_former(call, size)
+            .then(|| read_at(opened, offset, size as usize).ok())
+            .flatten();
+        let changed = change()?;
+        self.world.file_changed(call, former, bytes.map(|bytes| Overwritten { offset, bytes }));
+        Ok(changed)
+    }
+}
+
+/// Reads `size` bytes, or those up to the end.
+fn read_at(file: &File, offset: u64, size: usize) -> Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(size);
+    while bytes.len() < size {
+        let at = offset.checked_add(bytes.len() as u64).ok_or(Errno::INVAL)?;
+        if retry_on_intr(|| pread(file, spare_capacity(&mut bytes), at))? == 0 {
+            break;
+        }
+    }
+    bytes.truncate(size);
+    Ok(bytes)
+}

@@ -1,0 +1,244 @@
+//! Looks for a seed with which a command fails, shrinks that failure, and replays it.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use eggs_chaos_core::{Knobs, Plan, Preset, shrink};
+
+use crate::Stop;
+use crate::error::{At as _, Error, Result};
+use crate::recording::Recording;
+use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, Workplace, remove};
+
+/// The clients are called `a` to `z`.
+pub const CLIENTS_MAX: usize = 26;
+/// How often a failure is replayed, to say how reliable it is.
+pub const REPLAYS: usize = 5;
+/// After this time, shrinking starts no more runs.
+const SHRINK_TIME: Duration = Duration::from_secs(300);
+/// How much of a failed command's output is shown.
+const TAIL_LINES: usize = 15;
+const TAIL_BYTES: u64 = 4096;
+
+/// A search for a failure.
+#[derive(Debug, Clone)]
+pub struct Hunt {
+    pub command: Vec<OsString>,
+    /// Their seed is the first, and the others follow it.
+    pub knobs: Knobs,
+    pub seeds: u64,
+    /// At most [`CLIENTS_MAX`].
+    pub clients: usize,
+    /// Whether the command runs once in every mount.
+    pub each: bool,
+    /// What each backing is a copy of.
+    pub from: Option<PathBuf>,
+    /// A run that takes longer has failed.
+    pub timeout: Duration,
+    pub shrinks: bool,
+    /// Where the runs are, if not among the temporary files.
+    pub work_dir: Option<PathBuf>,
+}
+
+/// What a hunt reports while it goes on.
+#[derive(Debug, Clone, Copy)]
+pub enum Event<'a> {
+    /// The command has passed on a plain mirror.
+    MirrorPassed,
+    Passed {
+        seed: u64,
+    },
+    /// `output` is the end of what it has printed.
+    Failed {
+        seed: u64,
+        verdict: Verdict,
+        causes: usize,
+        output: &'a str,
+    },
+}
+
+/// How a hunt has ended.
+#[derive(Debug, Clone)]
+pub enum Outcome {
+    /// The command fails on a plain mirror too.
+    Broken {
+        verdict: Verdict,
+        output: String,
+    },
+    /// All seeds have passed, with this many stale or failed answers.
+    Nothing {
+        stale: u64,
+    },
+    Found(Finding),
+}
+
+/// A failure that is kept.
+#[derive(Debug, Clone)]
+pub struct Finding {
+    /// The stale answers that are left, as the log has them.
+    pub answers: Vec<String>,
+    /// Whether each of them was shown to be needed.
+    pub is_smallest: bool,
+    /// How many of [`REPLAYS`] have failed.
+    pub replays_failed: usize,
+    pub backing: PathBuf,
+    pub trace: PathBuf,
+}
+
+impl Hunt {
+    /// Runs the command on a plain mirror, and then with each seed until it fails.
+    ///
+    /// # Errors
+    /// A run could not be made, or `stop` has ended the hunt. What was found until then is kept.
+    pub fn run(&self, stop: Stop<'_>, report: &mut dyn FnMut(Event<'_>)) -> Result<Outcome> {
+        let from = self.from.as_deref().map(directory).transpose()?;
+        let mut workplace = Workplace::new(self.work_dir.as_deref(), from.as_deref())?;
+        let folder = workplace.path.join("run");
+        let timeout_ms = u64::try_from(self.timeout.as_millis()).ok();
+        let plan = Plan { each: self.each, from, timeout_ms, causes: None };
+        let run = |knobs: Knobs| {
+            let mounts =
+                ('a'..='z').take(self.clients).map(|name| (name.to_string(), knobs.clone())).collect();
+            let trial = Trial {
+                command: &self.command,
+                plan: plan.clone(),
+                mounts,
+                schedule: None,
+                is_shown: false,
+                log: None,
+            };
+            remove(&folder).and_then(|()| trial.run(&folder, stop, &mut |_| {}))
+        };
+        match run(Knobs::of(Preset::None, self.knobs.seed))?.verdict {
+            Verdict::Passed => report(Event::MirrorPassed),
+            verdict => return Ok(Outcome::Broken { verdict, output: tail(&folder) }),
+        }
+        let mut stale = 0;
+        for seed in (0..self.seeds).map(|index| self.knobs.seed.wrapping_add(index)) {
+            let ending = run(Knobs { seed, draws: true, ..self.knobs.clone() })?;
+            stale += ending.stale;
+            if ending.verdict == Verdict::Passed {
+                report(Event::Passed { seed });
+                continue;
+            }
+            let kept = workplace.path.join(format!("seed-{seed}"));
+            fs::rename(&folder, &kept).at(&kept)?;
+            workplace.is_kept = true;
+            let recording = Recording::read(&kept.join(TRACE))?;
+            report(Event::Failed {
+                seed,
+                verdict: ending.verdict,
+                causes: recording.causes.len(),
+                output: &tail(&kept),
+            });
+            let finding = self.examine(
+                Failure { verdict: ending.verdict, folder: kept.clone(), recording },
+                &folder,
+                stop,
+            );
+            let _ = remove(&folder);
+            return finding
+                .map(Outcome::Found)
+                .map_err(|error| Error(format!("{error}; the failure is kept in {}", kept.display())));
+        }
+        Ok(Outcome::Nothing { stale })
+    }
+
+    /// Shrinks a failure, and replays what is left. The runs are in `folder`.
+    fn examine(&self, mut failure: Failure, folder: &Path, stop: Stop<'_>) -> Result<Finding> {
+        let again = |recording: &Recording, causes| {
+            let mut trial = replay_of(recording.clone(), &self.command, false);
+            trial.plan.causes = causes;
+            remove(folder).and_then(|()| trial.run(folder, stop, &mut |_| {})).map(|ending| ending.verdict)
+        };
+        let (began, shrunk) = (Instant::now(), folder.with_file_name("shrunk"));
+        // An error of `None` ends the shrinking, and not the hunt.
+        let searched = shrink(failure.recording.all_causes(), |causes| {
+            if !self.shrinks || began.elapsed() > SHRINK_TIME {
+                return Err(None);
+            }
+            if again(&failure.recording, Some(causes.clone()))? != failure.verdict {
+                return Ok(None);
+            }
+            remove(&shrunk)?;
+            fs::rename(folder, &shrunk).at(&shrunk)?;
+            (failure.recording, failure.folder) = (Recording::read(&shrunk.join(TRACE))?, shrunk.clone());
+            Ok(Some(failure.recording.all_causes()))
+        });
+        if let Err(Some(error)) = searched {
+            return Err(error);
+        }
+        let Failure { recording, folder, .. } = failure;
+        let mut replays_failed = 0;
+        for _ in 0..REPLAYS {
+            replays_failed +=
+                usize::from(again(&recording, recording.plan.causes.clone())? != Verdict::Passed);
+        }
+        let answers = recording.causes.into_iter().map(|(_, answer)| answer).collect();
+        Ok(Finding {
+            answers,
+            is_smallest: searched.is_ok(),
+            replays_failed,
+            backing: folder.join(BACKING),
+            trace: folder.join(TRACE),
+        })
+    }
+}
+
+/// A run that has failed, and the folder where it is kept.
+struct Failure {
+    verdict: Verdict,
+    folder: PathBuf,
+    recording: Recording,
+}
+
+/// Runs a command as a trace has recorded it. `show` gets the stale answers. `from` and `timeout` replace those of the trace.
+///
+/// # Errors
+/// The file is no trace, the run could not be made, or `stop` has ended it.
+pub fn replay(
+    trace: &Path,
+    command: &[OsString],
+    from: Option<&Path>,
+    timeout: Option<Duration>,
+    stop: Stop<'_>,
+    show: &mut dyn FnMut(&str),
+) -> Result<Ending> {
+    let mut trial = replay_of(Recording::read(trace)?, command, true);
+    trial.plan.from = from.or(trial.plan.from.as_deref()).map(directory).transpose()?;
+    trial.plan.timeout_ms =
+        timeout.map_or(trial.plan.timeout_ms, |timeout| u64::try_from(timeout.as_millis()).ok());
+    let workplace = Workplace::new(None, trial.plan.from.as_deref())?;
+    trial.run(&workplace.path.join("run"), stop, show)
+}
+
+fn replay_of(recording: Recording, command: &[OsString], is_shown: bool) -> Trial<'_> {
+    Trial {
+        command,
+        plan: recording.plan,
+        mounts: recording.mounts,
+        schedule: Some(recording.schedule),
+        is_shown,
+        log: None,
+    }
+}
+
+fn directory(typed: &Path) -> Result<PathBuf> {
+    let path = typed.canonicalize().at(typed)?;
+    if path.is_dir() { Ok(path) } else { Err(Error::at(typed, "not a directory")) }
+}
+
+/// The last lines that the command has printed in a run.
+fn tail(folder: &Path) -> String {
+    let mut bytes = Vec::new();
+    let _ = File::open(folder.join(OUTPUT)).and_then(|mut file| {
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+        file.take(TAIL_BYTES).read_to_end(&mut bytes)
+    });
+    let text = String::from_utf8_lossy(&bytes);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+}

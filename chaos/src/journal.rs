@@ -1,0 +1,133 @@
+//! What is written about requests: one trace for the backing, and a log for each mount.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::SyncSender;
+use std::time::SystemTime;
+
+use eggs_chaos_core::{Line, Record};
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{At as _, Error, Result};
+use crate::request::MountId;
+
+/// Where a mount logs, if not to the terminal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LogPlace {
+    File(PathBuf),
+    /// The file there has the name of the client.
+    Directory(PathBuf),
+}
+
+/// The log of one mount.
+#[derive(Debug)]
+pub(crate) struct Log {
+    file: Option<File>,
+    /// It gets the lines if there is no file, and is dropped when the mount has ended.
+    terminal: Option<SyncSender<String>>,
+    /// Whether every request is logged.
+    debug: bool,
+    /// Lines that the terminal had no room for. No request waits for a terminal.
+    lost: u64,
+}
+
+impl Log {
+    pub fn open(
+        place: Option<&LogPlace>,
+        client: &str,
+        terminal: Option<SyncSender<String>>,
+        debug: bool,
+    ) -> Result<Log> {
+        let path = match place {
+            None => None,
+            Some(LogPlace::File(path)) => Some(path.clone()),
+            Some(LogPlace::Directory(path)) => Some(path.join(format!("{client}.log"))),
+        };
+        let file = path.map(|path| open(&path, File::options().append(true))).transpose()?;
+        Ok(Log { file, terminal, debug, lost: 0 })
+    }
+
+    fn write(&mut self, text: &str) {
+        if let Some(file) = &mut self.file {
+            // A full disk loses the log, and no request.
+            let _ = file.write_all(
+                format!("{} {text}\n", humantime::format_rfc3339_millis(SystemTime::now())).as_bytes(),
+            );
+        } else if let Some(terminal) = &self.terminal {
+            let line = match self.lost {
+                0 => text.to_owned(),
+                lost => format!("({lost} lines are left out: they came too fast)\n{text}"),
+            };
+            self.lost = if terminal.try_send(line).is_ok() { 0 } else { self.lost + 1 };
+        }
+    }
+}
+
+/// Makes the directories above it too. It does not wait for the reader of a pipe.
+fn open(path: &Path, options: &mut fs::OpenOptions) -> Result<File> {
+    path.parent().map_or(Ok(()), |above| fs::create_dir_all(above).at(above))?;
+    options.create(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path).at(path)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    trace: Option<(PathBuf, File)>,
+    pub logs: BTreeMap<MountId, Log>,
+    /// How many answers were stale or failed.
+    pub stale: u64,
+    /// Why the trace has ended early.
+    pub broken: Option<Error>,
+}
+
+impl Journal {
+    /// Begins a trace, unless this one is being written. Returns whether it is new.
+    pub fn begin_trace(&mut self, path: &Path) -> Result<bool> {
+        match &self.trace {
+            Some((present, _)) if present == path => return Ok(false),
+            Some((present, _)) => {
+                return Err(Error::at(
+                    path,
+                    format!("a backing has one trace, and this one has {}", present.display()),
+                ));
+            }
+            None => {
+                self.trace = Some((path.to_owned(), open(path, File::options().write(true).truncate(true))?))
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds a line to the trace. It is in the file before the request is answered.
+    pub fn trace(&mut self, line: &Line) {
+        let Some((path, file)) = &mut self.trace else { return };
+        let written = serde_json::to_string(line)
+            .at(&path)
+            .and_then(|json| file.write_all((json + "\n").as_bytes()).at(&path));
+        if let Err(error) = written {
+            self.logs.values_mut().for_each(|log| log.write(&format!("the trace ends here: {error}")));
+            (self.trace, self.broken) = (None, Some(error));
+        }
+    }
+
+    pub fn log(&mut self, mount: MountId, text: &str) {
+        if let Some(log) = self.logs.get_mut(&mount) {
+            log.write(text);
+        }
+    }
+
+    /// Notes a request with its reasons (CH-3).
+    pub fn request(&mut self, mount: MountId, record: Record) {
+        self.stale += u64::from(record.reasons.iter().any(|reason| reason.cause.is_some()));
+        if let Some(log) = self.logs.get_mut(&mount) {
+            record.reasons.iter().for_each(|reason| log.write(&format!("{}: {}", record.asked, reason.text)));
+            if log.debug && record.reasons.is_empty() {
+                log.write(&format!("{}: {}", record.asked, record.answer));
+            }
+        }
+        self.trace(&Line::Request(record));
+    }
+}

@@ -1,0 +1,434 @@
+//! The only part that uses the crate `fuser`: it mounts, and makes a [`Request`] of each message of the kernel.
+
+mod reply;
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use eggs_chaos_core::{ClientId, FileId, Lock};
+use fuser::{
+    AccessFlags, BsdFileFlags, FileHandle, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption,
+    OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request as Header, Session, SessionACL, TimeOrNow,
+    WriteFlags,
+};
+pub(crate) use reply::Reply;
+use rustix::fs::{
+    Access, FallocateFlags, OFlags, RenameFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, XattrFlags,
+};
+
+use crate::engine::Shared;
+use crate::places::SUBTYPE;
+use crate::request::{Caller, MountId, New, Request, Wanted, What};
+
+/// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
+const READ_LOCK: i32 = 0;
+const WRITE_LOCK: i32 = 1;
+const UNLOCK: i32 = 2;
+/// The kernel sends releases in the background. Beyond this many it holds them back, and later requests would overtake them.
+const BACKGROUND_MAX: u16 = 1024;
+
+/// One mount, as the kernel sees it.
+#[derive(Debug)]
+pub(crate) struct Kernel {
+    pub engine: Arc<Shared>,
+    pub mount: MountId,
+    pub client: ClientId,
+}
+
+impl Kernel {
+    /// Mounts. The session answers once it is run, on one thread, so that requests stay in their order.
+    pub fn mount(self, source: &str, mountpoint: &Path, allow_other: bool) -> io::Result<Session<Kernel>> {
+        let mut config = fuser::Config::default();
+        config.mount_options =
+            vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={SUBTYPE}"))];
+        // With one user, the backing checks the rights.
+        if allow_other {
+            config.mount_options.push(MountOption::DefaultPermissions);
+            config.acl = SessionACL::All;
+        }
+        Session::new(self, mountpoint, &config).map_err(eggs_mount_point::explained)
+    }
+
+    fn ask(&self, header: &Header, file: INodeNo, what: What, reply: Reply) {
+        self.ask_with(header, file, what, &[], reply);
+    }
+
+    fn ask_with(&self, header: &Header, file: INodeNo, what: What, bytes: &[u8], reply: Reply) {
+        let caller = Caller { mount: self.mount, client: self.client, pid: header.pid() };
+        self.engine.submit(Request { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
+    }
+
+    fn lock(
+        &self,
+        handle: FileHandle,
+        owner: LockOwner,
+        (start, end): (u64, u64),
+        kind: i32,
+        pid: u32,
+    ) -> Lock {
+        let owner = (self.mount.0, owner.0);
+        Lock { client: self.client, owner, handle: handle.0, pid, start, end, exclusive: kind == WRITE_LOCK }
+    }
+}
+
+fn make(name: &OsStr, new: New, mode: u32, owner: Owner) -> What {
+    What::Make { name: name.into(), new, mode, owner: (owner.uid, owner.gid) }
+}
+
+fn open_flags(flags: i32) -> OFlags {
+    OFlags::from_bits_retain(flags.cast_unsigned())
+}
+
+fn timespec(time: Option<TimeOrNow>) -> Timespec {
+    let special = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+    let exact = match time {
+        None => return special(UTIME_OMIT),
+        Some(TimeOrNow::Now) => return special(UTIME_NOW),
+        Some(TimeOrNow::SpecificTime(time)) => match time.duration_since(SystemTime::UNIX_EPOCH) {
+            Ok(after) => Timespec::try_from(after).ok(),
+            Err(before) => {
+                Timespec::try_from(before.duration()).ok().and_then(|before| special(0).checked_sub(before))
+            }
+        },
+    };
+    exact.unwrap_or(special(UTIME_OMIT))
+}
+
+impl fuser::Filesystem for Kernel {
+    fn init(&mut self, _: &Header, config: &mut KernelConfig) -> io::Result<()> {
+        let locks = InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS;
+        // An older kernel lacks some. Shared `mmap` needs Linux 6.6.
+        for wanted in [locks, InitFlags::FUSE_PARALLEL_DIROPS, InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP] {
+            let _ = config.add_capabilities(wanted);
+        }
+        let _ = config.set_max_background(BACKGROUND_MAX);
+        Ok(())
+    }
+
+    fn lookup(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.ask(header, file, What::Lookup { name: name.into() }, Reply::Entry(reply));
+    }
+
+    fn getattr(&self, header: &Header, file: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
+        self.ask(header, file, What::Stat { handle: handle.map(|handle| handle.0) }, Reply::Attr(reply));
+    }
+
+    fn setattr(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        accessed: Option<TimeOrNow>,
+        modified: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        handle: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
+        reply: ReplyAttr,
+    ) {
+        let times = Timestamps { last_access: timespec(accessed), last_modification: timespec(modified) };
+        // A truncation sets the time by itself, also for a user who may not set times.
+        let times = (size.is_none() && accessed.or(modified).is_some()).then_some(times);
+        let wanted = Wanted { mode, uid, gid, size, times };
+        self.ask(
+            header,
+            file,
+            What::SetAttr { handle: handle.map(|handle| handle.0), wanted },
+            Reply::Attr(reply),
+        );
+    }
+
+    fn readlink(&self, header: &Header, file: INodeNo, reply: ReplyData) {
+        self.ask(header, file, What::ReadLink, Reply::Data(reply));
+    }
+
+    fn mknod(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        device: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        self.ask(header, file, make(name, New::Node { device }, mode, owner), Reply::Entry(reply));
+    }
+
+    fn mkdir(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        self.ask(header, file, make(name, New::Directory, mode, owner), Reply::Entry(reply));
+    }
+
+    fn symlink(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        self.ask(header, file, make(name, New::Symlink(target.into()), 0, owner), Reply::Entry(reply));
+    }
+
+    fn create(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        flags: i32,
+        _: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        self.ask(header, file, make(name, New::File(open_flags(flags)), mode, owner), Reply::Create(reply));
+    }
+
+    fn unlink(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.ask(header, file, What::Remove { name: name.into(), is_directory: false }, Reply::Empty(reply));
+    }
+
+    fn rmdir(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.ask(header, file, What::Remove { name: name.into(), is_directory: true }, Reply::Empty(reply));
+    }
+
+    fn rename(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        name: &OsStr,
+        to: INodeNo,
+        new_name: &OsStr,
+        flags: fuser::RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let flags = RenameFlags::from_bits_retain(flags.bits());
+        let what = What::Rename { name: name.into(), to: FileId(to.0), new_name: new_name.into(), flags };
+        self.ask(header, file, what, Reply::Empty(reply));
+    }
+
+    fn link(&self, header: &Header, target: INodeNo, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.ask(
+            header,
+            file,
+            What::Link { name: name.into(), target: FileId(target.0) },
+            Reply::Entry(reply),
+        );
+    }
+
+    fn open(&self, header: &Header, file: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        self.ask(header, file, What::Open(open_flags(flags.0)), Reply::Open(reply));
+    }
+
+    fn read(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        self.ask(
+            header,
+            file,
+            What::Read { handle: handle.0, offset, size: size as usize },
+            Reply::Data(reply),
+        );
+    }
+
+    fn write(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        bytes: &[u8],
+        how: WriteFlags,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        // The kernel does not know where the file ends for this client. Pages of a mapping go where they are.
+        let appends =
+            open_flags(flags.0).contains(OFlags::APPEND) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let clears_set_id = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let what = What::Write { handle: handle.0, offset: (!appends).then_some(offset), clears_set_id };
+        self.ask_with(header, file, what, bytes, Reply::Write(reply));
+    }
+
+    fn fallocate(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        self.ask(
+            header,
+            file,
+            What::Allocate { handle: handle.0, offset, length, flags },
+            Reply::Empty(reply),
+        );
+    }
+
+    fn flush(&self, header: &Header, file: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        self.ask(header, file, What::Close { handle: handle.0, owner: owner.0 }, Reply::Empty(reply));
+    }
+
+    fn release(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.ask(header, file, What::Release { handle: handle.0 }, Reply::Empty(reply));
+    }
+
+    fn fsync(&self, header: &Header, file: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
+        self.ask(header, file, What::Sync { handle: handle.0, only_data }, Reply::Empty(reply));
+    }
+
+    fn opendir(&self, header: &Header, file: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        self.ask(header, file, What::Open(OFlags::RDONLY), Reply::OpenDirectory(reply));
+    }
+
+    fn readdir(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        reply: ReplyDirectory,
+    ) {
+        self.ask(header, file, What::List { handle: handle.0, offset }, Reply::Directory(reply));
+    }
+
+    fn releasedir(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        self.ask(header, file, What::Release { handle: handle.0 }, Reply::Empty(reply));
+    }
+
+    fn fsyncdir(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        only_data: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.ask(header, file, What::Sync { handle: handle.0, only_data }, Reply::Empty(reply));
+    }
+
+    fn statfs(&self, header: &Header, file: INodeNo, reply: ReplyStatfs) {
+        self.ask(header, file, What::StatFs, Reply::StatFs(reply));
+    }
+
+    fn access(&self, header: &Header, file: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        self.ask(
+            header,
+            file,
+            What::Access(Access::from_bits_retain(mask.bits().cast_unsigned())),
+            Reply::Empty(reply),
+        );
+    }
+
+    fn getxattr(&self, header: &Header, file: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
+        self.ask(header, file, What::GetXattr { name: Some(name.into()) }, Reply::Xattr(reply, room));
+    }
+
+    fn listxattr(&self, header: &Header, file: INodeNo, room: u32, reply: ReplyXattr) {
+        self.ask(header, file, What::GetXattr { name: None }, Reply::Xattr(reply, room));
+    }
+
+    fn setxattr(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        name: &OsStr,
+        bytes: &[u8],
+        flags: i32,
+        _: u32,
+        reply: ReplyEmpty,
+    ) {
+        let flags = Some(XattrFlags::from_bits_retain(flags.cast_unsigned()));
+        self.ask_with(header, file, What::SetXattr { name: name.into(), flags }, bytes, Reply::Empty(reply));
+    }
+
+    fn removexattr(&self, header: &Header, file: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.ask(header, file, What::SetXattr { name: name.into(), flags: None }, Reply::Empty(reply));
+    }
+
+    fn getlk(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let lock = self.lock(handle, owner, (start, end), kind, pid);
+        self.ask(header, file, What::TestLock(lock), Reply::Lock(reply));
+    }
+
+    fn setlk(
+        &self,
+        header: &Header,
+        file: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = self.lock(handle, owner, (start, end), kind, pid);
+        let what = if kind == UNLOCK { What::Unlock(lock) } else { What::Lock { lock, waits } };
+        self.ask(header, file, what, Reply::Empty(reply));
+    }
+}

@@ -1,0 +1,144 @@
+//! Answers, as the kernel wants them. It may cache none of them, because the core could not make those stale or give their reasons.
+
+use std::time::{Duration, SystemTime};
+
+use eggs_chaos_core::{Attributes, FileId};
+use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
+use rustix::io::{Errno, Result};
+
+use super::{READ_LOCK, UNLOCK, WRITE_LOCK};
+use crate::request::Answer;
+
+/// The size of reads and writes that `stat` suggests to programs.
+const BLOCK_BYTES: u32 = 128 << 10;
+
+/// Where the answer to a request goes. If it is dropped, the answer is `EIO`.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    Empty(fuser::ReplyEmpty),
+    Entry(fuser::ReplyEntry),
+    Attr(fuser::ReplyAttr),
+    Create(fuser::ReplyCreate),
+    Open(fuser::ReplyOpen),
+    OpenDirectory(fuser::ReplyOpen),
+    Data(fuser::ReplyData),
+    Write(fuser::ReplyWrite),
+    Directory(fuser::ReplyDirectory),
+    StatFs(fuser::ReplyStatfs),
+    Lock(fuser::ReplyLock),
+    /// With the room that the program has. Without any, it asks for the size.
+    Xattr(fuser::ReplyXattr, u32),
+}
+
+impl Reply {
+    pub fn send(self, answer: Result<Answer>) {
+        let (never, direct) = (&Duration::ZERO, FopenFlags::FOPEN_DIRECT_IO);
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(errno) => return self.fail(errno),
+        };
+        match (self, answer) {
+            (Reply::Empty(reply), Answer::Done) => reply.ok(),
+            (Reply::Entry(reply), Answer::Attributes(file, found)) => {
+                reply.entry(never, &attr(file, &found), Generation(0))
+            }
+            (Reply::Attr(reply), Answer::Attributes(file, found)) => reply.attr(never, &attr(file, &found)),
+            (Reply::Create(reply), Answer::Created(file, found, handle)) => {
+                reply.created(never, &attr(file, &found), Generation(0), FileHandle(handle), direct);
+            }
+            (Reply::Open(reply), Answer::Opened(handle)) => reply.opened(FileHandle(handle), direct),
+            (Reply::OpenDirectory(reply), Answer::Opened(handle)) => {
+                reply.opened(FileHandle(handle), FopenFlags::empty())
+            }
+            (Reply::Data(reply), Answer::Bytes(bytes)) => reply.data(&bytes),
+            (Reply::Write(reply), Answer::Written(size)) => reply.written(size as u32),
+            (Reply::Directory(mut reply), Answer::Names(offset, names)) => {
+                for ((name, entry), next) in names.iter().zip(offset.saturating_add(1)..) {
+                    if reply.add(INodeNo(entry.file.0), next, kind(entry.kind), name) {
+                        break;
+                    }
+                }
+                reply.ok();
+            }
+            (Reply::StatFs(reply), Answer::Space(space)) => {
+                let [block, name, fragment] =
+                    [space.f_bsize, space.f_namemax, space.f_frsize].map(|size| size as u32);
+                reply.statfs(
+                    space.f_blocks,
+                    space.f_bfree,
+                    space.f_bavail,
+                    space.f_files,
+                    space.f_ffree,
+                    block,
+                    name,
+                    fragment,
+                );
+            }
+            (Reply::Lock(reply), Answer::Conflict(None)) => reply.locked(0, 0, UNLOCK, 0),
+            (Reply::Lock(reply), Answer::Conflict(Some(lock))) => {
+                reply.locked(
+                    lock.start,
+                    lock.end,
+                    if lock.exclusive { WRITE_LOCK } else { READ_LOCK },
+                    lock.pid,
+                );
+            }
+            (Reply::Xattr(reply, 0), Answer::Bytes(bytes)) => reply.size(bytes.len() as u32),
+            (Reply::Xattr(reply, room), Answer::Bytes(bytes)) if bytes.len() <= room as usize => {
+                reply.data(&bytes)
+            }
+            (reply @ Reply::Xattr(..), _) => reply.fail(Errno::RANGE),
+            (reply, _) => reply.fail(Errno::IO),
+        }
+    }
+
+    pub fn fail(self, errno: Errno) {
+        let errno = fuser::Errno::from_i32(errno.raw_os_error());
+        match self {
+            Reply::Empty(reply) => reply.error(errno),
+            Reply::Entry(reply) => reply.error(errno),
+            Reply::Attr(reply) => reply.error(errno),
+            Reply::Create(reply) => reply.error(errno),
+            Reply::Open(reply) | Reply::OpenDirectory(reply) => reply.error(errno),
+            Reply::Data(reply) => reply.error(errno),
+            Reply::Write(reply) => reply.error(errno),
+            Reply::Directory(reply) => reply.error(errno),
+            Reply::StatFs(reply) => reply.error(errno),
+            Reply::Lock(reply) => reply.error(errno),
+            Reply::Xattr(reply, _) => reply.error(errno),
+        }
+    }
+}
+
+fn kind(mode: u32) -> FileType {
+    use rustix::fs::FileType as Kind;
+    match Kind::from_raw_mode(mode) {
+        Kind::Directory => FileType::Directory,
+        Kind::Symlink => FileType::Symlink,
+        Kind::Fifo => FileType::NamedPipe,
+        Kind::Socket => FileType::Socket,
+        Kind::CharacterDevice => FileType::CharDevice,
+        Kind::BlockDevice => FileType::BlockDevice,
+        Kind::RegularFile | Kind::Unknown => FileType::RegularFile,
+    }
+}
+
+fn attr(file: FileId, found: &Attributes) -> FileAttr {
+    FileAttr {
+        ino: INodeNo(file.0),
+        size: found.size,
+        blocks: found.blocks,
+        atime: found.accessed,
+        mtime: found.modified,
+        ctime: found.changed,
+        crtime: SystemTime::UNIX_EPOCH,
+        kind: kind(found.mode),
+        perm: (found.mode & 0o7777) as u16,
+        nlink: found.links,
+        uid: found.uid,
+        gid: found.gid,
+        rdev: found.device,
+        blksize: BLOCK_BYTES,
+        flags: 0,
+    }
+}

@@ -1,0 +1,77 @@
+//! Reads a trace: how the run was made, the order of its requests, and its stale answers.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::Path;
+
+use eggs_chaos_core::{Cause, Knobs, Line, Plan, Schedule};
+
+use crate::error::{At as _, Error, Result};
+use crate::hunt::CLIENTS_MAX;
+
+const LINE_BYTES_MAX: u64 = 1 << 20;
+/// A replay has all requests in memory, at some 200 bytes each.
+const LINES_MAX: usize = 5_000_000;
+/// Ten years. Sums of recorded times must not overflow.
+const TIME_US_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Recording {
+    pub plan: Plan,
+    /// Client and knobs of each mount.
+    pub mounts: Vec<(String, Knobs)>,
+    pub schedule: Schedule,
+    /// The first answer of each cause, as the log has it, in their order.
+    pub causes: Vec<(Cause, String)>,
+}
+
+impl Recording {
+    pub fn read(path: &Path) -> Result<Recording> {
+        let mut lines = BufReader::new(File::open(path).at(path)?);
+        let (mut recording, mut seen, mut text) = (Recording::default(), BTreeSet::new(), Vec::new());
+        for number in 1.. {
+            text.clear();
+            if lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text).at(path)? == 0 {
+                break;
+            }
+            let wrong = |why: &dyn std::fmt::Display| {
+                Error::at(path, format!("line {number} is not that of a trace: {why}"))
+            };
+            match serde_json::from_slice(&text).map_err(|error| wrong(&error))? {
+                _ if number > LINES_MAX => {
+                    return Err(Error::at(path, format!("it has more than {LINES_MAX} lines")));
+                }
+                Line::Run(plan) => recording.plan = plan,
+                Line::Mount { client, knobs } => recording.mounts.push((client, knobs)),
+                // The command does that again.
+                Line::Set { .. } | Line::Settle => {}
+                Line::Request(record) if record.time_us > TIME_US_MAX => {
+                    return Err(wrong(&"its time is too late"));
+                }
+                Line::Request(record) => {
+                    for reason in &record.reasons {
+                        let first = reason.cause.filter(|cause| seen.insert(*cause));
+                        recording
+                            .causes
+                            .extend(first.map(|cause| (cause, format!("{}: {}", record.asked, reason.text))));
+                    }
+                    if !record.woken {
+                        recording.schedule.push(record.asked.clone(), record.time());
+                    }
+                }
+            }
+        }
+        match recording.mounts.len() {
+            1..=CLIENTS_MAX => Ok(recording),
+            mounts => Err(Error::at(
+                path,
+                format!("a trace has 1 to {CLIENTS_MAX} mounts, and this file has {mounts}"),
+            )),
+        }
+    }
+
+    pub fn all_causes(&self) -> BTreeSet<Cause> {
+        self.causes.iter().map(|(cause, _)| *cause).collect()
+    }
+}

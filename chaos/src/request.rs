@@ -1,0 +1,234 @@
+//! What the kernel asks, and what it is answered. A request can be kept, because it may have to wait for its turn.
+
+use std::borrow::Cow;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use eggs_chaos_core::{Attributes, ClientId, Entry, FileId, Lock, Op, Reach};
+use rustix::fs::{FallocateFlags, OFlags, RenameFlags, StatVfs, Timestamps, XattrFlags};
+
+/// A mount of one server. Several may be the same client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MountId(pub u64);
+
+/// Who asks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Caller {
+    pub mount: MountId,
+    pub client: ClientId,
+    /// The thread.
+    pub pid: u32,
+}
+
+#[derive(Debug)]
+pub(crate) struct Request<'a> {
+    pub caller: Caller,
+    /// For an operation on a name, the directory.
+    pub file: FileId,
+    pub what: What,
+    /// What is written. It stays in the kernel's message unless the request waits.
+    pub bytes: Cow<'a, [u8]>,
+}
+
+impl Request<'_> {
+    pub fn into_owned(self) -> Request<'static> {
+        Request {
+            caller: self.caller,
+            file: self.file,
+            what: self.what,
+            bytes: self.bytes.into_owned().into(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum What {
+    Lookup {
+        name: OsString,
+    },
+    Make {
+        name: OsString,
+        new: New,
+        mode: u32,
+        owner: (u32, u32),
+    },
+    Link {
+        name: OsString,
+        target: FileId,
+    },
+    Remove {
+        name: OsString,
+        is_directory: bool,
+    },
+    Rename {
+        name: OsString,
+        to: FileId,
+        new_name: OsString,
+        flags: RenameFlags,
+    },
+    List {
+        handle: u64,
+        offset: u64,
+    },
+    Stat {
+        handle: Option<u64>,
+    },
+    SetAttr {
+        handle: Option<u64>,
+        wanted: Wanted,
+    },
+    Access(rustix::fs::Access),
+    ReadLink,
+    StatFs,
+    Open(OFlags),
+    Read {
+        handle: u64,
+        offset: u64,
+        size: usize,
+    },
+    /// Without an offset, it appends. `clears_set_id`: the writer is not root.
+    Write {
+        handle: u64,
+        offset: Option<u64>,
+        clears_set_id: bool,
+    },
+    Allocate {
+        handle: u64,
+        offset: u64,
+        length: u64,
+        flags: FallocateFlags,
+    },
+    Sync {
+        handle: u64,
+        only_data: bool,
+    },
+    /// One descriptor is closed.
+    Close {
+        handle: u64,
+        owner: u64,
+    },
+    /// The last descriptor is gone.
+    Release {
+        handle: u64,
+    },
+    TestLock(Lock),
+    Lock {
+        lock: Lock,
+        waits: bool,
+    },
+    Unlock(Lock),
+    /// Without a name, the list of all names.
+    GetXattr {
+        name: Option<OsString>,
+    },
+    /// Without flags, it is removed.
+    SetXattr {
+        name: OsString,
+        flags: Option<XattrFlags>,
+    },
+}
+
+/// What a new name leads to.
+#[derive(Debug)]
+pub(crate) enum New {
+    /// A file that is also opened.
+    File(OFlags),
+    Directory,
+    Symlink(PathBuf),
+    /// The mode says of which kind.
+    Node {
+        device: u32,
+    },
+}
+
+/// The attributes that are set.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub size: Option<u64>,
+    pub times: Option<Timestamps>,
+}
+
+impl What {
+    pub fn op(&self) -> Op {
+        match self {
+            What::Lookup { .. } => Op::Lookup,
+            What::Make { new: New::File(_), .. } => Op::Create,
+            What::Make { new: New::Directory, .. } => Op::Mkdir,
+            What::Make { new: New::Symlink(_), .. } => Op::Symlink,
+            What::Make { new: New::Node { .. }, .. } => Op::Mknod,
+            What::Link { .. } => Op::Link,
+            What::Remove { is_directory: true, .. } => Op::Rmdir,
+            What::Remove { .. } => Op::Unlink,
+            What::Rename { .. } => Op::Rename,
+            What::List { .. } => Op::List,
+            What::Stat { .. } => Op::Stat,
+            What::SetAttr { wanted: Wanted { size: Some(_), .. }, .. } => Op::Truncate,
+            What::SetAttr { .. } => Op::SetAttr,
+            What::Access(_) => Op::Access,
+            What::ReadLink => Op::ReadLink,
+            What::StatFs => Op::StatFs,
+            What::Open(_) => Op::Open,
+            What::Read { .. } => Op::Read,
+            What::Write { .. } => Op::Write,
+            What::Allocate { .. } => Op::Allocate,
+            What::Sync { .. } => Op::Sync,
+            What::Close { .. } => Op::Close,
+            What::Release { .. } => Op::Release,
+            What::TestLock(_) | What::Lock { .. } => Op::Lock,
+            What::Unlock(_) => Op::Unlock,
+            What::GetXattr { .. } => Op::GetXattr,
+            What::SetXattr { .. } => Op::SetXattr,
+        }
+    }
+
+    /// The name in the directory of the request.
+    pub fn name(&self) -> Option<&OsString> {
+        match self {
+            What::Lookup { name }
+            | What::Make { name, .. }
+            | What::Link { name, .. }
+            | What::Remove { name, .. }
+            | What::Rename { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
+    /// `None`: it succeeds also if the file is gone.
+    pub fn reach(&self) -> Option<Reach> {
+        match self {
+            What::Close { .. } | What::Release { .. } | What::Unlock(_) | What::Sync { .. } => None,
+            What::Stat { handle: Some(_) } | What::SetAttr { handle: Some(_), .. } => Some(Reach::Handle),
+            What::List { .. } | What::Read { .. } | What::Write { .. } | What::Allocate { .. } => {
+                Some(Reach::Handle)
+            }
+            What::TestLock(_) | What::Lock { .. } => Some(Reach::Handle),
+            What::Open(flags) if writes(*flags) => Some(Reach::PathToChange),
+            other if other.op().is_change() => Some(Reach::PathToChange),
+            _ => Some(Reach::Path),
+        }
+    }
+}
+
+/// Whether a file is opened for writing.
+pub(crate) fn writes(flags: OFlags) -> bool {
+    flags.intersects(OFlags::WRONLY | OFlags::RDWR)
+}
+
+pub(crate) enum Answer {
+    Done,
+    Attributes(FileId, Attributes),
+    Created(FileId, Attributes, u64),
+    Opened(u64),
+    Bytes(Vec<u8>),
+    Written(usize),
+    /// The names from this offset on.
+    Names(u64, Vec<(OsString, Entry)>),
+    Space(StatVfs),
+    /// The lock that is in the way.
+    Conflict(Option<Lock>),
+    /// There is no answer until another lock is given up.
+    Waits,
+}

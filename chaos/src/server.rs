@@ -1,0 +1,356 @@
+//! All mounts of one backing, in one process: how they join and leave, and the orders that come through the socket.
+//!
+//! No thread of a server touches one of its mounts. If the process were killed meanwhile, that thread would wait for ever.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use eggs_chaos_core::{ClientId, Knobs, Line, Schedule, Settings, World};
+use eggs_mount_point::Mounted;
+use serde::{Deserialize, Serialize};
+
+use crate::backing::Backing;
+use crate::engine::{Engine, Shared};
+use crate::error::{At as _, Error, Result};
+use crate::filesystem::Filesystem;
+use crate::journal::{Log, LogPlace};
+use crate::kernel::Kernel;
+use crate::places;
+use crate::request::MountId;
+use crate::socket::{Order, PATIENCE, POLL, Response, Wire};
+
+/// Lines of a log that wait for a terminal.
+pub(crate) const LOG_LINES_MAX: usize = 10_000;
+const MOUNTS_MAX: usize = 256;
+/// Each mount may have one in the foreground, and one that waits for its end.
+const CONNECTIONS_MAX: usize = 4 * MOUNTS_MAX;
+const UNNAMED: &str = "client";
+/// How long the end of a server waits for its mounts to answer their last releases.
+const LAST_REQUESTS: Duration = Duration::from_secs(1);
+
+/// How to mount.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct MountOptions {
+    pub mountpoint: PathBuf,
+    /// Mounts with the same name share caches and knobs. Those without one are numbered.
+    pub client: Option<String>,
+    pub knobs: Knobs,
+    pub allow_other: bool,
+    pub log: Option<LogPlace>,
+    /// Whether every request is logged.
+    pub debug: bool,
+    pub trace: Option<PathBuf>,
+}
+
+/// A client that has a mount.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Joined {
+    pub client: String,
+    pub knobs: Knobs,
+    /// The process that serves the mount.
+    pub pid: u32,
+}
+
+/// Checks the name of a client, which is also that of its log.
+///
+/// # Errors
+/// What is expected, for people.
+pub fn parse_client(text: &str) -> Result<String, String> {
+    let is_fit = (1..=100).contains(&text.len())
+        && !text.contains(|letter: char| letter == '/' || letter.is_control());
+    if is_fit {
+        Ok(text.to_owned())
+    } else {
+        Err("a name of 1 to 100 bytes without a slash is expected".to_owned())
+    }
+}
+
+#[derive(Debug, Default)]
+struct Mounts {
+    live: BTreeMap<MountId, (ClientId, Mounted)>,
+    made: u64,
+    /// The last mount has left, and no other may join.
+    is_ending: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Server {
+    name: String,
+    listener: UnixListener,
+    engine: Arc<Shared>,
+    /// It is locked before the engine, never after.
+    mounts: Mutex<Mounts>,
+    left: Condvar,
+}
+
+impl Server {
+    /// Serves a backing until [`Server::close`]. `name`: that of the listener.
+    pub fn start(
+        root: File,
+        name: String,
+        listener: UnixListener,
+        world: World,
+        schedule: Option<Schedule>,
+    ) -> Result<Arc<Server>> {
+        let engine =
+            Arc::new(Shared::new(Filesystem::new(Backing::new(root).at("the backing")?, world), schedule));
+        let server = Arc::new(Server {
+            name,
+            listener,
+            engine: Arc::clone(&engine),
+            mounts: Mutex::default(),
+            left: Condvar::new(),
+        });
+        let accepting = Arc::clone(&server);
+        let started = spawn("chaos-time", move || engine.keep_time())
+            .and_then(|()| spawn("chaos-socket", move || accepting.accept()));
+        started.inspect_err(|_| server.close()).map(|()| server)
+    }
+
+    pub fn engine(&self) -> MutexGuard<'_, Engine> {
+        self.engine.lock()
+    }
+
+    fn mounts(&self) -> MutexGuard<'_, Mounts> {
+        self.mounts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the mounts are as wanted, for `limit` at most. Returns whether they are.
+    fn wait(&self, limit: Duration, is_wanted: impl Fn(&Mounts) -> bool) -> bool {
+        let waited = self.left.wait_timeout_while(self.mounts(), limit, |mounts| !is_wanted(mounts));
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+    }
+
+    /// Waits a while for the last mount to leave. Returns whether it has, or whether none has come and `is_late`.
+    pub fn has_ended(&self, limit: Duration, is_late: bool) -> bool {
+        self.wait(limit, |mounts| mounts.is_ending || (is_late && mounts.live.is_empty()))
+    }
+
+    /// Mounts. `None`: the server is ending, and the next one must do it.
+    pub fn mount(
+        self: &Arc<Server>,
+        options: &MountOptions,
+        terminal: Option<SyncSender<String>>,
+    ) -> Result<Option<(MountId, Joined)>> {
+        let mut mounts = self.mounts();
+        if mounts.is_ending {
+            return Ok(None);
+        }
+        let mounted = self.mount_in(&mut mounts, options, terminal);
+        mounts.is_ending = mounts.live.is_empty();
+        self.left.notify_all();
+        mounted.map(Some)
+    }
+
+    fn mount_in(
+        self: &Arc<Server>,
+        mounts: &mut Mounts,
+        options: &MountOptions,
+        terminal: Option<SyncSender<String>>,
+    ) -> Result<(MountId, Joined)> {
+        let (mountpoint, knobs) = (&options.mountpoint, &options.knobs);
+        if places::at(mountpoint)?.is_some() {
+            return Err(Error::at(mountpoint, "already mounted"));
+        }
+        if mounts.live.len() >= MOUNTS_MAX {
+            return Err(Error::at(mountpoint, format!("a backing has at most {MOUNTS_MAX} mounts")));
+        }
+        let name = match &options.client {
+            Some(name) => parse_client(name).at(name)?,
+            None => self.free_name(mounts)?,
+        };
+        let log = Log::open(options.log.as_ref(), &name, terminal, options.debug)?;
+        let (mount, client) = (MountId(mounts.made), self.join(&name, knobs, options.trace.as_deref())?);
+        mounts.made += 1;
+        let kernel = Kernel { engine: Arc::clone(&self.engine), mount, client };
+        let session = kernel.mount(&self.name, mountpoint, options.allow_other).at(mountpoint)?;
+        let mounted =
+            places::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
+        let mut engine = self.engine();
+        engine.journal.trace(&Line::Mount { client: name.clone(), knobs: knobs.clone() });
+        engine.journal.logs.insert(mount, log);
+        if options.log.is_some() {
+            engine.journal.log(mount, &format!("{name}: mounted at {} ({knobs})", mountpoint.display()));
+        }
+        let (server, farewell) =
+            (Arc::clone(self), options.log.as_ref().map(|_| format!("{name}: unmounted")));
+        spawn("chaos-mount", move || {
+            let failure = session
+                .run()
+                .err()
+                .map(|error| format!("the connection with the kernel has failed: {error}"));
+            server.leave(mount, failure.or(farewell));
+        })?;
+        mounts.live.insert(mount, (client, mounted));
+        Ok((mount, Joined { client: name, knobs: knobs.clone(), pid: std::process::id() }))
+    }
+
+    /// `client`, `client-2` …: the first that has no mount.
+    fn free_name(&self, mounts: &Mounts) -> Result<String> {
+        let mut engine = self.engine();
+        let world = world(&mut engine)?;
+        let mut names =
+            (1..).map(|number| if number == 1 { UNNAMED.to_owned() } else { format!("{UNNAMED}-{number}") });
+        Ok(names
+            .find(|name| mounts.live.values().all(|(client, _)| world.name(*client) != name))
+            .unwrap_or_default())
+    }
+
+    fn join(&self, name: &str, knobs: &Knobs, trace: Option<&Path>) -> Result<ClientId> {
+        let mut engine = self.engine();
+        if trace.map(|path| engine.journal.begin_trace(path)).transpose()? == Some(true) {
+            let world = world(&mut engine)?;
+            let line = |client| Line::Mount {
+                client: world.name(client).to_owned(),
+                knobs: world.knobs(client).clone(),
+            };
+            world.clients().map(line).collect::<Vec<_>>().iter().for_each(|line| engine.journal.trace(line));
+        }
+        world(&mut engine)?
+            .join(name, knobs.clone())
+            .ok_or_else(|| Error::at(name, "the backing has had too many clients"))
+    }
+
+    fn leave(&self, mount: MountId, farewell: Option<String>) {
+        let mut mounts = self.mounts();
+        let mut engine = self.engine();
+        farewell.iter().for_each(|text| engine.journal.log(mount, text));
+        engine.unmounted(mount);
+        mounts.live.remove(&mount);
+        mounts.is_ending |= mounts.live.is_empty();
+        self.left.notify_all();
+    }
+
+    /// Unmounts all mounts, and lets go of the socket and the backing. Programs that still use a mount get errors from then on.
+    pub fn close(&self) {
+        let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
+        let live: Vec<Mounted> = {
+            let mut mounts = self.mounts();
+            mounts.is_ending = true;
+            mounts.live.values().rev().map(|(_, mounted)| mounted.clone()).collect()
+        };
+        // What cannot be unmounted is left to a sweep.
+        live.iter().for_each(|mounted| drop(places::detach(mounted)));
+        self.wait(LAST_REQUESTS, |mounts| mounts.live.is_empty());
+        self.engine.close();
+    }
+
+    fn accept(self: Arc<Server>) {
+        let connections = Arc::new(());
+        loop {
+            let wire = match self.listener.accept() {
+                Ok((stream, _)) => Wire::new(stream),
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => return,
+                // Descriptors may be short for a while.
+                Err(error) => Err(error).inspect_err(|_| thread::sleep(POLL)),
+            };
+            if let Some(wire) = wire.ok().filter(|_| Arc::strong_count(&connections) <= CONNECTIONS_MAX) {
+                let (server, counted) = (Arc::clone(&self), Arc::clone(&connections));
+                let _ = spawn("chaos-order", move || drop((server.obey(wire), counted)));
+            }
+        }
+    }
+
+    fn obey(self: &Arc<Server>, mut wire: Wire) -> std::io::Result<()> {
+        let refused = |error: Error| Response::Refused(error.0);
+        let order = match wire.receive(PATIENCE, &|| false) {
+            Ok(Some(order)) => order,
+            Ok(None) => return Ok(()),
+            Err(error) => return wire.send(&refused(Error::at("the server is of another version", error))),
+        };
+        match order {
+            Order::Settle => wire.send(&self.settle().map_or_else(refused, |()| Response::Done)),
+            Order::Set { mountpoint, settings } => {
+                wire.send(&self.set(&mountpoint, &settings).map_or_else(refused, Response::Joined))
+            }
+            Order::Watch { mountpoint } => {
+                let mount = self.mount_at(&mountpoint).map(|(mount, _)| mount);
+                wire.send(&Response::Done)?;
+                self.linger(mount);
+                Ok(())
+            }
+            Order::Mount { options, foreground } => {
+                let (terminal, lines) = mpsc::sync_channel(LOG_LINES_MAX);
+                let (mount, joined) = match self.mount(&options, foreground.then_some(terminal)) {
+                    Ok(Some(mounted)) => mounted,
+                    Ok(None) => return Ok(()),
+                    Err(error) => return wire.send(&refused(error)),
+                };
+                let told = wire.send(&Response::Joined(joined));
+                if foreground || told.is_err() {
+                    let _ = told.and_then(|()| forward(&lines, &mut wire));
+                    let mounted = self.mounts().live.get(&mount).map(|(_, mounted)| mounted.clone());
+                    mounted.iter().for_each(|mounted| drop(places::detach(mounted)));
+                    self.linger(Some(mount));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Waits until a mount has ended. After the last one, the end of the process ends the wait.
+    fn linger(&self, mount: Option<MountId>) {
+        self.wait(PATIENCE, |mounts| {
+            !mounts.is_ending && mount.is_none_or(|mount| !mounts.live.contains_key(&mount))
+        });
+    }
+
+    /// Of several that were at one place, the last.
+    fn mount_at(&self, mountpoint: &Path) -> Option<(MountId, ClientId)> {
+        let mounts = self.mounts();
+        mounts
+            .live
+            .iter()
+            .rfind(|(_, (_, mounted))| mounted.mountpoint == mountpoint)
+            .map(|(mount, (client, _))| (*mount, *client))
+    }
+
+    fn set(&self, mountpoint: &Path, settings: &Settings) -> Result<Joined> {
+        let (mount, client) =
+            self.mount_at(mountpoint).ok_or_else(|| Error::at(mountpoint, "its server does not know it"))?;
+        let mut engine = self.engine();
+        let world = world(&mut engine)?;
+        let (name, knobs) = (world.name(client).to_owned(), world.knobs(client).clone().with(settings));
+        world.set(client, knobs.clone());
+        engine.journal.log(mount, &format!("{name}: now {knobs}"));
+        engine.journal.trace(&Line::Set { client: name.clone(), knobs: knobs.clone() });
+        Ok(Joined { client: name, knobs, pid: std::process::id() })
+    }
+
+    fn settle(&self) -> Result<()> {
+        let mut engine = self.engine();
+        world(&mut engine)?.settle();
+        engine.journal.trace(&Line::Settle);
+        Ok(())
+    }
+}
+
+fn world(engine: &mut Engine) -> Result<&mut World> {
+    engine
+        .filesystem
+        .as_mut()
+        .map(|filesystem| &mut filesystem.world)
+        .ok_or_else(|| Error("the server has ended".to_owned()))
+}
+
+/// Sends the log of a mount until the mount or the connection has ended.
+fn forward(lines: &Receiver<String>, wire: &mut Wire) -> std::io::Result<()> {
+    loop {
+        match lines.recv_timeout(4 * POLL) {
+            Ok(line) => wire.send(&Response::Log(line))?,
+            Err(RecvTimeoutError::Timeout) if !wire.has_ended() => {}
+            Err(_) => return Ok(()),
+        }
+    }
+}
+
+/// These threads are not joined: that of a mount lives as long as a program keeps the mount, and the others end with the server.
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
+    thread::Builder::new().name(name.to_owned()).spawn(work).map(drop).at("a new thread")
+}

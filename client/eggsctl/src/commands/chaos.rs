@@ -1,0 +1,202 @@
+//! `chaos`: the races of a network filesystem, on one machine. The crate `eggs_chaos` does the work.
+//!
+//! Its calls block. That is harmless here: only the task that waits for signals runs beside them.
+
+mod knobs;
+mod mount;
+mod run;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use eggs_chaos::{Settings, Verdict};
+use eggs_daemon::CancellationToken;
+
+use self::knobs::KnobArgs;
+use crate::context::Context;
+use crate::failure::{Failure, Operands, Outcome};
+use crate::output::complain;
+
+/// 128 + SIGINT, as shells report it.
+const INTERRUPTED: u8 = 130;
+
+/// Test programs against the races of a network filesystem, on one machine
+///
+/// Several mounts show one plain folder, the backing. Each is a client that sees the changes of the others late, and can fail. It needs
+/// FUSE, but no cluster and no root. Under the name chaosfs, this program is `eggsctl chaos`.
+#[derive(Debug, Args)]
+pub struct Chaos {
+    #[command(subcommand)]
+    command: ChaosCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ChaosCommand {
+    Run(run::Run),
+    Replay(run::Replay),
+    Mount(mount::Mount),
+    Umount(Umount),
+    Set(Set),
+    Settle(Settle),
+    Demo(Demo),
+    #[command(hide = true)]
+    Serve(mount::Serve),
+}
+
+impl Chaos {
+    pub async fn run(self, context: &Context) -> Outcome {
+        match self.command {
+            ChaosCommand::Run(run) => run.run(context),
+            ChaosCommand::Replay(replay) => replay.run(context),
+            ChaosCommand::Mount(mount) => mount.run(context).await,
+            ChaosCommand::Umount(umount) => umount.run(context),
+            ChaosCommand::Set(set) => set.run(context),
+            ChaosCommand::Settle(settle) => settle.run(),
+            ChaosCommand::Demo(demo) => demo.run(),
+            ChaosCommand::Serve(serve) => serve.run(context),
+        }
+    }
+}
+
+/// Unmount chaos mounts, also those whose process has died
+///
+/// A mount that is in use is detached: its programs keep it, and no others find it. No other filesystem is touched.
+#[derive(Debug, Args)]
+struct Umount {
+    /// A mountpoint; may be repeated
+    #[arg(long = "mount", value_name = "PATH")]
+    mountpoints: Vec<PathBuf>,
+    /// Unmount all at or below this directory [default without --mount: $MOUNT_BASE]
+    #[arg(long, value_name = "DIR")]
+    mount_base: Option<PathBuf>,
+}
+
+impl Umount {
+    fn run(mut self, context: &Context) -> Outcome {
+        let base = self.mount_base.or_else(|| variable("MOUNT_BASE").filter(|_| self.mountpoints.is_empty()));
+        match base {
+            Some(base) => self.mountpoints.extend(eggs_chaos::mounts_below(&base).map_err(refused)?),
+            None if self.mountpoints.is_empty() => {
+                return Err(Failure::Usage(
+                    "say what to unmount: --mount PATH, or --mount-base DIR".to_owned(),
+                ));
+            }
+            None => {}
+        }
+        let mut operands = Operands::new(context.command);
+        for mountpoint in &self.mountpoints {
+            operands.note(eggs_chaos::unmount(mountpoint).map_err(refused).map(|was_mounted| {
+                let did = if was_mounted { "unmounted" } else { "nothing is mounted at" };
+                tell(context, format!("{did} {}", mountpoint.display()));
+            }))?;
+        }
+        operands.finish()
+    }
+}
+
+/// Change the knobs of running mounts, and print them
+///
+/// Knobs that are not named stay as they are, but --preset resets all except the seed. The CHAOSFS_ variables have no effect here.
+#[derive(Debug, Args)]
+#[command(mut_args(|arg| arg.env(None)))]
+struct Set {
+    /// A chaos mount, or a path in it
+    #[arg(value_name = "MOUNTPOINT", required = true)]
+    mountpoints: Vec<PathBuf>,
+    #[command(flatten)]
+    knobs: KnobArgs,
+}
+
+impl Set {
+    fn run(self, context: &Context) -> Outcome {
+        let settings = Settings::from(self.knobs);
+        for mountpoint in &self.mountpoints {
+            let joined = eggs_chaos::set(mountpoint, &settings).map_err(refused)?;
+            tell(context, format!("{}: {}", joined.client, joined.knobs));
+        }
+        Ok(())
+    }
+}
+
+/// Make the views of all clients of a backing current, in place of a sleep
+#[derive(Debug, Args)]
+struct Settle {
+    /// One of its mounts, or a path in it [default: those of `chaos run`, else all below $MOUNT_BASE, else all]
+    #[arg(value_name = "MOUNTPOINT")]
+    mountpoints: Vec<PathBuf>,
+}
+
+impl Settle {
+    fn run(mut self) -> Outcome {
+        if self.mountpoints.is_empty() {
+            self.mountpoints.extend(variable("CHAOS_MOUNT_1"));
+        }
+        if !self.mountpoints.is_empty() {
+            return self.mountpoints.iter().try_for_each(|path| eggs_chaos::settle(path)).map_err(refused);
+        }
+        let base = variable("MOUNT_BASE").unwrap_or_else(|| "/".into());
+        let found = eggs_chaos::mounts_below(&base).map_err(refused)?;
+        // Dead mounts and those of other users were not asked for.
+        match found.iter().filter(|path| eggs_chaos::settle(path).is_ok()).count() {
+            0 => Err(Failure::refused(base.display(), "there is no live chaos mount below it")),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Show a race, without any preparation
+#[derive(Debug, Args)]
+struct Demo {
+    name: DemoName,
+    /// Write the log of each client there [default: $LOG_DIR]
+    #[arg(long, value_name = "DIR")]
+    log_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum DemoName {
+    /// The backing and the views of two clients side by side, while one writes and renames
+    Race,
+    /// Two clients make one Python environment: it breaks, and then holds under a lock
+    Venv,
+}
+
+impl Demo {
+    fn run(self) -> Outcome {
+        let demo = match self.name {
+            DemoName::Race => eggs_chaos::Demo::Race,
+            DemoName::Venv => eggs_chaos::Demo::Venv,
+        };
+        let (log_dir, stop) = (self.log_dir.or_else(|| variable("LOG_DIR")), signals()?);
+        match eggs_chaos::demo(demo, log_dir.as_deref(), &|| stop.is_cancelled()) {
+            Ok(Verdict::Passed) => Ok(()),
+            Ok(verdict) => Err(Failure::refused("", format!("the demo {verdict}"))),
+            Err(_) if stop.is_cancelled() => Err(Failure::Ended(INTERRUPTED)),
+            Err(error) => Err(refused(error)),
+        }
+    }
+}
+
+/// Prepares for work that has mounts: returns what a signal cancels, and allows many open files.
+fn signals() -> Outcome<CancellationToken> {
+    eggs_daemon::descriptors::raise_limit();
+    eggs_daemon::signal::shutdown().map_err(|error| Failure::io("signals", &error))
+}
+
+fn variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+fn refused(error: eggs_chaos::Error) -> Failure {
+    Failure::refused("", error)
+}
+
+/// Prints a line at once. Mounts must be cleaned up also if nobody reads it.
+fn tell(context: &Context, line: impl std::fmt::Display) {
+    let mut out = context.out();
+    let _ = out.line(line).and_then(|()| out.finish());
+}
+
+fn warn(text: &str) {
+    complain(&format!("eggsctl: chaos: warning: {text}"));
+}

@@ -1,0 +1,63 @@
+//! The knobs of a client, as flags and variables.
+
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use eggs_chaos::{Fault, Glob, Knobs, Preset, Settings, parse_chance, parse_time};
+
+#[derive(Debug, Clone, Args)]
+#[command(
+    next_help_heading = "Knobs (a bare TIME is milliseconds; flags win over variables, and these over the preset)"
+)]
+pub struct KnobArgs {
+    /// The rules, and the defaults of the other knobs. classic is harsher than NFS, nfs does what Linux's client does, and none is a plain
+    /// mirror [default: classic]
+    #[arg(long, value_parser = PossibleValuesParser::new(Preset::ALL.map(|(name, _)| name)).try_map(|name| name.parse::<Preset>()))]
+    preset: Option<Preset>,
+    /// How long a client keeps attributes, listings and missing names [classic: 1500]
+    #[arg(long, env = "CHAOSFS_META_TTL_MS", value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
+    meta_ttl: Option<Duration>,
+    /// How long others read the former bytes and size [classic: 800]
+    #[arg(long, env = "CHAOSFS_WRITE_DELAY_MS", value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
+    write_delay: Option<Duration>,
+    /// How long others see the former names [classic: 1200]
+    #[arg(long, env = "CHAOSFS_RENAME_DELAY_MS", value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
+    rename_delay: Option<Duration>,
+    /// The chance that an operation fails with EIO [default: 0]
+    #[arg(long, env = "CHAOSFS_DROP_PROB", value_name = "CHANCE", value_parser = parse_chance, allow_negative_numbers = true)]
+    drop_prob: Option<f64>,
+    /// Decides all that is left to chance [default: random, and printed]
+    #[arg(long, env = "CHAOSFS_SEED", value_name = "NUMBER", value_parser = parse_seed, allow_negative_numbers = true)]
+    seed: Option<u64>,
+    /// How long each request waits [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
+    latency: Option<Duration>,
+    /// Disturb only the paths that match, and what is below them; may be repeated
+    #[arg(long, value_name = "GLOB")]
+    only: Vec<Glob>,
+    /// Let an operation fail, as in 'write:*.db:ENOSPC:0.1' (a chance) or 'rename:*:EIO:3:after' (the third, after its effect); may be
+    /// repeated
+    #[arg(long, value_name = "OP:GLOB:ERRNO:WHEN")]
+    fail: Vec<Fault>,
+}
+
+fn parse_seed(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .or_else(|_| text.parse().map(i64::cast_unsigned))
+        .map_err(|_| "a whole number of 64 bits is expected")
+}
+
+impl From<KnobArgs> for Settings {
+    fn from(typed: KnobArgs) -> Settings {
+        let KnobArgs { preset, meta_ttl, write_delay, rename_delay, drop_prob, seed, latency, only, fail } =
+            typed;
+        Settings { preset, seed, meta_ttl, write_delay, rename_delay, latency, drop_prob, only, faults: fail }
+    }
+}
+
+impl From<KnobArgs> for Knobs {
+    fn from(typed: KnobArgs) -> Knobs {
+        Knobs::of(Preset::default(), eggs_chaos::random_seed()).with(&typed.into())
+    }
+}

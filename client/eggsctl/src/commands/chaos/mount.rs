@@ -1,0 +1,153 @@
+//! `chaos mount`, and `chaos serve`: the process in the background that has all mounts of a backing.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use eggs_chaos::{LogPlace, MountOptions, Source, parse_client};
+
+use super::knobs::KnobArgs;
+use super::{refused, signals, tell, variable, warn};
+use crate::context::{Context, failure};
+use crate::failure::{Failure, Outcome};
+use crate::output::complain;
+
+/// Mount a folder as one client of a network filesystem
+///
+/// Mount it once for each client. The command stays in the foreground, logs each stale or failed answer with its reason, and unmounts
+/// when it ends.
+#[derive(Debug, Args)]
+pub struct Mount {
+    #[command(flatten)]
+    backing: Serve,
+    /// An empty directory
+    #[arg(value_name = "MOUNTPOINT")]
+    mountpoint: PathBuf,
+    /// The name of the client. Mounts with the same name share caches and knobs [default: client, client-2 …]
+    #[arg(long, env = "CHAOSFS_CLIENT_ID", value_name = "NAME", value_parser = parse_client)]
+    client_id: Option<String>,
+    /// Return when the mount is ready; `eggsctl chaos umount` ends it
+    #[arg(long)]
+    background: bool,
+    /// Append the log to this file
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+    /// Append the log to CLIENT.log in this directory [default: $LOG_DIR]
+    #[arg(long, value_name = "DIR")]
+    log_dir: Option<PathBuf>,
+    /// Log every request
+    #[arg(long)]
+    debug: bool,
+    /// Write a line of JSON for each request to any mount of the backing
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Let other users use it. Users other than root may do so only if /etc/fuse.conf has user_allow_other
+    #[arg(long)]
+    allow_other: bool,
+    #[command(flatten)]
+    knobs: KnobArgs,
+}
+
+// The backing of a mount is all that its server is told.
+#[derive(Debug, Args)]
+pub struct Serve {
+    /// The folder that has the files
+    #[arg(value_name = "BACKING")]
+    path: PathBuf,
+    /// BACKING is a directory of the cluster
+    #[arg(long)]
+    cluster: bool,
+}
+
+impl Mount {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let backing = self.backing.checked(context).await?;
+        let log_dir = self.log_dir.or_else(|| variable("LOG_DIR"));
+        let options = MountOptions {
+            mountpoint: self.mountpoint,
+            client: self.client_id,
+            knobs: self.knobs.into(),
+            allow_other: self.allow_other,
+            log: self.log_file.map(LogPlace::File).or(log_dir.map(LogPlace::Directory)),
+            debug: self.debug,
+            trace: self.trace,
+        };
+        let server = || {
+            let mut command = eggsctl(context, &["chaos", "serve"], backing.cluster);
+            command.args(backing.cluster.then_some("--cluster")).arg("--").arg(&backing.path);
+            command
+        };
+        let token = signals()?;
+        let stop = || token.is_cancelled();
+        let mounted = backing.with_source(context, |source| {
+            eggs_chaos::mount(source, &options, !self.background, &server, &stop)
+        });
+        let connection = mounted.map_err(refused)?;
+        let (joined, backing, mountpoint) =
+            (&connection.joined, backing.path.display(), options.mountpoint.display());
+        tell(
+            context,
+            format!(
+                "mounted {backing} at {mountpoint} as {}, by process {}\n  {}",
+                joined.client, joined.pid, joined.knobs
+            ),
+        );
+        if !self.background {
+            return connection.follow(&stop, &mut complain).map_err(refused);
+        }
+        if options.log.is_none() {
+            warn("a mount in the background has no log without --log-dir or --log-file");
+        }
+        Ok(())
+    }
+}
+
+impl Serve {
+    pub fn run(self, context: &Context) -> Outcome {
+        let stop = signals()?;
+        self.with_source(context, |source| eggs_chaos::serve(source, &|| stop.is_cancelled()))
+            .map_err(refused)
+    }
+
+    /// With a path that means the same in another working directory. A cluster is asked here, where its errors can be told apart.
+    async fn checked(&self, context: &Context) -> Outcome<Serve> {
+        let shown = self.path.display();
+        if self.cluster {
+            if !self.path.is_absolute() {
+                return Err(Failure::Usage(format!("{shown}: paths in the cluster are absolute")));
+            }
+            let path = self.path.as_os_str().as_bytes();
+            context.client().await?.directory(path).await.map_err(|error| failure(&shown, error))?;
+        }
+        let path = std::path::absolute(&self.path).map_err(|error| Failure::io(&shown, &error))?;
+        Ok(Serve { path: path.components().collect(), cluster: self.cluster })
+    }
+
+    fn with_source<T>(&self, context: &Context, work: impl FnOnce(&Source<'_>) -> T) -> T {
+        if !self.cluster {
+            return work(&Source::Folder(&self.path));
+        }
+        let mount = |mountpoint: &Path| {
+            let mut command = eggsctl(context, &["mount", "--foreground"], true);
+            command.arg("--").arg(mountpoint).arg(&self.path);
+            command
+        };
+        let name = format!("{}:{}", context.global.shuckle().join(","), self.path.display());
+        work(&Source::Cluster { name: &name, mount: &mount })
+    }
+}
+
+/// This program once more, whatever its name is.
+fn eggsctl(context: &Context, words: &[&str], needs_cluster: bool) -> Command {
+    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()));
+    command.arg0("eggsctl").args(words);
+    if needs_cluster {
+        command.arg("--shuckle").arg(context.global.shuckle().join(","));
+        // It has another working directory.
+        let login = variable("EGGS_LOGIN_FILE").and_then(|login| std::path::absolute(login).ok());
+        command.envs(login.map(|login| ("EGGS_LOGIN_FILE", login)));
+    }
+    command
+}

@@ -1,0 +1,201 @@
+//! `chaos run` and `chaos replay`. Exit code 1 always means that the command has failed under chaos, so all other trouble is 2.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+use eggs_chaos::{CLIENTS_MAX, Event, Finding, Hunt, REPLAYS, Verdict};
+use eggs_daemon::CancellationToken;
+
+use super::knobs::KnobArgs;
+use super::{INTERRUPTED, signals, tell, warn};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::complain;
+use crate::paths::quoted;
+
+/// Longer than NFS keeps anything, so that a command may wait for that.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const ANSWERS_SHOWN: usize = 20;
+/// A long hunt says how far it is after this many seeds.
+const PROGRESS_EVERY: u64 = 25;
+
+/// Look for a seed with which a command fails, and shrink that failure
+///
+/// Each seed gets a fresh backing and mounts, which the command finds in CHAOS_MOUNT_1, CHAOS_MOUNT_2 … The seed draws each delay from 0
+/// to its knob. A first run on a plain mirror shows that the command passes at all. A run fails if its exit code is not 0, or if it takes
+/// longer than --timeout, which is 2m here.
+///
+/// Exit codes: 0 nothing was found; 1 a failure was found; 2 wrong usage, or the command fails without chaos too.
+#[derive(Debug, Args)]
+pub struct Run {
+    /// How many mounts there are, each a client of its own
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=CLIENTS_MAX as i64))]
+    clients: u8,
+    /// How many seeds to try, from --seed on
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// Run the command once in every mount, all at the same time. The mount is its working directory, and CHAOS_CLIENT its number
+    #[arg(long)]
+    each: bool,
+    /// Fill each backing with a copy of this directory
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Keep a failure as it was found
+    #[arg(long)]
+    no_shrink: bool,
+    /// Where to make the backings, and keep a failure [default: $TMPDIR, else /tmp]
+    #[arg(long, value_name = "DIR")]
+    work_dir: Option<PathBuf>,
+    /// The command and its arguments
+    #[arg(value_name = "COMMAND", required = true, last = true)]
+    command: Vec<OsString>,
+    #[command(flatten)]
+    knobs: KnobArgs,
+}
+
+impl Run {
+    pub fn run(self, context: &Context) -> Outcome {
+        let hunt = Hunt {
+            command: self.command,
+            knobs: self.knobs.into(),
+            seeds: self.seeds,
+            clients: self.clients.into(),
+            each: self.each,
+            from: self.from,
+            timeout: context.global.typed_timeout.unwrap_or(TIMEOUT),
+            shrinks: !self.no_shrink,
+            work_dir: self.work_dir,
+        };
+        let stop = signals()?;
+        let outcome = hunt.run(&|| stop.is_cancelled(), &mut |event| report(context, &hunt, event));
+        match outcome.map_err(|error| trouble(&error, &stop))? {
+            eggs_chaos::Outcome::Broken { verdict, output } => {
+                output.lines().for_each(|line| complain(&format!("  | {line}")));
+                Err(Failure::Usage(format!("the command {verdict} on a plain mirror, without any chaos")))
+            }
+            eggs_chaos::Outcome::Nothing { stale } => {
+                tell(
+                    context,
+                    format!(
+                        "nothing found: {} seeds passed, with {stale} stale or failed answers",
+                        hunt.seeds
+                    ),
+                );
+                if stale == 0 {
+                    warn(
+                        "no answer was stale or failed. Does the command use the same files through CHAOS_MOUNT_1 and CHAOS_MOUNT_2?",
+                    );
+                }
+                Ok(())
+            }
+            eggs_chaos::Outcome::Found(finding) => {
+                print(context, &finding, &hunt.command);
+                Err(Failure::Reported)
+            }
+        }
+    }
+}
+
+fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
+    match event {
+        Event::MirrorPassed => {
+            tell(context, format!("passes on a plain mirror; trying {} seeds: {}", hunt.seeds, hunt.knobs))
+        }
+        Event::Passed { seed } => {
+            let passed = seed.wrapping_sub(hunt.knobs.seed) + 1;
+            if passed.is_multiple_of(PROGRESS_EVERY) && passed < hunt.seeds {
+                tell(context, format!("{passed} seeds passed"));
+            }
+        }
+        Event::Failed { seed, verdict, causes, output } => {
+            tell(context, format!("seed {seed}: the command {verdict}"));
+            output.lines().for_each(|line| tell(context, format!("  | {line}")));
+            if causes > 1 && hunt.shrinks {
+                tell(context, format!("shrinking {causes} stale or failed answers"));
+            }
+        }
+    }
+}
+
+fn print(context: &Context, finding: &Finding, command: &[OsString]) {
+    let headline = match (finding.answers.is_empty(), finding.is_smallest) {
+        (true, _) => "it fails without any stale answer: the race is there on a disk too",
+        (false, true) => "it fails because of:",
+        (false, false) => "it fails with these answers, not all of which may matter:",
+    };
+    tell(context, headline);
+    finding.answers.iter().take(ANSWERS_SHOWN).for_each(|answer| tell(context, format!("  {answer}")));
+    if finding.answers.len() > ANSWERS_SHOWN {
+        tell(context, format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN));
+    }
+    let words: Vec<_> = command.iter().map(|word| quoted(word.as_bytes())).collect();
+    tell(
+        context,
+        format!(
+            "{} of {REPLAYS} replays failed; the files are in {}",
+            finding.replays_failed,
+            finding.backing.display()
+        ),
+    );
+    tell(
+        context,
+        format!(
+            "eggsctl chaos replay {} -- {}",
+            quoted(finding.trace.as_os_str().as_bytes()),
+            words.join(" ")
+        ),
+    );
+}
+
+/// Run a command again as a trace has recorded it
+///
+/// Each request waits for its turn in the trace, and gets the answer of its recorded time. If the command asks something else, a line says
+/// where, and the seed decides from there on.
+///
+/// Exit codes: 0 the command has passed; 1 it has failed; 2 wrong usage.
+#[derive(Debug, Args)]
+pub struct Replay {
+    /// A trace of `chaos run` or `chaos mount --trace`
+    #[arg(value_name = "TRACE")]
+    trace: PathBuf,
+    /// Fill the backing with a copy of this directory [default: the one that the trace names]
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// The command and its arguments
+    #[arg(value_name = "COMMAND", required = true, last = true)]
+    command: Vec<OsString>,
+}
+
+impl Replay {
+    pub fn run(self, context: &Context) -> Outcome {
+        let (stop, timeout) = (signals()?, context.global.typed_timeout);
+        let ending = eggs_chaos::replay(
+            &self.trace,
+            &self.command,
+            self.from.as_deref(),
+            timeout,
+            &|| stop.is_cancelled(),
+            &mut complain,
+        );
+        let ending = ending.map_err(|error| trouble(&error, &stop))?;
+        let how = if ending.departure.is_some() {
+            "after it had left the trace"
+        } else {
+            "in the order of the trace"
+        };
+        tell(context, format!("the command {}, {how}", ending.verdict));
+        if ending.verdict == Verdict::Passed { Ok(()) } else { Err(Failure::Reported) }
+    }
+}
+
+fn trouble(error: &eggs_chaos::Error, stop: &CancellationToken) -> Failure {
+    let failure = Failure::Usage(error.to_string());
+    if !stop.is_cancelled() {
+        return failure;
+    }
+    failure.print("chaos");
+    Failure::Ended(INTERRUPTED)
+}
