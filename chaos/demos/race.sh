@@ -3,7 +3,7 @@
 set -eu
 a=$CHAOS_MOUNT_1 b=$CHAOS_MOUNT_2
 
-row() { printf '%6s  %-22s %-16s %-16s %s\n' "$@"; }
+row() { printf '%6s  %-18s %-12s %-12s %-12s %s\n' "$@"; }
 milliseconds() { echo $(($(date +%s%N) / 1000000)); }
 
 view() {
@@ -22,7 +22,7 @@ watch() {
         if [ "$late" != "$last" ]; then
             note=
             [ "$late" = "$truth" ] || note='<- stale'
-            row $(($(milliseconds) - began)) "$event" "$truth" "$(view "$a")" "$late$note"
+            row $(($(milliseconds) - began)) "$event" "$truth" "$(view "$a")" "$late" "$note"
         fi
         [ "$late" != "$truth" ] || return 0
         event='' last=$late
@@ -32,7 +32,7 @@ watch() {
 
 echo 'Two clients of one folder. A client sees its own changes at once, and those of the other one late.'
 echo
-row ms 'a does' backing 'a sees' 'b sees'
+row ms 'a does' backing 'a sees' 'b sees' ''
 began=$(milliseconds)
 watch nothing
 echo one >"$a/draft"

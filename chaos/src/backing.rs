@@ -172,7 +172,14 @@ impl Backing {
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name != "." && name != ".." {
-                listing.extend(self.find(directory, name)?.map(|(found, _)| (name.to_owned(), found)));
+                // A directory may be readable and not searchable.
+                let unseen = || Entry {
+                    file: FileId::found(directory, name.as_bytes()),
+                    kind: entry.file_type().as_raw_mode(),
+                };
+                let found =
+                    self.find(directory, name).map_or_else(|_| Some(unseen()), |found| Some(found?.0));
+                listing.extend(found.map(|found| (name.to_owned(), found)));
             }
         }
         Ok(listing)

@@ -131,7 +131,7 @@ impl Hunt {
             report(Event::Failed {
                 seed,
                 verdict: ending.verdict,
-                causes: recording.causes.len(),
+                causes: recording.causes().len(),
                 output: &tail(&kept),
             });
             let finding = self.examine(
@@ -156,7 +156,7 @@ impl Hunt {
         };
         let (began, shrunk) = (Instant::now(), folder.with_file_name("shrunk"));
         // An error of `None` ends the shrinking, and not the hunt.
-        let searched = shrink(failure.recording.all_causes(), |causes| {
+        let searched = shrink(failure.recording.causes(), |causes| {
             if !self.shrinks || began.elapsed() > SHRINK_TIME {
                 return Err(None);
             }
@@ -166,7 +166,7 @@ impl Hunt {
             remove(&shrunk)?;
             fs::rename(folder, &shrunk).at(&shrunk)?;
             (failure.recording, failure.folder) = (Recording::read(&shrunk.join(TRACE))?, shrunk.clone());
-            Ok(Some(failure.recording.all_causes()))
+            Ok(Some(failure.recording.causes()))
         });
         if let Err(Some(error)) = searched {
             return Err(error);
@@ -177,9 +177,9 @@ impl Hunt {
             replays_failed +=
                 usize::from(again(&recording, recording.plan.causes.clone())? != Verdict::Passed);
         }
-        let answers = recording.causes.into_iter().map(|(_, answer)| answer).collect();
+
         Ok(Finding {
-            answers,
+            answers: recording.answers(),
             is_smallest: searched.is_ok(),
             replays_failed,
             backing: folder.join(BACKING),

@@ -17,6 +17,7 @@ const TABLE: &str = "/proc/self/mountinfo";
 pub(crate) fn free_mountpoint(typed: &Path) -> Result<PathBuf> {
     let mountpoint = full(typed).at(typed)?;
     match Mounted::at(&mountpoint).at(TABLE)? {
+        None if over(&mountpoint)?.is_some() => Err(Error::at(typed, "it must not be in a chaos mount")),
         None => check_directory(&mountpoint).at(typed).map(|()| mountpoint),
         Some(mounted) if mounted.is_fuse(SUBTYPE) => {
             Err(Error::at(typed, "already mounted; `eggsctl chaos umount --mount` it first"))

@@ -1,6 +1,6 @@
 //! Reads a trace: how the run was made, the order of its requests, and its stale answers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
@@ -22,14 +22,14 @@ pub(crate) struct Recording {
     /// Client and knobs of each mount.
     pub mounts: Vec<(String, Knobs)>,
     pub schedule: Schedule,
-    /// The first answer of each cause, as the log has it, in their order.
-    pub causes: Vec<(Cause, String)>,
+    /// The last answer of each cause, which is nearest to a failure: its line, and what the log says of it.
+    causes: BTreeMap<Cause, (usize, String)>,
 }
 
 impl Recording {
     pub fn read(path: &Path) -> Result<Recording> {
         let mut lines = BufReader::new(File::open(path).at(path)?);
-        let (mut recording, mut seen, mut text) = (Recording::default(), BTreeSet::new(), Vec::new());
+        let (mut recording, mut text) = (Recording::default(), Vec::new());
         for number in 1.. {
             text.clear();
             if lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text).at(path)? == 0 {
@@ -51,10 +51,8 @@ impl Recording {
                 }
                 Line::Request(record) => {
                     for reason in &record.reasons {
-                        let first = reason.cause.filter(|cause| seen.insert(*cause));
-                        recording
-                            .causes
-                            .extend(first.map(|cause| (cause, format!("{}: {}", record.asked, reason.text))));
+                        let answer = (number, format!("{}: {}", record.asked, reason.text));
+                        recording.causes.extend(reason.cause.map(|cause| (cause, answer)));
                     }
                     if !record.woken {
                         recording.schedule.push(record.asked.clone(), record.time());
@@ -71,7 +69,13 @@ impl Recording {
         }
     }
 
-    pub fn all_causes(&self) -> BTreeSet<Cause> {
-        self.causes.iter().map(|(cause, _)| *cause).collect()
+    pub fn causes(&self) -> BTreeSet<Cause> {
+        self.causes.keys().copied().collect()
+    }
+
+    /// One stale or failed answer for each cause, in their order.
+    pub fn answers(&self) -> Vec<String> {
+        let in_order: BTreeSet<_> = self.causes.values().collect();
+        in_order.into_iter().map(|(_, answer)| answer.clone()).collect()
     }
 }

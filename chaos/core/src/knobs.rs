@@ -136,14 +136,15 @@ impl Knobs {
 
 impl fmt::Display for Knobs {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "preset {}, seed {}, meta-ttl {:?}", self.preset, self.seed, self.file_ttl)?;
+        let ms = |time: Duration| format!("{}ms", time.as_micros() as f64 / 1e3);
+        write!(out, "preset {}, seed {}, meta-ttl {}", self.preset, self.seed, ms(self.file_ttl))?;
         if self.directory_ttl != self.file_ttl {
-            write!(out, " (directories {:?})", self.directory_ttl)?;
+            write!(out, " (directories {})", ms(self.directory_ttl))?;
         }
-        write!(out, ", write-delay {:?}, rename-delay {:?}", self.write_delay, self.rename_delay)?;
+        write!(out, ", write-delay {}, rename-delay {}", ms(self.write_delay), ms(self.rename_delay))?;
         write!(out, ", drop-prob {}", self.drop_prob)?;
         if !self.latency.is_zero() {
-            write!(out, ", latency {:?}", self.latency)?;
+            write!(out, ", latency {}", ms(self.latency))?;
         }
         self.only.iter().try_for_each(|glob| write!(out, ", only {glob}"))?;
         self.faults.iter().try_for_each(|fault| write!(out, ", fail {fault}"))

@@ -86,7 +86,7 @@ impl Run {
                 );
                 if stale == 0 {
                     warn(
-                        "no answer was stale or failed. Does the command use the same files through CHAOS_MOUNT_1 and CHAOS_MOUNT_2?",
+                        "no answer was stale or failed: the command is careful, or it shares no files between its mounts",
                     );
                 }
                 Ok(())
@@ -122,7 +122,7 @@ fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
 
 fn print(context: &Context, finding: &Finding, command: &[OsString]) {
     let headline = match (finding.answers.is_empty(), finding.is_smallest) {
-        (true, _) => "it fails without any stale answer: the race is there on a disk too",
+        (true, _) => "it fails without any stale answer, so it can fail on a disk too",
         (false, true) => "it fails because of:",
         (false, false) => "it fails with these answers, not all of which may matter:",
     };
