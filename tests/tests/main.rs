@@ -5,6 +5,7 @@
 
 mod access;
 mod addresses;
+mod chaos;
 mod clocks;
 mod collect;
 mod compat;

@@ -1,0 +1,130 @@
+//! `eggsctl chaos`, with real mounts over a scratch folder.
+//!
+//! Where an answer must be stale, the delay is an hour, and `chaos settle` ends it. So no test depends on the speed of the machine.
+
+mod hunts;
+mod mounts;
+mod suites;
+mod views;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use eggs_tests::{Outcome, TOO_LONG, Watchdog, can_mount, program, run, scratch};
+use tempfile::TempDir;
+
+/// Knobs with which nothing becomes visible by itself.
+const LATE: &str = "--meta-ttl 1h --write-delay 1h --rename-delay 1h";
+
+/// A scratch folder with a `backing`. Commands run in it, and all that they have mounted there is removed with it.
+struct Scene {
+    folder: TempDir,
+    watchdogs: Vec<Watchdog>,
+}
+
+impl Scene {
+    /// `None` if this process cannot mount.
+    fn new() -> Option<Scene> {
+        let scene = can_mount().then(|| Scene { folder: scratch(), watchdogs: Vec::new() })?;
+        scene.directory("backing");
+        Some(scene)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().canonicalize().unwrap().join(name)
+    }
+
+    fn directory(&self, name: &str) -> PathBuf {
+        fs::create_dir_all(self.path(name)).unwrap();
+        self.path(name)
+    }
+
+    /// `eggsctl chaos` with words that are separated by blanks.
+    fn command(&self, words: &str) -> Command {
+        let mut command = program("eggsctl");
+        command.arg("chaos").args(words.split_whitespace());
+        self.prepare(&mut command);
+        command
+    }
+
+    /// Lets a command run here, without the knobs of whoever runs the tests.
+    fn prepare(&self, command: &mut Command) {
+        let variables = std::env::vars_os()
+            .map(|(name, _)| name)
+            .filter(|name| name.to_string_lossy().starts_with("CHAOS"));
+        variables.for_each(|name| _ = command.env_remove(name));
+        command
+            .env_remove("LOG_DIR")
+            .env_remove("MOUNT_BASE")
+            .env("TMPDIR", self.path(""))
+            .current_dir(self.path(""));
+    }
+
+    fn chaos(&self, words: &str) -> Outcome {
+        finish(&mut self.command(words))
+    }
+
+    /// Mounts the backing at `m/CLIENT`, with a log in `logs`.
+    fn mount(&mut self, client: &str, options: &str) -> PathBuf {
+        self.mount_from("backing", client, options).0
+    }
+
+    /// Returns the mountpoint, and the process that serves it.
+    fn mount_from(&mut self, backing: &str, client: &str, options: &str) -> (PathBuf, i32) {
+        let mountpoint = self.directory(&format!("m/{client}"));
+        let said = self
+            .chaos(&format!(
+                "mount {backing} m/{client} --client-id {client} --background --log-dir logs {options}"
+            ))
+            .ok()
+            .text();
+        self.watch(&mountpoint);
+        (mountpoint, server_in(&said).unwrap())
+    }
+
+    fn watch(&mut self, mountpoint: &Path) {
+        self.watchdogs.push(Watchdog::over(mountpoint));
+    }
+
+    fn log(&self, client: &str) -> String {
+        read(self.path(&format!("logs/{client}.log")))
+    }
+
+    /// Whether something is mounted anywhere in it.
+    fn has_mounts(&self) -> bool {
+        read("/proc/self/mountinfo").contains(self.path("").to_str().unwrap())
+    }
+}
+
+impl Drop for Scene {
+    fn drop(&mut self) {
+        let _ = self.command("umount --mount-base .").output();
+    }
+}
+
+fn finish(command: &mut Command) -> Outcome {
+    run(command, b"", TOO_LONG)
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))
+}
+
+/// The process that `mount` has named.
+fn server_in(said: &str) -> Option<i32> {
+    said.lines().next()?.split_once("by process ")?.1.parse().ok()
+}
+
+fn has(program: &str) -> bool {
+    let found = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
+    if !found {
+        println!("skipped: {program} is not installed");
+    }
+    found
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no '{part}' in:\n{text}");
+}

@@ -1,0 +1,218 @@
+//! Mounting and unmounting: refusals, the foreground, logs, the sweep, other users, and a cluster as the backing.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use eggs_tests::{OtherUser, Process, TOO_LONG, Up, binary, checkout, is_mounted, until};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{LATE, Scene, assert_has, finish, has, read, server_in};
+
+fn kill(server: i32) {
+    kill_process(Pid::from_raw(server).unwrap(), Signal::KILL).unwrap();
+}
+
+/// Also if it has not been reaped yet.
+fn has_ended(server: i32) -> bool {
+    fs::read_dir(format!("/proc/{server}/fd")).map_or(true, |mut open| open.next().is_none())
+}
+
+#[test]
+fn places_that_are_not_fit_are_refused() {
+    let Some(mut scene) = Scene::new() else { return };
+    for directory in ["empty", "full/x", "backing/inside"] {
+        scene.directory(directory);
+    }
+    fs::write(scene.path("file"), "kept").unwrap();
+    scene.mount("a", "--trace trace");
+    for (words, reason) in [
+        ("missing empty", "missing: no such file or directory"),
+        ("file empty", "file: not a directory"),
+        ("backing missing", "missing: no such file or directory"),
+        ("backing file", "file: not a directory"),
+        ("backing full", "not empty"),
+        ("backing m/a", "already mounted"),
+        ("backing m/a/inside", "must not be in a chaos mount"),
+        ("backing backing/inside", "inside each other"),
+        ("empty empty", "inside each other"),
+        ("backing empty --log-file empty/log", "must not be in a chaos mount"),
+        ("backing empty --trace m/a/trace", "must not be in a chaos mount"),
+        ("backing empty --trace other", "one trace"),
+        ("backing empty --log-dir file", "file"),
+        ("full empty --log-file full", "is a directory"),
+    ] {
+        scene.chaos(&format!("mount --background {words}")).refused(&[reason]);
+    }
+    assert!(!is_mounted(&scene.path("empty")) && read(scene.path("file")) == "kept");
+    for words in ["set empty", "settle empty", "umount --mount missing"] {
+        scene.chaos(words).refused(&[]);
+    }
+}
+
+#[test]
+fn bad_values_are_wrong_usage() {
+    let Some(scene) = Scene::new() else { return };
+    for (option, reason) in [
+        ("--meta-ttl -5", "a time from 0"),
+        ("--write-delay soon", "a time from 0"),
+        ("--drop-prob 1.5", "a chance from 0 to 1"),
+        ("--seed x", "a whole number"),
+        ("--client-id a/b", "without a slash"),
+        ("--preset afs", "nfs-nocto"),
+        ("--only [a", "unclosed"),
+        ("--fail read:*:ENOSPC:1", "read never fails with ENOSPC"),
+    ] {
+        assert_has(&scene.chaos(&format!("mount backing m {option}")).code(2).stderr, reason);
+    }
+    assert_has(
+        &finish(scene.command("mount backing m").env("CHAOSFS_DROP_PROB", "often")).code(2).stderr,
+        "a chance",
+    );
+    assert_has(&scene.chaos("umount").code(2).stderr, "--mount-base");
+}
+
+#[test]
+fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
+    let Some(scene) = Scene::new() else { return };
+    symlink(binary("eggsctl"), scene.path("chaosfs")).unwrap();
+    let chaosfs = |words: &str, variables: &[(&str, &str)]| {
+        let mut command = Command::new(scene.path("chaosfs"));
+        scene.prepare(&mut command);
+        finish(command.args(words.split(' ')).envs(variables.iter().copied())).code(0)
+    };
+    for mountpoint in ["m/1", "m/2", "m/deep/3"] {
+        scene.directory(mountpoint);
+    }
+    let first = chaosfs("mount backing m/1 --background", &[]);
+    assert_has(&first.text(), "as client,");
+    assert_has(&first.text(), "meta-ttl 1500ms, write-delay 800ms, rename-delay 1200ms, drop-prob 0");
+    first.says(&["warning", "no log"]);
+    assert_has(
+        &chaosfs("mount backing m/2 --background --log-file one.log", &[]).ok().text(),
+        "as client-2,",
+    );
+    let variables = [
+        ("CHAOSFS_META_TTL_MS", "1"),
+        ("CHAOSFS_WRITE_DELAY_MS", "2"),
+        ("CHAOSFS_RENAME_DELAY_MS", "3"),
+        ("CHAOSFS_DROP_PROB", "1.0"),
+        ("CHAOSFS_SEED", "5"),
+        ("CHAOSFS_CLIENT_ID", "six"),
+        ("LOG_DIR", "logs"),
+        ("MOUNT_BASE", "m"),
+    ];
+    let third = chaosfs("mount backing m/deep/3 --background --write-delay 20", &variables).ok().text();
+    assert_eq!(server_in(&third), server_in(&first.text()));
+    assert_has(&scene.log("six"), "seed 5, meta-ttl 1ms, write-delay 20ms, rename-delay 3ms, drop-prob 1");
+    assert_has(
+        &chaosfs("set m/deep/3 --meta-ttl 2s", &variables).text(),
+        "meta-ttl 2000ms, write-delay 20ms",
+    );
+
+    chaosfs("umount --mount m/1", &variables);
+    assert!(!is_mounted(&scene.path("m/1")) && is_mounted(&scene.path("m/2")));
+    chaosfs("umount", &variables);
+    assert!(!scene.has_mounts());
+    assert_has(&read(scene.path("one.log")), "client-2: unmounted");
+    until("the server has ended", TOO_LONG, || has_ended(server_in(&third).unwrap()).then_some(()));
+}
+
+#[test]
+fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
+    let Some(mut scene) = Scene::new() else { return };
+    let mountpoint = scene.directory("m");
+    for signal in [Some(Signal::INT), Some(Signal::TERM), Some(Signal::KILL), None] {
+        let mut mount = Process::spawn("mount", &mut scene.command("mount backing m --debug"));
+        let server = mount.wait_for("mounted", TOO_LONG, server_in);
+        scene.watch(&mountpoint);
+        assert!(!mountpoint.join("f").exists());
+        mount.wait_for("a log", TOO_LONG, |line| (line == "client: lookup f: ENOENT").then_some(()));
+        signal.map_or_else(|| kill(server), |signal| mount.signal(signal));
+        let code = mount.wait(TOO_LONG).code();
+        if signal == Some(Signal::KILL) {
+            until("it is unmounted", TOO_LONG, || (!is_mounted(&mountpoint)).then_some(()));
+        } else {
+            assert_eq!(
+                (code, is_mounted(&mountpoint)),
+                (Some(signal.is_none().into()), false),
+                "{}",
+                mount.said()
+            );
+        }
+    }
+}
+
+#[test]
+fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
+    let Some(mut scene) = Scene::new() else { return };
+    scene.directory("other");
+    let (dead, server) = scene.mount_from("other", "dead", "");
+    kill(server);
+    until("the server has died", TOO_LONG, || has_ended(server).then_some(()));
+    scene.chaos("mount other m/dead").refused(&["already mounted"]);
+    let busy = scene.mount("busy", "");
+    let open = File::create(busy.join("f")).unwrap();
+    let beside = scene.directory("m2");
+    scene.chaos("mount backing m2 --background --log-dir logs").ok();
+    let foreign = scene.directory("m/tmpfs");
+    finish(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&foreign)).ok();
+
+    let (swept, named) = (scene.chaos("umount --mount-base m"), scene.chaos("umount --mount m/tmpfs"));
+    let mounted = [&dead, &busy, &beside, &foreign].map(|mountpoint| is_mounted(mountpoint));
+    finish(Command::new("umount").arg(&foreign)).ok();
+    swept.ok();
+    named.refused(&["no chaos mount"]);
+    assert_eq!(mounted, [false, false, true, true]);
+    open.set_len(3).unwrap();
+    assert_eq!(read(scene.path("backing/f")).len(), 3);
+}
+
+#[test]
+fn mounts_that_start_at_once_get_one_server() {
+    let Some(scene) = Scene::new() else { return };
+    let mount = |name| {
+        scene.directory(name);
+        Process::spawn("mount", &mut scene.command(&format!("mount backing {name} --background")))
+    };
+    let servers = ["1", "2", "3", "4"].map(mount).map(|mount| mount.wait_for("mounted", TOO_LONG, server_in));
+    assert_eq!(servers, [servers[0]; 4]);
+}
+
+#[test]
+fn users_need_no_root() {
+    let Some(scene) = Scene::new().filter(|_| has("fusermount3")) else { return };
+    let Some(user) = OtherUser::new() else { return };
+    // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
+    let mut script = Command::new("unshare");
+    script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
+    scene.prepare(script.arg(checkout().join("tests/tests/chaos/user.sh")).arg(user.home()));
+    finish(&mut script).ok();
+}
+
+#[test]
+fn a_cluster_is_a_backing() {
+    let Some(mut scene) = Scene::new() else { return };
+    let up = Up::start(&scene.path("data"));
+    up.ctl().ok("mkdir /shared");
+    let options = format!("--cluster --shuckle {} {LATE}", up.address());
+    scene.directory("empty");
+    scene.chaos(&format!("mount /missing empty {options}")).refused(&["/missing", "no such file"]);
+    let [a, b] = ["a", "b"].map(|client| scene.mount_from("/shared", client, &options).0);
+    assert_eq!(
+        read("/proc/self/mountinfo").matches(scene.path("").to_str().unwrap()).count(),
+        2,
+        "the cluster's mount is private"
+    );
+
+    fs::create_dir(a.join("d")).unwrap();
+    fs::write(a.join("d/draft"), "one").unwrap();
+    fs::rename(a.join("d/draft"), a.join("d/f")).unwrap();
+    assert!(!b.join("d").exists());
+    scene.chaos("settle m/b").ok();
+    fs::write(a.join("d/f"), "two").unwrap();
+    assert_eq!([&a, &b].map(|mount| read(mount.join("d/f"))), ["two", "one"]);
+    scene.chaos("umount --mount-base m").ok();
+    assert_eq!(up.ctl().ok("cat /shared/d/f").text(), "two");
+    up.stop();
+}

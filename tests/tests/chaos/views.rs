@@ -1,0 +1,173 @@
+//! What clients see and get: late changes, injected errors, locks, and a backing that has what they did (CH-1).
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use eggs_tests::{Process, TOO_LONG, files_below, rng, rounds, seed, until};
+use rand::Rng as _;
+use rustix::io::Errno;
+use serde_json::Value;
+
+use super::{LATE, Scene, assert_has, read};
+
+fn names(directory: &Path) -> Vec<String> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+}
+
+fn errno<T>(result: io::Result<T>) -> Option<Errno> {
+    Errno::from_io_error(&result.err()?)
+}
+
+#[test]
+fn clients_see_each_other_late_and_the_trace_says_why() {
+    let Some(mut scene) = Scene::new() else { return };
+    for name in ["written", "moved", "removed"] {
+        fs::write(scene.path("backing").join(name), "former").unwrap();
+    }
+    let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --trace trace")));
+    let also_a = scene.directory("m/also-a");
+    scene.chaos(&format!("mount backing m/also-a --client-id a --background --log-dir logs {LATE}")).ok();
+    fs::write(a.join("written"), "new").unwrap();
+    fs::rename(a.join("moved"), a.join("there")).unwrap();
+    fs::remove_file(a.join("removed")).unwrap();
+    for current in [&a, &also_a] {
+        assert_eq!(
+            (names(current), read(current.join("written"))),
+            (vec!["there".into(), "written".into()], "new".into())
+        );
+    }
+    assert_eq!(names(&b), ["moved", "removed", "written"]);
+    assert_eq!(["written", "moved", "removed"].map(|name| read(b.join(name))), ["former"; 3]);
+    assert!(!b.join("there").exists());
+    assert_has(&scene.log("b"), "b: lookup there: ENOENT, but a made it ");
+
+    // The server decides, and the client that loses learns the truth. No write goes to a file that is gone.
+    assert_eq!(errno(File::create_new(b.join("there"))), Some(Errno::EXIST));
+    assert!(b.join("there").exists());
+    fs::write(b.join("removed"), "again").unwrap();
+    assert_eq!(read(scene.path("backing/removed")), "again");
+    scene.chaos("settle m/a").ok();
+    assert_eq!((names(&b), read(b.join("written"))), (names(&a), "new".into()));
+
+    let trace: Vec<Value> =
+        read(scene.path("trace")).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    for (op, path) in
+        [("list", "."), ("stat", "written"), ("read", "written"), ("lookup", "moved"), ("lookup", "there")]
+    {
+        let is_it = |line: &&Value| line["client"] == "b" && line["op"] == op && line["path"] == path;
+        assert!(trace.iter().find(is_it).unwrap()["reasons"][0]["text"].is_string(), "CH-3: {op} {path}");
+    }
+}
+
+#[test]
+fn only_what_is_named_is_late_slow_or_fails() {
+    let Some(mut scene) = Scene::new() else { return };
+    let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --only *.late")));
+    for name in ["f.late", "f"] {
+        fs::write(a.join(name), "").unwrap();
+    }
+    assert_eq!(names(&b), ["f"]);
+
+    scene.chaos("set m/a --preset none --fail mkdir:d*:ENOSPC:2 --fail rename:*:EIO:always:after").ok();
+    let made = ["d1", "e", "d2", "d3"].map(|name| errno(fs::create_dir(a.join(name))));
+    assert_eq!(made, [None, None, Some(Errno::NOSPC), None]);
+    assert_eq!(errno(fs::rename(a.join("f"), a.join("g"))), Some(Errno::IO));
+    assert_eq!(names(&a), ["d1", "d3", "e", "f.late", "g"]);
+    assert_has(&scene.log("a"), "a: rename f: EIO after its effect (--fail rename:*:EIO:always:after)");
+
+    scene.chaos("set m/a --preset none --latency 100 --drop-prob 1").ok();
+    let began = Instant::now();
+    assert_eq!(errno(fs::metadata(&a)), Some(Errno::IO));
+    assert!(began.elapsed() >= Duration::from_millis(100));
+}
+
+#[test]
+fn a_lock_is_waited_for_and_the_wait_can_be_ended() {
+    let Some(mut scene) = Scene::new() else { return };
+    let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--preset nfs --debug"));
+    let held = File::create(a.join("lock")).unwrap();
+    held.lock().unwrap();
+    assert!(File::open(b.join("lock")).unwrap().try_lock_shared().is_err());
+    let [mut killed, mut patient] = [1, 2].map(|waiting| {
+        let waiter = Process::spawn("flock", Command::new("flock").arg(b.join("lock")).arg("true"));
+        until("it waits", TOO_LONG, || {
+            (scene.log("b").matches("lock lock: waits").count() == waiting).then_some(())
+        });
+        waiter
+    });
+    killed.send_kill();
+    assert!(!killed.wait(TOO_LONG).success() && patient.is_running());
+    drop(held);
+    assert!(patient.wait(TOO_LONG).success());
+}
+
+#[test]
+fn a_removed_file_stays_until_it_is_closed() {
+    let Some(mut scene) = Scene::new() else { return };
+    let a = scene.mount("a", "--preset nfs");
+    let mut open = File::create(a.join("f")).unwrap();
+    fs::write(a.join("g"), "new").unwrap();
+    fs::rename(a.join("g"), a.join("f")).unwrap();
+    open.write_all(b"former").unwrap();
+    let silly = a.join(&names(&a)[0]);
+    assert_eq!((read(&silly), read(a.join("f"))), ("former".into(), "new".into()));
+    assert_eq!(errno(fs::remove_file(silly)), Some(Errno::BUSY));
+    drop(open);
+    // A child that another test starts may have the descriptor for a moment.
+    until("it is gone", TOO_LONG, || (names(&a) == ["f"]).then_some(()));
+}
+
+/// Two clients change names and bytes at random, and what succeeds is done again in a plain folder. Returns whether the backing is like
+/// that folder.
+fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
+    let (backing, twin, mut random) =
+        (scene.directory(name), scene.directory(&format!("{name}.twin")), rng(name));
+    let options = format!("--seed {} --meta-ttl 5 --write-delay 5 --rename-delay 5 {options}", seed());
+    let mounts = ["a", "b"].map(|client| scene.mount_from(name, &format!("{name}-{client}"), &options).0);
+    let mut open: Vec<[File; 2]> = Vec::new();
+    for step in 0..1000 {
+        let client = random.random_range(0..2);
+        // A client moves only to names of its own. With stale names, the kernel could take a move for one of a file onto itself.
+        let (from, to) =
+            (format!("f{}", random.random_range(0..6)), format!("t{client}{}", random.random_range(0..3)));
+        let (kind, offset) = (random.random_range(0..8), random.random_range(0..1000));
+        let mut created = Vec::new();
+        let mut change = |side: usize, top: &Path| {
+            let file = open.get(offset as usize % open.len().max(1)).map(|files| &files[side]);
+            match (kind, file) {
+                (0, _) => fs::rename(top.join(&from), top.join(&to)),
+                (1, _) => fs::remove_file(top.join(&from)),
+                (2, Some(file)) => file.set_len(offset),
+                (3..6, Some(file)) => file.write_all_at(&[step as u8; 100], offset),
+                _ => File::create_new(top.join(&from)).map(|file| created.push(file)),
+            }
+        };
+        if change(0, &mounts[client]).is_ok() && change(1, &twin).is_err() {
+            return false;
+        }
+        open.extend(<[File; 2]>::try_from(created));
+        open.drain(..open.len().saturating_sub(8));
+    }
+    let contents = |top: &Path| -> BTreeMap<PathBuf, Vec<u8>> {
+        files_below(top)
+            .iter()
+            .map(|path| (path.strip_prefix(top).unwrap().to_owned(), fs::read(path).unwrap()))
+            .collect()
+    };
+    !contents(&twin).is_empty() && contents(&backing) == contents(&twin)
+}
+
+#[test]
+fn the_backing_is_what_the_successful_changes_make_it() {
+    for round in 0..rounds(1) {
+        let Some(mut scene) = Scene::new() else { return };
+        assert!(is_like_its_twin(&mut scene, &format!("dropped{round}"), "--drop-prob 0.1"), "CH-1");
+        // The one exception shows that the check can fail.
+        assert!(!is_like_its_twin(&mut scene, "after", "--fail change:*:EIO:0.3:after"));
+    }
+}
