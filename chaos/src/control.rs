@@ -42,7 +42,7 @@ impl std::fmt::Debug for Source<'_> {
 }
 
 impl Source<'_> {
-    pub(crate) fn socket_name(&self) -> Result<String> {
+    fn socket_name(&self) -> Result<String> {
         Ok(socket::name(&match self {
             Source::Folder(path) => {
                 let metadata = open_root(path).at(path)?.metadata().at(path)?;

@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use crate::backing::open_root;
 use crate::error::{At as _, Error, Result};
 use crate::server::{LOG_LINES_MAX, Server};
-use crate::{LogPlace, MountOptions, Source, Stop, places, socket};
+use crate::{LogPlace, MountOptions, Stop, places, random_seed, socket};
 
 /// What a run leaves in its folder.
 pub(crate) const BACKING: &str = "backing";
@@ -75,7 +75,8 @@ impl Trial<'_> {
         let backing = folder.join(BACKING);
         fs::create_dir_all(&backing).at(&backing)?;
         self.plan.from.as_ref().map_or(Ok(()), |from| copy(from, &backing))?;
-        let name = Source::Folder(&backing).socket_name()?;
+        // Not by the inode of the backing: the next run may get the same one before this socket is closed.
+        let name = socket::name(&format!("run-{}-{}", std::process::id(), random_seed()));
         let (root, listener) = (open_root(&backing).at(&backing)?, socket::listen(&name).at(&name)?);
         let world = World::new(FORMER_BYTES_MAX, self.plan.causes.clone());
         let server = Server::start(root, name, listener, world, self.schedule.clone())?;
