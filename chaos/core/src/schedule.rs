@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{Asked, FileId, Op};
 
 /// A program may take this much longer for its next request than twice the recorded time. A busy machine needs that.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The requests of a trace that have not had their turn.
 #[derive(Debug, Clone, Default)]
@@ -89,6 +89,6 @@ mod tests {
         assert!(schedule.is_next(&lookup("a", "tmp456")) && !schedule.is_next(&lookup("a", "f")));
         schedule.advance();
         assert!(!schedule.expects(&lookup("a", "tmp123")) && schedule.is_next(&lookup("b", "f")));
-        assert_eq!((schedule.time().as_secs(), schedule.patience().as_secs()), (4, 8));
+        assert_eq!((schedule.time().as_secs(), schedule.patience().as_secs()), (4, 11));
     }
 }

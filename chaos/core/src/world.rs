@@ -175,7 +175,7 @@ impl World {
         }
         if early > 0 {
             self.remark(format!(
-                "the memory for former bytes is full: the {early} oldest changes are visible early"
+                "the memory for former bytes is full: the oldest changes ({early}) are visible early"
             ));
         }
     }
