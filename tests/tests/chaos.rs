@@ -14,6 +14,8 @@ use std::process::Command;
 use eggs_tests::{Outcome, TOO_LONG, Watchdog, can_mount, program, run, scratch};
 use tempfile::TempDir;
 
+use crate::mount::has;
+
 /// Knobs with which nothing becomes visible by itself.
 const LATE: &str = "--meta-ttl 1h --write-delay 1h --rename-delay 1h";
 
@@ -114,14 +116,6 @@ fn read(path: impl AsRef<Path>) -> String {
 /// The process that `mount` has named.
 fn server_in(said: &str) -> Option<i32> {
     said.lines().next()?.split_once("by process ")?.1.parse().ok()
-}
-
-fn has(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
-    if !found {
-        println!("skipped: {program} is not installed");
-    }
-    found
 }
 
 #[track_caller]

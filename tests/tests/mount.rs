@@ -36,7 +36,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 /// Whether a program is installed. If not, this says so.
-fn has(program: &str) -> bool {
+pub(crate) fn has(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
     if !found {
         eggs_testkit::skip(format_args!("{program} is not installed"));

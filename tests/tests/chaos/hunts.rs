@@ -91,30 +91,25 @@ fn a_failure_is_shrunk_kept_and_replayed() {
 
 #[test]
 fn a_replay_has_the_recorded_order_and_time() {
-    let Some(mut scene) = Scene::new() else { return };
+    let Some(mut scene) = Scene::new().filter(|_| has("perl")) else { return };
     let [a, b] =
         ["a", "b"].map(|client| scene.mount(client, "--trace trace --meta-ttl 0 --rename-delay 300"));
     fs::create_dir(b.join("lock")).unwrap();
     fs::create_dir(a.join("lock")).unwrap_err();
     fs::create_dir(b.join("late")).unwrap();
-    let looks = (1..)
-        .find(|_| {
-            a.join("late").exists() || {
-                std::thread::sleep(TOO_LONG / 2000);
-                false
-            }
-        })
-        .unwrap();
+    let mut looks = 0;
+    until("a sees it", TOO_LONG, || {
+        looks += 1;
+        a.join("late").exists().then_some(())
+    });
     scene.chaos("umount --mount-base m").ok();
     // Without the trace, a would win, and look far more often. Perl makes no calls but those that are written here.
     let script = r#"
         perl -e 'print "a loses\n" unless mkdir "$ARGV[0]/lock"; $n++ until -e "$ARGV[0]/late"; print $n + 1, " looks\n"' "$a" &
         perl -e 'select undef, undef, undef, 0.1; mkdir "$ARGV[0]/$_" for "lock", "late"' "$b"
         wait"#;
-    if has("perl") {
-        let said = with_script(&scene, "replay trace", script).code(0).text();
-        assert_eq!(said, format!("a loses\n{looks} looks\nthe command passed, in the order of the trace\n"));
-    }
+    let said = with_script(&scene, "replay trace", script).code(0).text();
+    assert_eq!(said, format!("a loses\n{looks} looks\nthe command passed, in the order of the trace\n"));
 }
 
 #[test]
