@@ -203,7 +203,7 @@ impl Backing {
             New::Directory => fs::mkdirat(&above, name, permissions)?,
             New::Symlink(target) => fs::symlinkat(target, &above, name)?,
             New::Node { device } => {
-                fs::mknodat(&above, name, FileType::from_raw_mode(mode), permissions, (*device).into())?
+                fs::mknodat(&above, name, FileType::from_raw_mode(mode), permissions, (*device).into())?;
             }
         }
         let (_, metadata) = open_name(&above, name)?;
@@ -234,7 +234,7 @@ impl Backing {
         let open = |path: &str, flags| fs::open(path, flags, Mode::empty()).map(File::from);
         self.by_path(file, |path| match open(path, open_flags(flags)) {
             Err(Errno::ACCESS) if flags.contains(OFlags::WRONLY) => {
-                open(path, open_flags(flags) - OFlags::RDWR | OFlags::WRONLY)
+                open(path, (open_flags(flags) - OFlags::RDWR) | OFlags::WRONLY)
             }
             opened => opened,
         })

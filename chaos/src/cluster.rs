@@ -1,6 +1,6 @@
 //! A cluster as the backing. Another process mounts it, and the mount is detached at once.
 //!
-//! Then only the descriptors of this process lead there. However this process ends, that mount stores what was written and ends too.
+//! Then only the descriptors of this process lead there. However this process ends, that mount ends too, and leaves nothing to sweep.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _};

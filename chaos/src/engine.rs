@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use eggs_chaos_core::{Asked, Call, Op, Record, Schedule};
+use eggs_chaos_core::{Asked, Call, Op, Reason, Record, Schedule};
 use rustix::io::Errno;
 
 use crate::error::errno_name;
@@ -240,13 +240,18 @@ impl Engine {
             Ok(_) => "ok".to_owned(),
             Err(errno) => errno_name(*errno),
         };
+        let mut reasons = filesystem.world.reasons();
+        if reasons.is_empty() && matches!(answer, Err(Errno::STALE)) {
+            let text = "ESTALE: the backing has changed since the kernel looked the path up".to_owned();
+            reasons.push(Reason { text, cause: None });
+        }
         let record = Record {
             time_us: now.as_micros() as u64,
             asked: asked(filesystem, request, &paths),
             to: paths.get(1).map(|to| to.to_string_lossy().into_owned()),
             answer: said,
             woken,
-            reasons: filesystem.world.reasons(),
+            reasons,
         };
         self.journal.request(request.caller.mount, record);
         answer

@@ -95,7 +95,7 @@ impl Journal {
                 ));
             }
             None => {
-                self.trace = Some((path.to_owned(), open(path, File::options().write(true).truncate(true))?))
+                self.trace = Some((path.to_owned(), open(path, File::options().write(true).truncate(true))?));
             }
         }
         Ok(true)

@@ -191,7 +191,8 @@ impl World {
         is_on
     }
 
-    fn remark(&mut self, text: String) {
+    /// Notes a reason that follows from another one, or from a limit, and so cannot be turned off.
+    pub fn remark(&mut self, text: String) {
         self.reasons.push(Reason { text, cause: None });
     }
 

@@ -98,7 +98,7 @@ impl Filesystem {
     /// Fails once, if a write has failed unnoticed.
     pub(super) fn earlier_error(&mut self, handle: u64) -> Result<()> {
         let Some(errno) = self.handle(handle)?.error.take() else { return Ok(()) };
-        self.world.reports_error(&errno_name(errno));
+        self.world.remark(format!("{}, which is the error of an earlier write", errno_name(errno)));
         Err(errno)
     }
 

@@ -156,7 +156,7 @@ impl Filesystem {
             .iter()
             .any(|((client, _), (directory, name))| (*client, (*directory, &**name)) == (call.client, place))
         {
-            self.world.refuses_silly();
+            self.world.remark("EBUSY: the file was removed, and is still open".to_owned());
             return Err(Errno::BUSY);
         }
         Ok(())

@@ -40,7 +40,7 @@ impl Reply {
         match (self, answer) {
             (Reply::Empty(reply), Answer::Done) => reply.ok(),
             (Reply::Entry(reply), Answer::Attributes(file, found)) => {
-                reply.entry(never, &attr(file, &found), Generation(0))
+                reply.entry(never, &attr(file, &found), Generation(0));
             }
             (Reply::Attr(reply), Answer::Attributes(file, found)) => reply.attr(never, &attr(file, &found)),
             (Reply::Create(reply), Answer::Created(file, found, handle)) => {
@@ -48,7 +48,7 @@ impl Reply {
             }
             (Reply::Open(reply), Answer::Opened(handle)) => reply.opened(FileHandle(handle), direct),
             (Reply::OpenDirectory(reply), Answer::Opened(handle)) => {
-                reply.opened(FileHandle(handle), FopenFlags::empty())
+                reply.opened(FileHandle(handle), FopenFlags::empty());
             }
             (Reply::Data(reply), Answer::Bytes(bytes)) => reply.data(&bytes),
             (Reply::Write(reply), Answer::Written(size)) => reply.written(size as u32),
@@ -85,7 +85,7 @@ impl Reply {
             }
             (Reply::Xattr(reply, 0), Answer::Bytes(bytes)) => reply.size(bytes.len() as u32),
             (Reply::Xattr(reply, room), Answer::Bytes(bytes)) if bytes.len() <= room as usize => {
-                reply.data(&bytes)
+                reply.data(&bytes);
             }
             (reply @ Reply::Xattr(..), _) => reply.fail(Errno::RANGE),
             (reply, _) => reply.fail(Errno::IO),

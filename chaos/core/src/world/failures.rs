@@ -76,11 +76,6 @@ impl World {
             && self.explain(call, "deferred", call.file.0, text)
     }
 
-    /// Notes that a close or fsync reports the error of an earlier write.
-    pub fn reports_error(&mut self, errno: &str) {
-        self.remark(format!("{errno}, which is the error of an earlier write"));
-    }
-
     /// Whether the call fails with `ESTALE`, because another client has removed `file`.
     pub fn is_stale(&mut self, call: &Call<'_>, file: FileId, reach: Reach) -> bool {
         let Some(&(by, at)) = self.removed.get(&file).filter(|(by, _)| *by != call.client) else {
@@ -125,10 +120,5 @@ impl World {
         let text = format!("the file is open, and stays as {name} until it is closed");
         let is_last = self.preset(call).is_nfs() && truth.is_regular() && truth.links == 1;
         (is_last && self.explain(call, "silly", file.0, text)).then_some(name)
-    }
-
-    /// Notes that the client may not remove or move a file that it keeps under such a name.
-    pub fn refuses_silly(&mut self) {
-        self.remark("EBUSY: the file was removed, and is still open".to_owned());
     }
 }

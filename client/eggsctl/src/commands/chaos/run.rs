@@ -102,7 +102,7 @@ impl Run {
 fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
     match event {
         Event::MirrorPassed => {
-            tell(context, format!("passes on a plain mirror; trying {} seeds: {}", hunt.seeds, hunt.knobs))
+            tell(context, format!("passes on a plain mirror; trying {} seeds: {}", hunt.seeds, hunt.knobs));
         }
         Event::Passed { seed } => {
             let passed = seed.wrapping_sub(hunt.knobs.seed) + 1;
