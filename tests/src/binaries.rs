@@ -29,7 +29,7 @@ pub fn old_programs(release: &str) -> Option<PathBuf> {
     };
     let folder = old.join(release).join("release");
     if let Some(missing) = PACKAGES.iter().find(|program| !folder.join(program).is_file()) {
-        println!("skipped: {} has no {missing}: cargo xtask old {release}", folder.display());
+        eggs_testkit::skip(format_args!("{} has no {missing}: cargo xtask old {release}", folder.display()));
         return None;
     }
     Some(folder)

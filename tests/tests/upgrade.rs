@@ -15,12 +15,15 @@ use std::time::{Duration, Instant};
 
 use eggs_client::Login;
 use eggs_proto::limits::SHARDS;
-use eggs_tests::{Hosts, Load, LoadOptions, Network, TOO_LONG, get, old_programs, runtime, seed, until};
+use eggs_tests::{
+    Hosts, Load, LoadOptions, Network, SlowDisk, TOO_LONG, get, old_programs, runtime, scratch, seed, until,
+};
 use tokio::runtime::Runtime;
 
 use self::old_clients::OldClients;
 
 const HOSTS: usize = 3;
+const DISK_BYTES: u64 = 8 << 30;
 /// Clients of today's library in this process, and those that run the earlier `eggsctl`.
 const CLIENTS: usize = 4;
 const OLD_CLIENTS: u64 = 2;
@@ -37,14 +40,17 @@ struct Upgrade {
     old_clients: OldClients,
 }
 
-/// Runs a test in the clients' part of a new network, with the folder of a release's programs.
-fn with_release(release: &str, test: impl FnOnce(&Arc<Network>, &Path) + Send) {
+/// Runs a test in the clients' part of a new network, with the folder of a release's programs and one for the hosts.
+fn with_release(release: &str, test: impl FnOnce(&Arc<Network>, &Path, &Path) + Send) {
     let Some(old) = old_programs(release) else { return };
     seed();
     let Some(network) = Network::new(HOSTS) else { return };
     let network = Arc::new(network);
+    // Releases report the free space of the machine's disk, which may be nearly full.
+    let folder = scratch();
+    let Some(_disk) = SlowDisk::mount(folder.path(), DISK_BYTES) else { return };
     // All clients begin in this thread, and stay in its network.
-    network.on_client(|| test(&network, &old));
+    network.on_client(|| test(&network, &old, folder.path()));
 }
 
 /// Stops a host in order, and starts it with other programs on the same data and ports. `None`: today's.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use eggs_client::CreateOptions;
 use eggs_proto::{Device, SpecialFile};
-use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, scratch, until_upgraded};
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, until_upgraded};
 
 use super::{HOSTS, Upgrade, closed, install, with_release};
 
@@ -19,9 +19,8 @@ fn start(folder: &Path, network: &Arc<Network>, old: &Path) -> Hosts {
 
 #[test]
 fn hosts_are_upgraded_one_by_one_under_load() {
-    with_release("0.1.0", |network, old| {
-        let folder = scratch();
-        let mut upgrade = Upgrade::begin(start(folder.path(), network, old), old, None);
+    with_release("0.1.0", |network, old, folder| {
+        let mut upgrade = Upgrade::begin(start(folder, network, old), old, None);
         upgrade.install(0, None);
         upgrade.install(1, None);
         upgrade.compare_replicas();
@@ -37,9 +36,8 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 
 #[test]
 fn a_host_goes_back_under_load() {
-    with_release("0.1.0", |network, old| {
-        let folder = scratch();
-        let mut upgrade = Upgrade::begin(start(folder.path(), network, old), old, None);
+    with_release("0.1.0", |network, old, folder| {
+        let mut upgrade = Upgrade::begin(start(folder, network, old), old, None);
         upgrade.install(1, None);
         upgrade.install(1, Some(old));
         upgrade.compare_replicas();
@@ -49,9 +47,9 @@ fn a_host_goes_back_under_load() {
 
 #[test]
 fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
-    with_release("0.1.0", |network, old| {
-        let (folder, runtime) = (scratch(), runtime());
-        let mut hosts = start(folder.path(), network, old);
+    with_release("0.1.0", |network, old, folder| {
+        let runtime = runtime();
+        let mut hosts = start(folder, network, old);
         let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
         (0..HOSTS).for_each(|host| install(&mut hosts, host, None));
         runtime.block_on(async { until_upgraded(&hosts.client().await).await });

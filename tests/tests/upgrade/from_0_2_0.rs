@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use eggs_client::Login;
 use eggs_daemon::VERSION;
-use eggs_tests::{Ctl, Hosts, HostsConfig, Network, scratch, write_private};
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, write_private};
 
 use super::{HOSTS, Upgrade, with_release};
 
@@ -31,9 +31,8 @@ fn found(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, Login) {
 
 #[test]
 fn hosts_are_upgraded_one_by_one_under_load() {
-    with_release("0.2.0", |network, old| {
-        let folder = scratch();
-        let (hosts, login) = found(folder.path(), network, old);
+    with_release("0.2.0", |network, old, folder| {
+        let (hosts, login) = found(folder, network, old);
         let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));
         old_ctl.ok("mkdir /site");
@@ -60,9 +59,8 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 
 #[test]
 fn a_host_goes_back_under_load() {
-    with_release("0.2.0", |network, old| {
-        let folder = scratch();
-        let (hosts, login) = found(folder.path(), network, old);
+    with_release("0.2.0", |network, old, folder| {
+        let (hosts, login) = found(folder, network, old);
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));
         upgrade.install(1, None);
         upgrade.install(1, Some(old));

@@ -1,31 +1,31 @@
 //! Hosts of 0.1.0 cannot encrypt. The others speak plain text to them, and only to them.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
-use eggs_tests::{Hosts, HostsConfig, Network, old_programs, scratch, seed};
+use eggs_tests::{Hosts, HostsConfig, Network};
 
 use super::{HOSTS, install};
 use crate::encrypted::{secret_of, store};
 
 #[test]
 fn hosts_of_0_1_0_go_on_in_plain_text() {
-    let Some(old) = old_programs("0.1.0") else { return };
-    seed();
-    let Some(network) = Network::new(HOSTS) else { return };
-    let network = Arc::new(network);
-    let folder = scratch();
-    let programs = Some(old.clone());
-    let config = HostsConfig { network: Some(Arc::clone(&network)), programs, ..HostsConfig::new(HOSTS) };
-    let mut hosts = Hosts::start(folder.path(), config);
+    super::with_release("0.1.0", go_on_in_plain_text);
+}
+
+fn go_on_in_plain_text(network: &Arc<Network>, old: &Path, folder: &Path) {
+    let programs = Some(old.to_owned());
+    let config = HostsConfig { network: Some(Arc::clone(network)), programs, ..HostsConfig::new(HOSTS) };
+    let mut hosts = Hosts::start(folder, config);
     let secret = secret_of(&hosts);
     install(&mut hosts, 0, None);
     install(&mut hosts, 1, None);
-    install(&mut hosts, 1, Some(&old));
+    install(&mut hosts, 1, Some(old));
     install(&mut hosts, 1, None);
 
     let tap = network.tap(&["mixed"]);
-    store(&network, &hosts, Some(&secret), "mixed");
+    store(network, &hosts, Some(&secret), "mixed");
     let seen = tap.finish().remove(0);
     let last = network.address(2);
     assert!(!seen.is_empty());
@@ -33,6 +33,6 @@ fn hosts_of_0_1_0_go_on_in_plain_text() {
 
     install(&mut hosts, 2, None);
     let tap = network.tap(&["upgraded"]);
-    store(&network, &hosts, Some(&secret), "upgraded");
+    store(network, &hosts, Some(&secret), "upgraded");
     assert_eq!(tap.finish(), [BTreeSet::new()]);
 }

@@ -14,10 +14,12 @@ const CLUSTER_TESTS: &str = "package(eggs-tests)";
 /// What a file can touch besides the crates that use it, by the beginning of its path. The first row that fits counts. Every other
 /// file of a crate can touch all tests of `tests/`.
 const REACH: &[(&str, &[&str])] = &[
+    ("chaos/", &["test(/^chaos::/)"]),
     ("crossdir/model/", &[]),
     ("deploy/embedded/", &[CLUSTER_TESTS]),
     ("deploy/", &["package(eggsctl)", "test(/^(daemons|starting)::/)"]),
     ("docs/", &["package(eggsctl)", "test(/^(reference|access::python)::/)"]),
+    ("mount/point/", &["test(/^(chaos|mounts?)::/)"]),
     ("mount/", &["test(/^mounts?::/)"]),
     ("simulation/", &[]),
     ("tests/compat/", &["package(eggs-proto)"]),
