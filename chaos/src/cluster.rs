@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use crate::backing::open_root;
 use crate::error::{At as _, Error, Result};
+use crate::places;
 use crate::socket::{PATIENCE, POLL};
 
 /// The process that has the mount.
@@ -23,9 +24,7 @@ pub(crate) struct PrivateMount {
 impl PrivateMount {
     /// Returns the top of the mount. `mount` makes the command for a mountpoint. That prints a line once it has mounted, or gives up.
     pub fn start(mount: &dyn Fn(&Path) -> Command) -> Result<(PrivateMount, File)> {
-        let temporary = std::env::temp_dir();
-        let mountpoint =
-            tempfile::Builder::new().prefix("eggs-chaos-cluster-").tempdir().at(&temporary)?.keep();
+        let mountpoint = places::new_directory(&std::env::temp_dir())?;
         let started = PrivateMount::start_at(mount(&mountpoint), &mountpoint);
         // Not with what is in it: if something is still mounted there, that is the cluster.
         let _ = std::fs::remove_dir(&mountpoint);
@@ -56,9 +55,8 @@ impl PrivateMount {
 
 /// Starts a process that may outlive this one. Its standard error goes to a file without a name, since a pipe would break.
 pub(crate) fn spawn_quietly(command: &mut Command) -> Result<(Child, File)> {
-    let temporary = std::env::temp_dir();
-    let said = tempfile::tempfile().at(&temporary)?;
-    command.current_dir("/").stdin(Stdio::null()).stderr(said.try_clone().at(&temporary)?);
+    let said = places::nameless_file()?;
+    command.current_dir("/").stdin(Stdio::null()).stderr(said.try_clone().at("a temporary file")?);
     Ok((command.spawn().at(command.get_program())?, said))
 }
 

@@ -2,7 +2,9 @@
 //!
 //! The kernel's table says what is mounted. No function here looks into a chaos mount, whose process may be dead.
 
+use std::fs::{DirBuilder, File};
 use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use eggs_mount_point::{Mounted, check_directory, full};
@@ -35,6 +37,23 @@ pub(crate) fn outside_mounts(typed: &Path, mountpoint: Option<&Path>) -> Result<
     let is_inside =
         mountpoint.is_some_and(|mountpoint| path.starts_with(mountpoint)) || over(&path)?.is_some();
     if is_inside { Err(Error::at(typed, "it must not be in a chaos mount")) } else { Ok(path) }
+}
+
+/// Makes a new directory in `above` that only this user can enter.
+pub(crate) fn new_directory(above: &Path) -> Result<PathBuf> {
+    let path = temporary_name(above);
+    DirBuilder::new().mode(0o700).create(&path).at(above).map(|()| path)
+}
+
+/// Makes a temporary file that has no name.
+pub(crate) fn nameless_file() -> Result<File> {
+    let path = temporary_name(&std::env::temp_dir());
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?;
+    std::fs::remove_file(&path).at(&path).map(|()| file)
+}
+
+fn temporary_name(above: &Path) -> PathBuf {
+    above.join(format!("eggs-chaos-{:08x}", crate::random_seed()))
 }
 
 /// The chaos mount that a full path is in.

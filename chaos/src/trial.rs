@@ -238,8 +238,7 @@ impl Workplace {
             ));
         }
         fs::create_dir_all(&above).at(&above)?;
-        let path = tempfile::Builder::new().prefix("eggs-chaos-").tempdir_in(&above).at(&above)?.keep();
-        Ok(Workplace { path, is_kept: false })
+        Ok(Workplace { path: places::new_directory(&above)?, is_kept: false })
     }
 }
 
