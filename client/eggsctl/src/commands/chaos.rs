@@ -64,7 +64,7 @@ impl Chaos {
 #[derive(Debug, Args)]
 struct Umount {
     /// A mountpoint; may be repeated
-    #[arg(long = "mount", value_name = "PATH")]
+    #[arg(long = "mount", value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
     /// Unmount all at or below this directory [default without --mount: $MOUNT_BASE]
     #[arg(long, value_name = "DIR")]
@@ -78,7 +78,7 @@ impl Umount {
             Some(base) => self.mountpoints.extend(eggs_chaos::mounts_below(&base).map_err(refused)?),
             None if self.mountpoints.is_empty() => {
                 return Err(Failure::Usage(
-                    "say what to unmount: --mount PATH, or --mount-base DIR".to_owned(),
+                    "say what to unmount: --mount MOUNTPOINT, or --mount-base DIR".to_owned(),
                 ));
             }
             None => {}
