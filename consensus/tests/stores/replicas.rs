@@ -166,6 +166,17 @@ async fn a_new_store_gets_a_snapshot_and_becomes_a_voter() {
     cluster.stop().await;
 }
 
+/// The store goes on running here, so the others have no reason for an election.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_prepares_to_stop_hands_over() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.lead_from(GROUP, 0).await;
+    cluster.store(0).handle().hand_over();
+    eventually("another store leads", async || cluster.leader_position(GROUP).await != 0).await;
+    assert_eq!(cluster.write(GROUP, 1, b"a").await, reply(b"a"));
+    cluster.stop().await;
+}
+
 /// Without the others nothing is committed, and no caller waits for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_decides_nothing() {
