@@ -20,14 +20,9 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// The folder with the programs of a release: `RELEASE/release` in `EGGS_OLD_DIR`, or else in `old` of the target directory. `None`,
-/// and a line that says so, if they are not there.
+/// The folder with the programs of a release, where `cargo xtask old` puts them. If they are not there, the test is skipped.
 pub fn old_programs(release: &str) -> Option<PathBuf> {
-    let old = match std::env::var_os("EGGS_OLD_DIR").filter(|folder| !folder.is_empty()) {
-        Some(folder) => checkout().join(folder),
-        None => profile_folder().with_file_name("old"),
-    };
-    let folder = old.join(release).join("release");
+    let folder = profile_folder().with_file_name("old").join(release).join("release");
     if let Some(missing) = PACKAGES.iter().find(|program| !folder.join(program).is_file()) {
         eggs_testkit::skip(format_args!("{} has no {missing}: cargo xtask old {release}", folder.display()));
         return None;

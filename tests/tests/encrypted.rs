@@ -1,6 +1,6 @@
 //! What passes between hosts is encrypted. `upgrade/plain_text.rs` has the exception: hosts of 0.1.0.
 //!
-//! Needs root and network namespaces; says so and passes where it has none.
+//! Needs root and network namespaces.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,6 +1,6 @@
 //! Three hosts with addresses of their own: killed, cut off, deaf and mute in turn, under a mixed load.
 //!
-//! Needs root and network namespaces; says so and passes where it has none. `EGGS_TEST_SECONDS` says how long the
+//! Needs root and network namespaces. `EGGS_TEST_SECONDS` says how long the
 //! faults go on (40 without it); the first round of them is always whole.
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Three hosts of a release are upgraded one by one, under a load of clients of both versions.
 //!
 //! Every test that needs the programs of a release (`cargo xtask old RELEASE`) is in this module, and no other test is. They also need
-//! root and network namespaces.
+//! root, network namespaces and a loop device. Each test has its release in its path, as in `0_2_0`.
 
 mod closed;
 mod from_0_1_0;

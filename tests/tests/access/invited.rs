@@ -1,6 +1,6 @@
 //! Hosts of a closed cluster: each is invited, and encrypts what it says to others.
 //!
-//! Needs root and network namespaces; says so and passes where it has none.
+//! Needs root and network namespaces.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -39,7 +39,10 @@ fn a_host_goes_back_under_load() {
     with_release("0.1.0", |network, old, folder| {
         let mut upgrade = Upgrade::begin(start(folder, network, old), old, None);
         upgrade.install(1, None);
+        upgrade.compare_replicas();
         upgrade.install(1, Some(old));
+        upgrade.compare_replicas();
+        upgrade.install(1, None);
         upgrade.compare_replicas();
         upgrade.finish();
     });
@@ -51,6 +54,7 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
         let runtime = runtime();
         let mut hosts = start(folder, network, old);
         let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
+        old_ctl.run_with(["put", "-", "/before"], b"of 0.1.0").ok();
         (0..HOSTS).for_each(|host| install(&mut hosts, host, None));
         runtime.block_on(async { until_upgraded(&hosts.client().await).await });
 
@@ -67,6 +71,7 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
         assert_eq!(old_ctl.ok("cat /new/pipe").text(), "");
         an_earlier_version_is_refused(&mut hosts, old);
         assert_eq!(ctl.ok("cat /new/from-old").text(), "still");
+        assert_eq!(ctl.ok("cat /before").text(), "of 0.1.0");
         closed::close_under_load(&hosts, network, &runtime);
         assert_ne!(old_ctl.run(["ls", "/", "--timeout", "2s"]).code, Some(0), "0.1.0 has no logins");
         (0..HOSTS).for_each(|host| hosts.stop_host(host));

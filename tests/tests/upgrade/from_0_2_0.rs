@@ -63,7 +63,10 @@ fn a_host_goes_back_under_load() {
         let (hosts, login) = found(folder, network, old);
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));
         upgrade.install(1, None);
+        upgrade.compare_replicas();
         upgrade.install(1, Some(old));
+        upgrade.compare_replicas();
+        upgrade.install(1, None);
         upgrade.compare_replicas();
         upgrade.finish();
     });
