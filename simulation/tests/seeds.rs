@@ -89,7 +89,8 @@ fn every_planted_bug_is_caught() {
         let mut seeds = std::iter::once(bug.seed()).chain((1..=SEEDS).filter(|&seed| seed != bug.seed()));
         let failure = seeds.find_map(|seed| run(seed, &options).err());
         let failure = failure.unwrap_or_else(|| panic!("{bug} is not caught by seeds 1 to {SEEDS}"));
-        let moved = if failure.seed == bug.seed() { "" } else { " (record it in src/bug.rs)" };
-        println!("{bug}: caught by seed {}{moved}: {}", failure.seed, failure.wrong[0]);
+        if failure.seed != bug.seed() {
+            println!("{bug} is now caught by seed {}: record that in src/bug.rs", failure.seed);
+        }
     });
 }

@@ -72,7 +72,8 @@ impl Ci {
                 Step::Upgrade => {
                     steps.step("old", || self.build_releases(began, &mut missing));
                     let name = if missing.is_empty() { "upgrade" } else { "upgrade (INCOMPLETE)" };
-                    steps.step(name, || test::upgrades(missing.is_empty()));
+                    let without: Vec<_> = missing.iter().map(|(release, _)| release.as_str()).collect();
+                    steps.step(name, || test::upgrades(&without));
                 }
             }
         }

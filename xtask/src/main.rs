@@ -1,7 +1,7 @@
-//! What developers run daily: `cargo xtask ci | test | sim | dev | bench | docs | proto | old`.
+//! What developers run daily: `cargo xtask ci | test | sim | dev | bench | docs | api | proto | old`.
 //!
 //! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
-//! checks by itself (`layers`, `features`, `docs`, `package`), `dev`, `proto`, `old`, and `programs`: those behind `sim`
+//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `dev`, `proto`, `old`, and `programs`: those behind `sim`
 //! (simulation/) and `bench` (xtask/bench/).
 
 mod api;

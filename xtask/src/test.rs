@@ -18,14 +18,12 @@ use crate::steps::{Steps, cargo, cargo_has, root, run};
 const UPGRADES: &str = "package(eggs-tests) & test(/^upgrade::/)";
 /// Where `tests/` finds the programs.
 const BIN_DIR: &str = "EGGS_BIN_DIR";
-/// With it, a skip is a failure (tests/kit).
-const CI: &str = "EGGS_CI";
 /// As `DISK_BYTES` of tests/src/command.rs, for block services that run inside a test's process.
 const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 
 #[derive(Debug, Default, Args)]
 pub struct Test {
-    /// Only the quick tests of what has changed since COMMIT [default: what is not in the upstream branch]
+    /// Only the tests of what has changed since COMMIT [default: what is not in the upstream branch]
     #[arg(long, value_name = "COMMIT")]
     changed: Option<Option<String>>,
     /// Only the rolling upgrades from the releases, whose programs are built once
@@ -37,7 +35,7 @@ impl Test {
     pub fn run(&self) -> Result<()> {
         if self.upgrade {
             old::releases()?.iter().try_for_each(Release::build)?;
-            return upgrades(true);
+            return upgrades(&[]);
         }
         match &self.changed {
             Some(since) => changes(since.as_deref()),
@@ -72,25 +70,27 @@ fn everything() -> Result<()> {
 }
 
 fn changes(since: Option<&str>) -> Result<()> {
-    let Some(filter) = changed::filter(since)? else {
+    let Some(filter) = changed::filter(since, &slow()?)? else {
         eprintln!("no test depends on what has changed");
         return Ok(());
     };
-    eprintln!("==> {filter}");
-    let mut tests = nextest(&format!("({filter}) and not ({})", slow()?))?;
+    let mut tests = nextest(&format!("({filter}) and not ({UPGRADES})"))?;
     tests.arg("--no-tests=warn");
     build()?;
     let mut summary = String::new();
     let outcome = execute(tests, &mut summary);
-    eprintln!("{summary}not run: the slow tests, which `cargo xtask test` runs, and the rolling upgrades");
+    eprintln!(
+        "{summary}not run: the slow tests of other crates and modules, which `cargo xtask test` runs, and the rolling upgrades"
+    );
     outcome
 }
 
-/// Runs the rolling upgrades. If the programs of a release are missing, as `has_programs` says, its tests may skip even in CI.
-pub fn upgrades(has_programs: bool) -> Result<()> {
-    let mut tests = nextest(UPGRADES)?;
-    if !has_programs {
-        tests.env_remove(CI);
+/// Runs the rolling upgrades, except those from the releases in `without`. Their tests have the release in their names.
+pub fn upgrades(without: &[&str]) -> Result<()> {
+    let without: String = without.iter().flat_map(|release| [" - test(", release, ")"]).collect();
+    let mut tests = nextest(&format!("({UPGRADES}){}", without.replace('.', "_")))?;
+    if !without.is_empty() {
+        tests.arg("--no-tests=warn");
     }
     build()?;
     let mut summary = String::new();
@@ -103,7 +103,7 @@ pub fn upgrades(has_programs: bool) -> Result<()> {
 fn slow() -> Result<String> {
     let settings = std::fs::read_to_string(root().join(".config/nextest.toml"))?;
     let filters = settings.lines().filter_map(|line| line.strip_prefix("filter = '")?.strip_suffix('\''));
-    Ok(filters.chain([UPGRADES]).collect::<Vec<_>>().join(" | "))
+    Ok(filters.collect::<Vec<_>>().join(" | "))
 }
 
 fn nextest(filter: &str) -> Result<Command> {

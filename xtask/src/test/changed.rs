@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::steps::{git, root};
 
@@ -18,7 +18,7 @@ const REACH: &[(&str, &[&str])] = &[
     ("crossdir/model/", &[]),
     ("deploy/embedded/", &[CLUSTER_TESTS]),
     ("deploy/", &["package(eggsctl)", "test(/^(daemons|starting)::/)"]),
-    ("docs/", &["package(eggsctl)", "test(/^(reference|access::python)::/)"]),
+    ("docs/", &["package(eggsctl)", "test(/^(reference|chaos)::/)"]),
     ("mount/point/", &["test(/^(chaos|mounts?)::/)"]),
     ("mount/", &["test(/^mounts?::/)"]),
     ("simulation/", &[]),
@@ -27,43 +27,56 @@ const REACH: &[(&str, &[&str])] = &[
 ];
 
 /// The filter for what differs from `since`, or from the upstream branch. `None` if no test depends on that.
-pub fn filter(since: Option<&str>) -> Result<Option<String>> {
-    let since = match since {
-        Some(since) => since.to_owned(),
-        None => git(&["merge-base", "HEAD", "@{upstream}"]).unwrap_or_else(|_| "HEAD".to_owned()),
-    };
+///
+/// It has all tests of a changed crate or test module. Of the tests further away, it leaves out those of the filter `slow`.
+pub fn filter(since: Option<&str>, slow: &str) -> Result<Option<String>> {
+    let upstream = || git(&["merge-base", "HEAD", "@{upstream}"]).unwrap_or_else(|_| "HEAD".to_owned());
+    let since = since.map_or_else(upstream, str::to_owned);
     let changed = git(&["diff", "--name-only", "--no-renames", "-z", "--end-of-options", &since, "--"])?;
     let new = git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
-    let files = changed.split('\0').chain(new.split('\0')).filter(|file| !file.is_empty());
-    let filters: BTreeSet<String> = files.flat_map(touched).collect();
+    let files: Vec<_> = changed.split('\0').chain(new.split('\0')).filter(|file| !file.is_empty()).collect();
+    ensure!(
+        !files.is_empty(),
+        "nothing differs from {since}: name an earlier commit, as in --changed HEAD~1"
+    );
+    eprintln!("==> files that differ from {since}: {}", files.len());
+    let mut filters: BTreeSet<String> = files.iter().copied().filter_map(own_tests).collect();
+    let further: BTreeSet<String> = files.iter().copied().flat_map(further_tests).collect();
+    if !further.is_empty() {
+        filters.insert(format!("(({}) - ({slow}))", Vec::from_iter(further).join(" | ")));
+    }
     Ok((!filters.is_empty()).then(|| Vec::from_iter(filters).join(" | ")))
 }
 
-fn touched(file: &str) -> Vec<String> {
-    if ["Cargo.toml", "Cargo.lock"].contains(&file)
-        || file.starts_with(".cargo/")
-        || file.starts_with(".config/")
-    {
+/// The module of `tests/tests` that a file belongs to.
+fn module_of(file: &str) -> Option<&str> {
+    file.strip_prefix("tests/tests/")?.split(['/', '.']).next().filter(|module| *module != "main")
+}
+
+fn own_tests(file: &str) -> Option<String> {
+    if let Some(module) = module_of(file) {
+        return Some(format!("({CLUSTER_TESTS} & test(/^{module}::/))"));
+    }
+    let (name, _) = package_of(Path::new(file))?;
+    (name != "eggs-tests").then(|| format!("package(={name})"))
+}
+
+fn further_tests(file: &str) -> Vec<String> {
+    if ["Cargo.", ".cargo/", ".config/"].iter().any(|beginning| file.starts_with(beginning)) {
         return vec!["all()".to_owned()];
     }
-    if let Some(below) = file.strip_prefix("tests/tests/").filter(|below| *below != "main.rs") {
-        let module = below.split(['/', '.']).next().unwrap_or(below);
-        return vec![format!("({CLUSTER_TESTS} & test(/^{module}::/))")];
-    }
     let package = package_of(Path::new(file));
-    if let Some((name, _)) = package.as_ref().filter(|(_, within)| within.starts_with("tests")) {
-        return vec![format!("package(={name})")];
+    let is_test = |(name, within): &(String, &Path)| name != "eggs-tests" && within.starts_with("tests");
+    if module_of(file).is_some() || package.as_ref().is_some_and(is_test) {
+        return Vec::new();
     }
     let more: &[&str] = match REACH.iter().find(|(beginning, _)| file.starts_with(beginning)) {
         Some((_, more)) => more,
         None if package.is_some() => &[CLUSTER_TESTS],
         None => &[],
     };
-    package
-        .map(|(name, _)| format!("rdeps(={name})"))
-        .into_iter()
-        .chain(more.iter().map(|&filter| filter.to_owned()))
-        .collect()
+    let users = package.map(|(name, _)| format!("rdeps(={name})"));
+    users.into_iter().chain(more.iter().map(|&filter| filter.to_owned())).collect()
 }
 
 /// The name of the crate that a file belongs to, and its path in there.
@@ -81,17 +94,18 @@ mod tests {
 
     #[test]
     fn a_file_touches_its_crate_and_the_programs_with_it() {
-        for (file, filter) in [
-            ("Cargo.lock", "all()"),
-            ("CHANGELOG.md", ""),
-            ("shard/core/src/gone.rs", "rdeps(=eggs-shard-core) | package(eggs-tests)"),
-            ("shard/core/tests/shard/main.rs", "package(=eggs-shard-core)"),
-            ("simulation/src/lib.rs", "rdeps(=eggs-simulation)"),
-            ("mount/src/lib.rs", "rdeps(=eggs-mount) | test(/^mounts?::/)"),
-            ("tests/tests/mount/kills.rs", "(package(eggs-tests) & test(/^mount::/))"),
-            ("tests/tests/main.rs", "package(=eggs-tests)"),
+        for (file, own, further) in [
+            ("Cargo.lock", "", "all()"),
+            ("CHANGELOG.md", "", ""),
+            ("shard/src/gone.rs", "package(=eggs-shard)", "rdeps(=eggs-shard) | package(eggs-tests)"),
+            ("shard/core/tests/shard/main.rs", "package(=eggs-shard-core)", ""),
+            ("simulation/src/lib.rs", "package(=eggs-simulation)", "rdeps(=eggs-simulation)"),
+            ("mount/src/lib.rs", "package(=eggs-mount)", "rdeps(=eggs-mount) | test(/^mounts?::/)"),
+            ("tests/tests/mount/kills.rs", "(package(eggs-tests) & test(/^mount::/))", ""),
+            ("tests/tests/main.rs", "", "rdeps(=eggs-tests) | package(eggs-tests)"),
         ] {
-            assert_eq!(touched(file).join(" | "), filter, "{file}");
+            assert_eq!(own_tests(file).unwrap_or_default(), own, "{file}");
+            assert_eq!(further_tests(file).join(" | "), further, "{file}");
         }
     }
 
