@@ -98,9 +98,7 @@ impl Filesystem {
                 self.rename(call, name, (*to, new_name), *flags).map(done)
             }
             What::List { handle, offset } => self.list(call, *handle, *offset),
-            What::Stat { .. } => {
-                Ok(Answer::Attributes(file, self.world.stat(call, self.backing.stat(file)?)))
-            }
+            What::Stat { .. } => self.stat(call, caller),
             What::SetAttr { handle, wanted } => self.set_attributes(call, *handle, wanted),
             What::Access(access) => self
                 .backing

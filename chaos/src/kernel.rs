@@ -37,16 +37,17 @@ pub(crate) struct Kernel {
     pub engine: Arc<Shared>,
     pub mount: MountId,
     pub client: ClientId,
+    pub allow_other: bool,
 }
 
 impl Kernel {
     /// Mounts. The session answers once it is run, on one thread, so that requests stay in their order.
-    pub fn mount(self, source: &str, mountpoint: &Path, allow_other: bool) -> io::Result<Session<Kernel>> {
+    pub fn mount(self, source: &str, mountpoint: &Path) -> io::Result<Session<Kernel>> {
         let mut config = fuser::Config::default();
         config.mount_options =
             vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={SUBTYPE}"))];
         // With one user, the backing checks the rights.
-        if allow_other {
+        if self.allow_other {
             config.mount_options.push(MountOption::DefaultPermissions);
             config.acl = SessionACL::All;
         }
@@ -58,7 +59,12 @@ impl Kernel {
     }
 
     fn ask_with(&self, header: &Header, file: INodeNo, what: What, bytes: &[u8], reply: Reply) {
-        let caller = Caller { mount: self.mount, client: self.client, pid: header.pid() };
+        let caller = Caller {
+            mount: self.mount,
+            client: self.client,
+            pid: header.pid(),
+            allow_other: self.allow_other,
+        };
         self.engine.submit(Request { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
     }
 

@@ -18,6 +18,8 @@ pub(crate) struct Caller {
     pub client: ClientId,
     /// The thread.
     pub pid: u32,
+    /// Whether other users may use the mount. Then the kernel checks their rights, and not the backing.
+    pub allow_other: bool,
 }
 
 #[derive(Debug)]

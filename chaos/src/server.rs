@@ -168,8 +168,9 @@ impl Server {
         let log = Log::open(options.log.as_ref(), &name, terminal, options.debug)?;
         let (mount, client) = (MountId(mounts.made), self.join(&name, knobs, options.trace.as_deref())?);
         mounts.made += 1;
-        let kernel = Kernel { engine: Arc::clone(&self.engine), mount, client };
-        let session = kernel.mount(&self.name, mountpoint, options.allow_other).at(mountpoint)?;
+        let kernel =
+            Kernel { engine: Arc::clone(&self.engine), mount, client, allow_other: options.allow_other };
+        let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted =
             places::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
         let mut engine = self.engine();

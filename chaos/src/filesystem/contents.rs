@@ -14,6 +14,16 @@ use crate::error::errno_name;
 use crate::request::{Answer, Caller, Wanted, writes};
 
 impl Filesystem {
+    pub(super) fn stat(&mut self, call: &Call<'_>, caller: Caller) -> Result<Answer> {
+        let truth = self.backing.stat(call.file)?;
+        let mut seen = self.world.stat(call, truth);
+        // The kernel checks rights against this answer, and a former owner must not keep them.
+        if caller.allow_other {
+            (seen.mode, seen.uid, seen.gid) = (truth.mode, truth.uid, truth.gid);
+        }
+        Ok(Answer::Attributes(call.file, seen))
+    }
+
     pub(super) fn open(&mut self, call: &Call<'_>, caller: Caller, flags: OFlags) -> Result<u64> {
         let opened = self.backing.open(call.file, flags)?;
         self.world.opened(call, &self.backing.stat(call.file)?);

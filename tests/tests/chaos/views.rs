@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -62,6 +62,18 @@ fn clients_see_each_other_late_and_the_trace_says_why() {
         let is_it = |line: &&Value| line["client"] == "b" && line["op"] == op && line["path"] == path;
         assert!(trace.iter().find(is_it).unwrap()["reasons"][0]["text"].is_string(), "CH-3: {op} {path}");
     }
+}
+
+#[test]
+fn with_other_users_modes_and_owners_are_never_stale() {
+    let Some(mut scene) = Scene::new().filter(|_| rustix::process::geteuid().is_root()) else { return };
+    fs::write(scene.path("backing/f"), "former").unwrap();
+    let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --allow-other")).join("f"));
+    fs::write(&a, "new").unwrap();
+    chown(&a, Some(7), Some(8)).unwrap();
+    fs::set_permissions(&a, fs::Permissions::from_mode(0o400)).unwrap();
+    let seen = fs::metadata(b).unwrap();
+    assert_eq!((seen.len(), seen.mode() & 0o7777, seen.uid(), seen.gid()), (6, 0o400, 7, 8));
 }
 
 #[test]
