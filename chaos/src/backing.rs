@@ -29,6 +29,7 @@ const UNNAMED_FOR: Duration = Duration::from_secs(5);
 const DEPTH_MAX: usize = 10_000;
 
 const SET_GID: u32 = 0o2000;
+const SET_ID: u32 = 0o6000;
 
 #[derive(Debug)]
 struct Node {
@@ -194,7 +195,9 @@ impl Backing {
         mode: u32,
         owner: (u32, u32),
     ) -> Result<Option<File>> {
-        let (above, permissions, mut opened) = (self.descriptor(directory)?, Mode::from_raw_mode(mode), None);
+        // The file gets its set-id bits only once it belongs to the caller.
+        let permissions = Mode::from_raw_mode(mode & !SET_ID);
+        let (above, mut opened) = (self.descriptor(directory)?, None);
         match new {
             New::File(flags) => {
                 let flags = open_flags(*flags) | OFlags::CREATE | OFlags::EXCL;
@@ -217,8 +220,11 @@ impl Backing {
             let inherits_group = self.stat(directory)?.mode & SET_GID != 0;
             (wanted.uid, wanted.gid) = (Some(owner.0), Some(owner.1).filter(|_| !inherits_group));
         }
-        if !metadata.is_symlink() && (wanted.uid.is_some() || metadata.mode() & 0o777 != mode & 0o777) {
-            wanted.mode = Some(metadata.mode() & 0o7000 | mode & 0o777);
+        // `set` changes no mode after a chown that has failed.
+        let set_id = if wanted.uid.is_some() || metadata.uid() == owner.0 { mode & SET_ID } else { 0 };
+        let mode = metadata.mode() & 0o7000 | set_id | mode & 0o777;
+        if !metadata.is_symlink() && (wanted.uid.is_some() || metadata.mode() & 0o7777 != mode) {
+            wanted.mode = Some(mode);
         }
         // The name is made, so the call has succeeded (CH-1), also on a backing that has no modes or owners.
         let _ = self.set(file, &wanted);
@@ -410,5 +416,19 @@ mod tests {
             backing.trim(Duration::ZERO, None);
         }
         assert_eq!(backing.nodes.values().filter(|node| node.descriptor.is_some()).count(), CACHED_MAX + 1);
+    }
+
+    #[test]
+    fn a_new_file_is_set_id_only_if_it_belongs_to_its_maker() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
+        // Only root can give a file away.
+        for uid in [geteuid().as_raw(), 54_321] {
+            let (name, owner) = (uid.to_string(), (uid, rustix::process::getegid().as_raw()));
+            let place = (FileId::ROOT, OsStr::new(&name));
+            backing.make(ClientId(0), place, &New::File(OFlags::RDWR), 0o4755, owner).unwrap();
+            let made = folder.path().join(name).metadata().unwrap();
+            assert_eq!(made.mode() & 0o7777, if made.uid() == uid { 0o4755 } else { 0o755 });
+        }
     }
 }
