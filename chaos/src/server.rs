@@ -265,6 +265,9 @@ impl Server {
             Ok(None) => return Ok(()),
             Err(error) => return wire.send(&refused(Error::at("the server is of another version", error))),
         };
+        if !wire.shares_mounts() {
+            return wire.send(&Response::Refused("the server is in another mount namespace".to_owned()));
+        }
         match order {
             Order::Settle => wire.send(&self.settle().map_or_else(refused, |()| Response::Done)),
             Order::Set { mountpoint, settings } => {

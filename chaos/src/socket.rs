@@ -1,7 +1,7 @@
 //! The socket of a server, and the messages on it: one line of JSON each.
 //!
 //! Its name is abstract, so a killed server leaves nothing behind, and of two that start at once only one gets it. Such a name has no
-//! permissions: both ends check that the other one is of the same user.
+//! permissions: both ends check that the other one is of the same user, and the server that its peer is in its mount namespace.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
@@ -54,8 +54,11 @@ pub(crate) enum Response {
 /// The name of the socket for a backing. The table of mounts shows it as the source of each mount.
 pub(crate) fn name(backing: &str) -> String {
     // A server can mount only in its own namespace.
-    let namespace = std::fs::metadata("/proc/self/ns/mnt").map_or(0, |namespace| namespace.ino());
-    format!("chaos-{}-{namespace:x}-{backing}", geteuid().as_raw())
+    format!("chaos-{}-{:x}-{backing}", geteuid().as_raw(), mount_namespace("self").unwrap_or(0))
+}
+
+fn mount_namespace(process: &str) -> Option<u64> {
+    std::fs::metadata(format!("/proc/{process}/ns/mnt")).ok().map(|namespace| namespace.ino())
 }
 
 pub(crate) fn listen(name: &str) -> io::Result<UnixListener> {
@@ -85,6 +88,13 @@ impl Wire {
         stream.set_read_timeout(Some(POLL))?;
         stream.set_write_timeout(Some(PATIENCE))?;
         Ok(Wire { stream: BufReader::new(stream), line: Vec::new() })
+    }
+
+    /// Whether the other end is known to be in the mount namespace of this process, so that paths mean the same to both.
+    pub fn shares_mounts(&self) -> bool {
+        socket_peercred(self.stream.get_ref()).is_ok_and(|peer| {
+            mount_namespace(&peer.pid.as_raw_nonzero().to_string()) == mount_namespace("self")
+        })
     }
 
     pub fn send(&mut self, message: &impl Serialize) -> io::Result<()> {

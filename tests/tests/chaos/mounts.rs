@@ -180,6 +180,15 @@ fn mounts_that_start_at_once_get_one_server() {
 }
 
 #[test]
+fn orders_from_another_mount_namespace_are_refused() {
+    let Some(mut scene) = Scene::new().filter(|_| rustix::process::geteuid().is_root()) else { return };
+    scene.mount("a", "");
+    let mut settle = Command::new("unshare");
+    scene.prepare(settle.arg("--mount").arg(binary("eggsctl")).args(["chaos", "settle", "m/a"]));
+    finish(&mut settle).refused(&["another mount namespace"]);
+}
+
+#[test]
 fn users_need_no_root() {
     let Some(scene) = Scene::new().filter(|_| has("fusermount3")) else { return };
     let Some(user) = OtherUser::new() else { return };
