@@ -39,14 +39,18 @@ fn places_that_are_not_fit_are_refused() {
         ("backing empty --log-file empty/log", "must not be in a chaos mount"),
         ("backing empty --trace m/a/trace", "must not be in a chaos mount"),
         ("backing empty --trace other", "one trace"),
-        ("backing empty --log-dir file", "file"),
+        ("backing empty --log-dir file", "file: file exists"),
         ("full empty --log-file full", "is a directory"),
     ] {
         scene.chaos(&format!("mount --background {words}")).refused(&[reason]);
     }
     assert!(!is_mounted(&scene.path("empty")) && read(scene.path("file")) == "kept");
-    for words in ["set empty", "settle empty", "umount --mount missing"] {
-        scene.chaos(words).refused(&[]);
+    for (words, reason) in [
+        ("set empty", "empty: it is in no chaos mount"),
+        ("settle empty", "empty: it is in no chaos mount"),
+        ("umount --mount missing", "missing: no such file or directory"),
+    ] {
+        scene.chaos(words).refused(&[reason]);
     }
 }
 
