@@ -92,24 +92,33 @@ fn a_failure_is_shrunk_kept_and_replayed() {
 #[test]
 fn a_replay_has_the_recorded_order_and_time() {
     let Some(mut scene) = Scene::new().filter(|_| has("perl")) else { return };
-    let [a, b] =
-        ["a", "b"].map(|client| scene.mount(client, "--trace trace --meta-ttl 0 --rename-delay 300"));
+    let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--trace trace --meta-ttl 0 --rename-delay 1h"));
     fs::create_dir(b.join("lock")).unwrap();
     fs::create_dir(a.join("lock")).unwrap_err();
     fs::create_dir(b.join("late")).unwrap();
-    let mut looks = 0;
-    until("a sees it", TOO_LONG, || {
-        looks += 1;
-        a.join("late").exists().then_some(())
-    });
+    assert!((0..3).all(|_| !a.join("late").exists()));
+    scene.chaos("settle m/a").ok();
+    assert!(a.join("late").exists());
     scene.chaos("umount --mount-base m").ok();
+    // With a minute between requests, the replay waits for the slowest machine. Two hours take the place of the `settle`.
+    let mut minutes = 0_u64;
+    let stretch = |line: &str| {
+        let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
+        minutes += if line["is"] == "settle" { 120 } else { 1 };
+        if let Some(time) = line.get_mut("time_us") {
+            *time = (minutes * 60_000_000).into();
+        }
+        line.to_string() + "\n"
+    };
+    fs::write(scene.path("trace"), read(scene.path("trace")).lines().map(stretch).collect::<String>())
+        .unwrap();
     // Without the trace, a would win, and look far more often. Perl makes no calls but those that are written here.
     let script = r#"
         perl -e 'print "a loses\n" unless mkdir "$ARGV[0]/lock"; $n++ until -e "$ARGV[0]/late"; print $n + 1, " looks\n"' "$a" &
         perl -e 'select undef, undef, undef, 0.1; mkdir "$ARGV[0]/$_" for "lock", "late"' "$b"
         wait"#;
     let said = with_script(&scene, "replay trace", script).code(0).text();
-    assert_eq!(said, format!("a loses\n{looks} looks\nthe command passed, in the order of the trace\n"));
+    assert_eq!(said, "a loses\n4 looks\nthe command passed, in the order of the trace\n");
 }
 
 #[test]
