@@ -101,16 +101,24 @@ pub fn mount(
 ) -> Result<Connection> {
     let name = source.socket_name()?;
     let mountpoint = places::free_mountpoint(&options.mountpoint)?;
-    if let Source::Folder(typed) = source {
-        let backing = typed.canonicalize().at(typed)?;
-        if backing.starts_with(&mountpoint) || mountpoint.starts_with(&backing) {
-            return Err(Error::at(
-                &options.mountpoint,
-                "the mountpoint and the backing must not be inside each other",
-            ));
-        }
+    let backing = match source {
+        Source::Folder(typed) => Some(typed.canonicalize().at(typed)?),
+        Source::Cluster { .. } => None,
+    };
+    if backing
+        .as_ref()
+        .is_some_and(|backing| backing.starts_with(&mountpoint) || mountpoint.starts_with(backing))
+    {
+        return Err(Error::at(
+            &options.mountpoint,
+            "the mountpoint and the backing must not be inside each other",
+        ));
     }
-    let outside = |path: &PathBuf| places::outside_mounts(path, Some(&mountpoint));
+    let outside = |typed: &PathBuf| {
+        let path = places::outside_mounts(typed, Some(&mountpoint))?;
+        let is_inside = backing.as_ref().is_some_and(|backing| path.starts_with(backing));
+        if is_inside { Err(Error::at(typed, "it must not be in the backing")) } else { Ok(path) }
+    };
     let log = match &options.log {
         None => None,
         Some(LogPlace::File(path)) => Some(LogPlace::File(outside(path)?)),

@@ -38,9 +38,12 @@ fn places_that_are_not_fit_are_refused() {
         ("empty empty", "inside each other"),
         ("backing empty --log-file empty/log", "must not be in a chaos mount"),
         ("backing empty --trace m/a/trace", "must not be in a chaos mount"),
+        ("backing empty --trace backing/trace", "must not be in the backing"),
+        ("backing empty --log-file backing/inside/log", "must not be in the backing"),
+        ("backing empty --log-dir backing", "must not be in the backing"),
         ("backing empty --trace other", "one trace"),
         ("backing empty --log-dir file", "file: file exists"),
-        ("full empty --log-file full", "is a directory"),
+        ("backing empty --log-file full", "is a directory"),
     ] {
         scene.chaos(&format!("mount --background {words}")).refused(&[reason]);
     }
