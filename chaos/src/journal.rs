@@ -67,10 +67,14 @@ impl Log {
     }
 }
 
-/// Makes the directories above it too. It does not wait for the reader of a pipe.
+/// Makes the directories above it too. It does not wait for the reader of a pipe, and follows no link, which could lead into a mount.
 fn open(path: &Path, options: &mut fs::OpenOptions) -> Result<File> {
     path.parent().map_or(Ok(()), |above| fs::create_dir_all(above).at(above))?;
-    options.create(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path).at(path)
+    options
+        .create(true)
+        .custom_flags((OFlags::NONBLOCK | OFlags::NOFOLLOW).bits().cast_signed())
+        .open(path)
+        .at(path)
 }
 
 #[derive(Debug, Default)]

@@ -31,9 +31,18 @@ pub(crate) fn free_mountpoint(typed: &Path) -> Result<PathBuf> {
 /// The full path of a file or directory that a server writes to, which need not exist. In a chaos mount it would wait for itself.
 pub(crate) fn outside_mounts(typed: &Path, mountpoint: Option<&Path>) -> Result<PathBuf> {
     let path = std::path::absolute(typed).at(typed)?;
-    let resolved =
-        path.ancestors().find_map(|above| Some(full(above).ok()?.join(path.strip_prefix(above).ok()?)));
-    let path: PathBuf = resolved.unwrap_or(path).components().collect();
+    let (existing, missing) = path
+        .ancestors()
+        .find_map(|above| Some((full(above).ok()?, path.strip_prefix(above).ok()?)))
+        .ok_or_else(|| Error::at(typed, "it cannot be reached"))?;
+    // Once the missing part is made, either of these could lead anywhere.
+    if missing.iter().any(|name| name == "..") {
+        return Err(Error::at(typed, "it has `..` after a directory that does not exist"));
+    }
+    if missing.iter().next().is_some_and(|name| existing.join(name).is_symlink()) {
+        return Err(Error::at(typed, "it has a link that leads nowhere"));
+    }
+    let path: PathBuf = existing.join(missing).components().collect();
     let is_inside =
         mountpoint.is_some_and(|mountpoint| path.starts_with(mountpoint)) || over(&path)?.is_some();
     if is_inside { Err(Error::at(typed, "it must not be in a chaos mount")) } else { Ok(path) }

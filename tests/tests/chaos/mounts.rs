@@ -26,6 +26,7 @@ fn places_that_are_not_fit_are_refused() {
     }
     fs::write(scene.path("file"), "kept").unwrap();
     scene.mount("a", "--trace trace");
+    symlink(scene.path("m/a/missing"), scene.path("dangling.log")).unwrap();
     for (words, reason) in [
         ("missing empty", "missing: no such file or directory"),
         ("file empty", "file: not a directory"),
@@ -41,6 +42,9 @@ fn places_that_are_not_fit_are_refused() {
         ("backing empty --trace backing/trace", "must not be in the backing"),
         ("backing empty --log-file backing/inside/log", "must not be in the backing"),
         ("backing empty --log-dir backing", "must not be in the backing"),
+        ("backing empty --log-file new/../m/a/log", "`..` after a directory that does not exist"),
+        ("backing empty --log-file dangling.log", "a link that leads nowhere"),
+        ("backing empty --log-dir . --client-id dangling", "symbolic links"),
         ("backing empty --trace other", "one trace"),
         ("backing empty --log-dir file", "file: file exists"),
         ("backing empty --log-file full", "is a directory"),
