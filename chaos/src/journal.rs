@@ -77,9 +77,11 @@ fn open(path: &Path, options: &mut fs::OpenOptions) -> Result<File> {
         .at(path)
 }
 
+pub(crate) type Trace = (PathBuf, File);
+
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    trace: Option<(PathBuf, File)>,
+    trace: Option<Trace>,
     pub logs: BTreeMap<MountId, Log>,
     /// How many answers were stale or failed.
     pub stale: u64,
@@ -88,21 +90,23 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Begins a trace, unless this one is being written. Returns whether it is new.
-    pub fn begin_trace(&mut self, path: &Path) -> Result<bool> {
+    /// Opens the file for a trace, and leaves its contents as they are. `None`: this trace is being written already.
+    pub fn open_trace(&self, path: &Path) -> Result<Option<Trace>> {
         match &self.trace {
-            Some((present, _)) if present == path => return Ok(false),
-            Some((present, _)) => {
-                return Err(Error::at(
-                    path,
-                    format!("a backing has one trace, and this one has {}", present.display()),
-                ));
-            }
-            None => {
-                self.trace = Some((path.to_owned(), open(path, File::options().write(true).truncate(true))?));
-            }
+            Some((present, _)) if present == path => Ok(None),
+            Some((present, _)) => Err(Error::at(
+                path,
+                format!("a backing has one trace, and this one has {}", present.display()),
+            )),
+            None => Ok(Some((path.to_owned(), open(path, File::options().write(true))?))),
         }
-        Ok(true)
+    }
+
+    /// Empties the file, and traces into it from now on.
+    pub fn begin_trace(&mut self, trace: Trace) {
+        // A pipe or a device cannot be emptied, and need not be.
+        let _ = trace.1.set_len(0);
+        self.trace = Some(trace);
     }
 
     /// Adds a line to the trace. It is in the file before the request is answered.

@@ -19,7 +19,7 @@ use crate::backing::Backing;
 use crate::engine::{Engine, Shared};
 use crate::error::{At as _, Error, Result};
 use crate::filesystem::Filesystem;
-use crate::journal::{Log, LogPlace};
+use crate::journal::{Log, LogPlace, Trace};
 use crate::kernel::Kernel;
 use crate::places;
 use crate::request::MountId;
@@ -166,15 +166,20 @@ impl Server {
             None => self.free_name(mounts)?,
         };
         let log = Log::open(options.log.as_ref(), &name, terminal, options.debug)?;
-        let (mount, client) = (MountId(mounts.made), self.join(&name, knobs, options.trace.as_deref())?);
+        let trace = options.trace.as_ref().map_or(Ok(None), |path| self.engine().journal.open_trace(path))?;
+        let client = world(&mut self.engine())?
+            .id_for(&name)
+            .ok_or_else(|| Error::at(&name, "the backing has had too many clients"))?;
+        let mount = MountId(mounts.made);
         mounts.made += 1;
         let kernel =
             Kernel { engine: Arc::clone(&self.engine), mount, client, allow_other: options.allow_other };
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted =
             places::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
+        // The client joins only now, so that a mount that fails changes nothing for the others.
         let mut engine = self.engine();
-        engine.journal.trace(&Line::Mount { client: name.clone(), knobs: knobs.clone() });
+        join(&mut engine, &name, knobs, trace)?;
         engine.journal.logs.insert(mount, log);
         if options.log.is_some() {
             engine.journal.log(mount, &format!("{name}: mounted at {} ({knobs})", mountpoint.display()));
@@ -201,21 +206,6 @@ impl Server {
         Ok(names
             .find(|name| mounts.live.values().all(|(client, _)| world.name(*client) != name))
             .unwrap_or_default())
-    }
-
-    fn join(&self, name: &str, knobs: &Knobs, trace: Option<&Path>) -> Result<ClientId> {
-        let mut engine = self.engine();
-        if trace.map(|path| engine.journal.begin_trace(path)).transpose()? == Some(true) {
-            let world = world(&mut engine)?;
-            let line = |client| Line::Mount {
-                client: world.name(client).to_owned(),
-                knobs: world.knobs(client).clone(),
-            };
-            world.clients().map(line).collect::<Vec<_>>().iter().for_each(|line| engine.journal.trace(line));
-        }
-        world(&mut engine)?
-            .join(name, knobs.clone())
-            .ok_or_else(|| Error::at(name, "the backing has had too many clients"))
     }
 
     fn leave(&self, mount: MountId, farewell: Option<String>) {
@@ -333,6 +323,22 @@ impl Server {
         engine.journal.trace(&Line::Settle);
         Ok(())
     }
+}
+
+/// Adds a client, or gives it new knobs. A new trace begins with the clients that are there.
+fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) -> Result<()> {
+    if let Some(trace) = trace {
+        engine.journal.begin_trace(trace);
+        let world = world(engine)?;
+        let line = |client| Line::Mount {
+            client: world.name(client).to_owned(),
+            knobs: world.knobs(client).clone(),
+        };
+        world.clients().map(line).collect::<Vec<_>>().iter().for_each(|line| engine.journal.trace(line));
+    }
+    world(engine)?.join(name, knobs.clone());
+    engine.journal.trace(&Line::Mount { client: name.to_owned(), knobs: knobs.clone() });
+    Ok(())
 }
 
 fn world(engine: &mut Engine) -> Result<&mut World> {

@@ -99,7 +99,8 @@ impl Trial<'_> {
         folder: &Path,
         terminal: &mpsc::SyncSender<String>,
     ) -> Result<Vec<PathBuf>> {
-        server.engine().journal.begin_trace(&folder.join(TRACE))?;
+        let trace = server.engine().journal.open_trace(&folder.join(TRACE))?;
+        trace.into_iter().for_each(|trace| server.engine().journal.begin_trace(trace));
         server.engine().journal.trace(&Line::Run(self.plan.clone()));
         let mount = |((client, knobs), number): (&(String, Knobs), usize)| {
             let mountpoint = folder.join(format!("mount-{number}"));

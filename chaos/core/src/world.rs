@@ -70,11 +70,16 @@ impl World {
         }
     }
 
+    /// The number that the client of this name has, or gets if it joins next. `None`: there are too many.
+    pub fn id_for(&self, name: &str) -> Option<ClientId> {
+        let known = self.clients().find(|&client| self.name(client) == name);
+        known.or_else(|| Some(ClientId(u16::try_from(self.clients.len() + 1).ok()? - 1)))
+    }
+
     /// Adds a client, or gives new knobs to the one of that name. `None`: there are too many.
     pub fn join(&mut self, name: &str, knobs: Knobs) -> Option<ClientId> {
-        let known = self.clients().find(|&client| self.name(client) == name);
-        let client = known.or_else(|| Some(ClientId(u16::try_from(self.clients.len() + 1).ok()? - 1)))?;
-        if known.is_none() {
+        let client = self.id_for(name)?;
+        if usize::from(client.0) == self.clients.len() {
             self.clients.push(Client { name: name.to_owned(), knobs: knobs.clone(), matched: Vec::new() });
         }
         self.set(client, knobs);

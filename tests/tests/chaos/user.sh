@@ -16,9 +16,12 @@ mount --bind private/fuse /dev/fuse
     echo "tester:x:$id:$id::$home:/bin/sh"
 } >private/passwd
 mount --bind private/passwd /etc/passwd
+# Without user_allow_other, fusermount3 refuses --allow-other.
+: >private/fuse.conf
+[ ! -e /etc/fuse.conf ] || mount --bind private/fuse.conf /etc/fuse.conf
 
 exec env -i PATH="$PATH" TMPDIR="$home" LOG_DIR=logs setpriv --reuid "$id" --regid "$id" --clear-groups sh -eu <<'USER'
-mkdir -p backing m/a m/b
+mkdir -p backing m/a m/b m/c
 ./eggsctl chaos mount backing m/a --background --rename-delay 1h
 server=$(./eggsctl chaos mount backing m/b --background | sed -n 's/.*by process //p')
 (umask 777 && echo mine >m/a/f)
@@ -28,6 +31,13 @@ server=$(./eggsctl chaos mount backing m/b --background | sed -n 's/.*by process
 [ ! -r m/b/f ]
 chmod 200 m/a/f
 echo again >m/a/f
+
+# A mount that fails leaves the knobs of its client and the file of its trace as they are.
+echo kept >trace
+./eggsctl chaos mount backing m/c --background --client-id client --drop-prob 1 --trace trace --allow-other 2>&1 | grep -q allow_other
+echo again >m/a/f
+[ "$(cat trace)" = kept ]
+
 kill -KILL "$server"
 ./eggsctl chaos umount --mount-base m
 [ -z "$(find m -mindepth 2)" ]
