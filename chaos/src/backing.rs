@@ -25,6 +25,8 @@ use crate::request::{New, Wanted, writes};
 const CACHED_MAX: usize = 128;
 /// A file stays reachable this long after it has lost its name: the kernel may have looked it up just before.
 const UNNAMED_FOR: Duration = Duration::from_secs(5);
+/// The disk space that removed files may keep. Beyond it the oldest are let go of early.
+const UNNAMED_BYTES_MAX: u64 = 256 << 20;
 /// Changes from outside can make the known places a loop.
 const DEPTH_MAX: usize = 10_000;
 
@@ -43,6 +45,8 @@ struct Node {
     /// When it lost its place. Then only its descriptor leads to it.
     unnamed: Option<Duration>,
     opens: usize,
+    /// Its part of [`Backing::unnamed_bytes`].
+    kept_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -54,6 +58,8 @@ pub(crate) struct Backing {
     unnamed: VecDeque<(Duration, FileId)>,
     /// Each has a descriptor, so they get a quarter of those.
     unnamed_max: usize,
+    /// The disk space that only the descriptors of `unnamed` keep in use.
+    unnamed_bytes: u64,
     made: HashMap<u16, u32>,
 }
 
@@ -72,6 +78,7 @@ impl Backing {
             cached: VecDeque::new(),
             unnamed: VecDeque::new(),
             unnamed_max: descriptors.min(1 << 20) as usize / 4,
+            unnamed_bytes: 0,
             made: HashMap::new(),
         };
         backing.add(FileId::ROOT, &metadata, FileId::ROOT, OsStr::new(""));
@@ -87,10 +94,13 @@ impl Backing {
     fn add(&mut self, file: FileId, metadata: &Metadata, directory: FileId, name: &OsStr) {
         let (identity, kind, place) =
             (identity(metadata), attributes(metadata).kind(), (directory, name.to_owned()));
-        self.nodes.insert(file, Node { identity, kind, place, descriptor: None, unnamed: None, opens: 0 });
+        self.nodes.insert(
+            file,
+            Node { identity, kind, place, descriptor: None, unnamed: None, opens: 0, kept_bytes: 0 },
+        );
         // The inode of a file that was removed from outside is in use again.
         if let Some(former) = self.by_identity.insert(identity, file) {
-            self.nodes.remove(&former);
+            self.unnamed_bytes -= self.nodes.remove(&former).map_or(0, |node| node.kept_bytes);
         }
     }
 
@@ -274,17 +284,20 @@ impl Backing {
         if let Ok(node) = self.node(file) {
             node.opens = node.opens.saturating_sub(1);
             let unnamed = node.unnamed.filter(|_| node.opens == 0);
-            self.unnamed.extend(unnamed.map(|since| (since, file)));
+            unnamed.into_iter().for_each(|since| self.unname(file, since));
             self.cached.push_back(file);
         }
     }
 
     /// The file has lost its place. The caller has asked for its descriptor before that.
     pub fn unname(&mut self, file: FileId, now: Duration) {
-        if let Ok(node) = self.node(file) {
-            node.unnamed = Some(now);
-            self.unnamed.push_back((now, file));
-        }
+        let Some(node) = self.nodes.get_mut(&file) else { return };
+        let metadata = node.descriptor.as_ref().and_then(|descriptor| descriptor.metadata().ok());
+        let kept = metadata.filter(|metadata| node.opens == 0 && metadata.nlink() == 0);
+        self.unnamed_bytes -= node.kept_bytes;
+        (node.unnamed, node.kept_bytes) = (Some(now), kept.map_or(0, |metadata| metadata.blocks() * 512));
+        self.unnamed_bytes += node.kept_bytes;
+        self.unnamed.push_back((now, file));
     }
 
     /// Closes the descriptors that are not needed. Clients may still see what was there at `oldest`. Returns the files that are gone.
@@ -300,14 +313,16 @@ impl Backing {
         let is_over =
             |since: Duration| since + UNNAMED_FOR < now && oldest.is_none_or(|oldest| since < oldest);
         while let Some(&(since, file)) = self.unnamed.front()
-            && (is_over(since) || self.unnamed.len() > self.unnamed_max)
+            && (is_over(since)
+                || self.unnamed.len() > self.unnamed_max
+                || self.unnamed_bytes > UNNAMED_BYTES_MAX)
         {
             self.unnamed.pop_front();
-            let Some(node) =
-                self.nodes.get_mut(&file).filter(|node| node.opens == 0 && node.unnamed == Some(since))
-            else {
+            let Some(node) = self.nodes.get_mut(&file) else { continue };
+            self.unnamed_bytes -= std::mem::take(&mut node.kept_bytes);
+            if node.opens > 0 || node.unnamed != Some(since) {
                 continue;
-            };
+            }
             // A file with another name keeps its number.
             let metadata = node.descriptor.take().and_then(|descriptor| descriptor.metadata().ok());
             node.unnamed = None;
@@ -430,5 +445,26 @@ mod tests {
             let made = folder.path().join(name).metadata().unwrap();
             assert_eq!(made.mode() & 0o7777, if made.uid() == uid { 0o4755 } else { 0o755 });
         }
+    }
+
+    #[test]
+    fn removed_files_keep_a_bounded_space() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
+        // Other files have nearly used the space up.
+        backing.unnamed_bytes = UNNAMED_BYTES_MAX - (96 << 10);
+        let files = ["old", "new"].map(|name| {
+            let bytes = (0..8192).flat_map(|_| crate::random_seed().to_le_bytes());
+            std::fs::write(folder.path().join(name), bytes.collect::<Vec<u8>>()).unwrap();
+            let file = find(&mut backing, FileId::ROOT, name).unwrap();
+            backing.descriptor(file).unwrap();
+            std::fs::remove_file(folder.path().join(name)).unwrap();
+            backing.unname(file, Duration::ZERO);
+            file
+        });
+        // A client with a stale name reads it, and it still counts once.
+        backing.opened(files[1]).unwrap();
+        backing.closed(files[1]);
+        assert_eq!(backing.trim(Duration::ZERO, None), files[..1]);
     }
 }
