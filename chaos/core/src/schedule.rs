@@ -1,6 +1,7 @@
 //! The order of a recorded run: whose turn it is in a replay, and when a program has left that order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{Asked, FileId, Op};
@@ -8,13 +9,13 @@ use crate::{Asked, FileId, Op};
 /// A program may take this much longer for its next request than twice the recorded time. A busy machine needs that.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The requests of a trace that have not had their turn.
+/// The requests of a trace, and whose turn it is. Clones share the requests, of which there may be millions.
 #[derive(Debug, Clone, Default)]
 pub struct Schedule {
-    turns: VecDeque<(Asked, Duration)>,
+    turns: Arc<Vec<(Asked, Duration)>>,
     /// How many of each kind are left.
     left: BTreeMap<(String, Op, FileId), usize>,
-    paths: BTreeSet<String>,
+    paths: Arc<BTreeSet<String>>,
     taken: usize,
     last: Duration,
 }
@@ -23,8 +24,8 @@ impl Schedule {
     /// Adds a request at the end, with its recorded time.
     pub fn push(&mut self, asked: Asked, time: Duration) {
         *self.left.entry(kind(&asked)).or_default() += 1;
-        self.paths.insert(asked.path.clone());
-        self.turns.push_back((asked, time));
+        Arc::make_mut(&mut self.paths).insert(asked.path.clone());
+        Arc::make_mut(&mut self.turns).push((asked, time));
     }
 
     /// Whether such a request still has a turn.
@@ -41,19 +42,19 @@ impl Schedule {
     }
 
     pub fn next(&self) -> Option<&Asked> {
-        self.turns.front().map(|(asked, _)| asked)
+        self.turns.get(self.taken).map(|(asked, _)| asked)
     }
 
     /// The recorded time of the next request, or of the last one at the end.
     pub fn time(&self) -> Duration {
-        self.turns.front().map_or(self.last, |(_, time)| *time)
+        self.turns.get(self.taken).map_or(self.last, |(_, time)| *time)
     }
 
     /// Ends the turn of the next request.
     pub fn advance(&mut self) {
-        let Some((asked, time)) = self.turns.pop_front() else { return };
-        self.left.entry(kind(&asked)).and_modify(|left| *left -= 1);
-        (self.taken, self.last) = (self.taken + 1, time);
+        let Some((asked, time)) = self.turns.get(self.taken) else { return };
+        self.left.entry(kind(asked)).and_modify(|left| *left -= 1);
+        (self.taken, self.last) = (self.taken + 1, *time);
     }
 
     /// How many requests have had their turns.
