@@ -10,7 +10,7 @@ use eggs_chaos_core::{Knobs, Plan, Preset, shrink};
 
 use crate::Stop;
 use crate::error::{At as _, Error, Result};
-use crate::recording::Recording;
+use crate::recording::{LINES_MAX, Recording};
 use crate::trial::{BACKING, Ending, OUTPUT, TRACE, Trial, Verdict, Workplace, remove};
 
 /// The clients are called `a` to `z`.
@@ -51,7 +51,7 @@ pub enum Event<'a> {
     Passed {
         seed: u64,
     },
-    /// `output` is the end of what it has printed.
+    /// `causes`: how many there are to shrink. `output` is the end of what it has printed.
     Failed {
         seed: u64,
         verdict: Verdict,
@@ -82,8 +82,8 @@ pub struct Finding {
     pub answers: Vec<String>,
     /// Whether each of them was shown to be needed.
     pub is_smallest: bool,
-    /// How many of [`REPLAYS`] have failed.
-    pub replays_failed: usize,
+    /// How many of [`REPLAYS`] have failed. `None`: the trace is too long to be replayed, and `answers` are those of its beginning.
+    pub replays_failed: Option<usize>,
     pub backing: PathBuf,
     pub trace: PathBuf,
 }
@@ -131,7 +131,7 @@ impl Hunt {
             report(Event::Failed {
                 seed,
                 verdict: ending.verdict,
-                causes: recording.causes().len(),
+                causes: if recording.is_cut { 0 } else { recording.causes().len() },
                 output: &tail(&kept),
             });
             let finding = self.examine(
@@ -157,27 +157,29 @@ impl Hunt {
         let (began, shrunk) = (Instant::now(), folder.with_file_name("shrunk"));
         // An error of `None` ends the shrinking, and not the hunt.
         let searched = shrink(failure.recording.causes(), |causes| {
-            if !self.shrinks || began.elapsed() > SHRINK_TIME {
+            if !self.shrinks || failure.recording.is_cut || began.elapsed() > SHRINK_TIME {
                 return Err(None);
             }
             if again(&failure.recording, Some(causes.clone()))? != failure.verdict {
                 return Ok(None);
             }
+            let recording = Recording::read(&folder.join(TRACE))?;
+            if recording.is_cut {
+                return Err(None);
+            }
             remove(&shrunk)?;
             fs::rename(folder, &shrunk).at(&shrunk)?;
-            (failure.recording, failure.folder) = (Recording::read(&shrunk.join(TRACE))?, shrunk.clone());
+            (failure.recording, failure.folder) = (recording, shrunk.clone());
             Ok(Some(failure.recording.causes()))
         });
         if let Err(Some(error)) = searched {
             return Err(error);
         }
         let Failure { recording, folder, .. } = failure;
-        let mut replays_failed = 0;
-        for _ in 0..REPLAYS {
-            replays_failed +=
-                usize::from(again(&recording, recording.plan.causes.clone())? != Verdict::Passed);
-        }
-
+        let replay =
+            |_| Ok(usize::from(again(&recording, recording.plan.causes.clone())? != Verdict::Passed));
+        let replays_failed =
+            (!recording.is_cut).then(|| (0..REPLAYS).map(replay).sum::<Result<usize>>()).transpose()?;
         Ok(Finding {
             answers: recording.answers(),
             is_smallest: searched.is_ok(),
@@ -207,7 +209,11 @@ pub fn replay(
     stop: Stop<'_>,
     show: &mut dyn FnMut(&str),
 ) -> Result<Ending> {
-    let mut trial = replay_of(Recording::read(trace)?, command, true);
+    let recording = Recording::read(trace)?;
+    if recording.is_cut {
+        return Err(Error::at(trace, format!("it has more than {LINES_MAX} lines")));
+    }
+    let mut trial = replay_of(recording, command, true);
     trial.plan.from = from.or(trial.plan.from.as_deref()).map(directory).transpose()?;
     trial.plan.timeout_ms =
         timeout.map_or(trial.plan.timeout_ms, |timeout| u64::try_from(timeout.as_millis()).ok());

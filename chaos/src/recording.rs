@@ -12,7 +12,7 @@ use crate::hunt::CLIENTS_MAX;
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// A replay has all requests in memory, at some 200 bytes each.
-const LINES_MAX: usize = 5_000_000;
+pub(crate) const LINES_MAX: usize = 5_000_000;
 /// Ten years. Sums of recorded times must not overflow.
 const TIME_US_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
 
@@ -22,6 +22,8 @@ pub(crate) struct Recording {
     /// Client and knobs of each mount.
     pub mounts: Vec<(String, Knobs)>,
     pub schedule: Schedule,
+    /// Whether only the first [`LINES_MAX`] lines were read. Such a recording cannot be replayed.
+    pub is_cut: bool,
     /// The last answer of each cause, which is nearest to a failure: its line, and what the log says of it.
     causes: BTreeMap<Cause, (usize, String)>,
 }
@@ -40,7 +42,8 @@ impl Recording {
             };
             match serde_json::from_slice(&text).map_err(|error| wrong(&error))? {
                 _ if number > LINES_MAX => {
-                    return Err(Error::at(path, format!("it has more than {LINES_MAX} lines")));
+                    recording.is_cut = true;
+                    break;
                 }
                 Line::Run(plan) => recording.plan = plan,
                 Line::Mount { client, knobs } => recording.mounts.push((client, knobs)),

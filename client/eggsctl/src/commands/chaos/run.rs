@@ -122,6 +122,7 @@ fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
 
 fn print(context: &Context, finding: &Finding, command: &[OsString]) {
     let headline = match (finding.answers.is_empty(), finding.is_smallest) {
+        _ if finding.replays_failed.is_none() => "its trace is too long to be shrunk or replayed",
         (true, _) => "it fails without any stale answer, so it can fail on a disk too",
         (false, true) => "it fails because of:",
         (false, false) => "it fails with these answers, not all of which may matter:",
@@ -131,12 +132,21 @@ fn print(context: &Context, finding: &Finding, command: &[OsString]) {
     if finding.answers.len() > ANSWERS_SHOWN {
         tell(context, format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN));
     }
+    let Some(replays_failed) = finding.replays_failed else {
+        return tell(
+            context,
+            format!(
+                "the files are in {}, and the trace is {}",
+                finding.backing.display(),
+                finding.trace.display()
+            ),
+        );
+    };
     let words: Vec<_> = command.iter().map(|word| quoted(word.as_bytes())).collect();
     tell(
         context,
         format!(
-            "{} of {REPLAYS} replays failed; the files are in {}",
-            finding.replays_failed,
+            "{replays_failed} of {REPLAYS} replays failed; the files are in {}",
             finding.backing.display()
         ),
     );
