@@ -71,8 +71,10 @@ pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
             PrivateMount::start(mount).map(|(private, root)| (Some(private), root))?
         }
     };
-    let (server, began) =
-        (Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None)?, Instant::now());
+    let (server, began) = (
+        Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None, true)?,
+        Instant::now(),
+    );
     while !stop() && !server.has_ended(4 * POLL, began.elapsed() > PATIENCE) {}
     server.close();
     private.into_iter().for_each(PrivateMount::finish);

@@ -87,6 +87,8 @@ pub(crate) struct Server {
     /// It is locked before the engine, never after.
     mounts: Mutex<Mounts>,
     left: Condvar,
+    /// Whether the process ends after the last mount. That of a run goes on.
+    ends_process: bool,
 }
 
 impl Server {
@@ -97,6 +99,7 @@ impl Server {
         listener: UnixListener,
         world: World,
         schedule: Option<Schedule>,
+        ends_process: bool,
     ) -> Result<Arc<Server>> {
         let engine =
             Arc::new(Shared::new(Filesystem::new(Backing::new(root).at("the backing")?, world), schedule));
@@ -106,6 +109,7 @@ impl Server {
             engine: Arc::clone(&engine),
             mounts: Mutex::default(),
             left: Condvar::new(),
+            ends_process,
         });
         let accepting = Arc::clone(&server);
         let started = spawn("chaos-time", move || engine.keep_time())
@@ -288,10 +292,11 @@ impl Server {
         }
     }
 
-    /// Waits until a mount has ended. After the last one, the end of the process ends the wait.
+    /// Waits until a mount has ended. If the process ends with it, only that ends the wait.
     fn linger(&self, mount: Option<MountId>) {
         self.wait(PATIENCE, |mounts| {
-            !mounts.is_ending && mount.is_none_or(|mount| !mounts.live.contains_key(&mount))
+            !(mounts.is_ending && self.ends_process)
+                && mount.is_none_or(|mount| !mounts.live.contains_key(&mount))
         });
     }
 

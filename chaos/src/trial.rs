@@ -79,7 +79,7 @@ impl Trial<'_> {
         let name = socket::name(&format!("run-{}-{}", std::process::id(), random_seed()));
         let (root, listener) = (open_root(&backing).at(&backing)?, socket::listen(&name).at(&name)?);
         let world = World::new(FORMER_BYTES_MAX, self.plan.causes.clone());
-        let server = Server::start(root, name, listener, world, self.schedule.clone())?;
+        let server = Server::start(root, name, listener, world, self.schedule.clone(), false)?;
 
         let (mut children, (terminal, lines)) = (Vec::new(), mpsc::sync_channel(LOG_LINES_MAX));
         let verdict = self.mount(&server, folder, &terminal).and_then(|mountpoints| {

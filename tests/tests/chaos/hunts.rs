@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use eggs_tests::{Outcome, Process, TOO_LONG, checkout, rounds, run, seed, until};
+use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, rounds, run, seed, until};
 use rustix::process::Signal;
 
 use super::{LATE, Scene, assert_has, finish, has, read};
@@ -178,6 +178,13 @@ fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
     }
     scene.chaos("umount --mount-base .").ok();
     assert!(!scene.has_mounts());
+}
+
+#[test]
+fn the_last_mount_of_a_run_is_unmounted_without_a_wait() {
+    let Some(scene) = Scene::new() else { return };
+    let script = format!(r#"'{}' chaos umount --mount "$a""#, binary("eggsctl").display());
+    assert_has(&with_script(&scene, "run --clients 1 --seeds 1", &script).code(0).text(), "nothing found");
 }
 
 #[test]
