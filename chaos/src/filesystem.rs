@@ -58,10 +58,7 @@ impl Filesystem {
             None => self.perform(call, request),
             // A descriptor is closed whatever its close returns.
             Some(injected) if injected.after || call.op == Op::Close => {
-                if let Ok(Answer::Created(_, _, handle)) = self.perform(call, request) {
-                    self.release(call, handle);
-                }
-                Err(errno_named(injected.errno))
+                self.perform_and_fail(call, request, errno_named(injected.errno))
             }
             Some(injected) => Err(errno_named(injected.errno)),
         };
@@ -73,6 +70,18 @@ impl Filesystem {
             return Ok(Answer::Written(request.bytes.len()));
         }
         answer
+    }
+
+    /// Fails a request after its effect. One that has no effect keeps its own answer, and the injection is not reported.
+    fn perform_and_fail(&mut self, call: &Call<'_>, request: &Request<'_>, errno: Errno) -> Result<Answer> {
+        let injection = self.world.reasons();
+        match self.perform(call, request)? {
+            Answer::Waits => return Ok(Answer::Waits),
+            Answer::Created(_, _, handle) | Answer::Opened(handle) => self.release(call, handle),
+            _ => {}
+        }
+        self.world.restore_reasons(injection);
+        Err(errno)
     }
 
     /// Does what a request asks for.

@@ -114,6 +114,11 @@ impl World {
         std::mem::take(&mut self.reasons)
     }
 
+    /// Puts reasons that were taken back, before those that have come since.
+    pub fn restore_reasons(&mut self, reasons: Vec<Reason>) {
+        self.reasons.splice(..0, reasons);
+    }
+
     /// Forgets the changes that all clients see. Returns when the oldest of the others was made.
     pub fn expire(&mut self, now: Duration) -> Option<Duration> {
         self.past.expire(now);

@@ -92,6 +92,11 @@ fn only_what_is_named_is_late_slow_or_fails() {
     assert_eq!(names(&a), ["d1", "d3", "e", "f.late", "g"]);
     assert_has(&scene.log("a"), "a: rename f: EIO after its effect (--fail rename:*:EIO:always:after)");
 
+    // An operation that fails by itself has no effect to fail after.
+    fs::write(a.join("e/f"), "").unwrap();
+    assert_eq!(errno(fs::rename(a.join("d1"), a.join("e"))), Some(Errno::NOTEMPTY));
+    assert!(!scene.log("a").contains("rename d1"));
+
     scene.chaos("set m/a --preset none --latency 100 --drop-prob 1").ok();
     let began = Instant::now();
     assert_eq!(errno(fs::metadata(&a)), Some(Errno::IO));
