@@ -30,6 +30,10 @@ const UNNAMED_BYTES_MAX: u64 = 256 << 20;
 /// Changes from outside can make the known places a loop.
 const DEPTH_MAX: usize = 10_000;
 
+/// Why all fails with `ENOTCONN`, for people.
+pub(crate) const DEAD: &str =
+    "the process that had mounted the backing has died; `eggsctl chaos umount` all its mounts first";
+
 const SET_GID: u32 = 0o2000;
 const SET_ID: u32 = 0o6000;
 
@@ -148,6 +152,11 @@ impl Backing {
 
     pub fn stat(&mut self, file: FileId) -> Result<Attributes> {
         Ok(attributes(&self.descriptor(file)?.metadata().map_err(errno_of)?))
+    }
+
+    /// Whether it is in a mount whose process has died. The kernel caches no `statfs`.
+    pub fn is_dead(&mut self) -> bool {
+        matches!(self.descriptor(FileId::ROOT).and_then(fs::fstatvfs), Err(Errno::NOTCONN))
     }
 
     /// What a name leads to.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use eggs_chaos_core::{Asked, Call, Op, Reason, Record, Schedule};
 use rustix::io::Errno;
 
+use crate::backing::DEAD;
 use crate::error::errno_name;
 use crate::filesystem::Filesystem;
 use crate::journal::Journal;
@@ -244,6 +245,9 @@ impl Engine {
         if reasons.is_empty() && matches!(answer, Err(Errno::STALE)) {
             let text = "ESTALE: the backing has changed since the kernel looked the path up".to_owned();
             reasons.push(Reason { text, cause: None });
+        }
+        if matches!(answer, Err(Errno::NOTCONN)) {
+            reasons.push(Reason { text: format!("ENOTCONN: {DEAD}"), cause: None });
         }
         let record = Record {
             time_us: now.as_micros() as u64,

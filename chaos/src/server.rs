@@ -15,7 +15,7 @@ use eggs_chaos_core::{ClientId, Knobs, Line, Schedule, Settings, World};
 use eggs_mount_point::Mounted;
 use serde::{Deserialize, Serialize};
 
-use crate::backing::Backing;
+use crate::backing::{Backing, DEAD};
 use crate::engine::{Engine, Shared};
 use crate::error::{At as _, Error, Result};
 use crate::filesystem::Filesystem;
@@ -164,6 +164,9 @@ impl Server {
         }
         if mounts.live.len() >= MOUNTS_MAX {
             return Err(Error::at(mountpoint, format!("a backing has at most {MOUNTS_MAX} mounts")));
+        }
+        if self.engine().filesystem.as_mut().is_some_and(|filesystem| filesystem.backing.is_dead()) {
+            return Err(Error::at(mountpoint, DEAD));
         }
         let name = match &options.client {
             Some(name) => parse_client(name).at(name)?,
