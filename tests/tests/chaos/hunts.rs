@@ -164,15 +164,18 @@ fn what_is_no_finding_has_another_exit_code() {
 #[test]
 fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
     let Some(scene) = Scene::new() else { return };
-    for signal in [Signal::INT, Signal::KILL] {
-        let mut command = scene.command("run --each -- sh -c");
+    for signal in [Signal::INT, Signal::HUP, Signal::KILL] {
+        // The tests may run under `nohup`.
+        let mut command = std::process::Command::new("env");
+        command.arg("--default-signal=HUP").arg(binary("eggsctl"));
+        scene.prepare(command.args(["chaos", "run", "--each", "--", "sh", "-c"]));
         let mut hunt =
             Process::spawn("run", command.arg(r#": >"$TMPDIR/began"; while ls; do sleep 0.1; done"#));
         until("it has begun", TOO_LONG, || scene.path("began").exists().then_some(()));
         hunt.signal(signal);
         assert_eq!(
             (hunt.wait(TOO_LONG).code(), scene.has_mounts()),
-            if signal == Signal::INT { (Some(130), false) } else { (None, true) }
+            if signal == Signal::KILL { (None, true) } else { (Some(130), false) }
         );
         fs::remove_file(scene.path("began")).unwrap();
     }

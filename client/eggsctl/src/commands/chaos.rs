@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use eggs_chaos::{Settings, Verdict};
 use eggs_daemon::CancellationToken;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::knobs::KnobArgs;
 use crate::context::Context;
@@ -180,7 +181,24 @@ impl Demo {
 /// Prepares for work that has mounts: returns what a signal cancels, and allows many open files.
 fn signals() -> Outcome<CancellationToken> {
     eggs_daemon::descriptors::raise_limit();
-    eggs_daemon::signal::shutdown().map_err(|error| Failure::io("signals", &error))
+    let failure = |error| Failure::io("signals", &error);
+    let stop = eggs_daemon::signal::shutdown().map_err(failure)?;
+    if !ignores_hangup() {
+        let (mut hangup, stop) = (signal(SignalKind::hangup()).map_err(failure)?, stop.clone());
+        // This task is not joined: it waits as long as the process lives.
+        tokio::spawn(async move {
+            hangup.recv().await;
+            stop.cancel();
+        });
+    }
+    Ok(stop)
+}
+
+/// Whether SIGHUP is ignored, as under `nohup`. A handler would undo that.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 != 0)
 }
 
 fn variable(name: &str) -> Option<PathBuf> {
