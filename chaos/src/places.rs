@@ -17,7 +17,12 @@ const TABLE: &str = "/proc/self/mountinfo";
 
 /// The full path of an empty directory at which nothing is mounted.
 pub(crate) fn free_mountpoint(typed: &Path) -> Result<PathBuf> {
-    let mountpoint = full(typed).at(typed)?;
+    let mountpoint = match full(typed) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(Error::at(typed, "no such file or directory; make the mountpoint first"));
+        }
+        found => found.at(typed)?,
+    };
     match Mounted::at(&mountpoint).at(TABLE)? {
         None if over(&mountpoint)?.is_some() => Err(Error::at(typed, "it must not be in a chaos mount")),
         None => check_directory(&mountpoint).at(typed).map(|()| mountpoint),

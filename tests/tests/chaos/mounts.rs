@@ -30,7 +30,7 @@ fn places_that_are_not_fit_are_refused() {
     for (words, reason) in [
         ("missing empty", "missing: no such file or directory"),
         ("file empty", "file: not a directory"),
-        ("backing missing", "missing: no such file or directory"),
+        ("backing missing", "missing: no such file or directory; make the mountpoint first"),
         ("backing file", "file: not a directory"),
         ("backing full", "not empty"),
         ("backing m/a", "already mounted"),
