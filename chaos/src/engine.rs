@@ -116,6 +116,11 @@ impl Shared {
 }
 
 impl Engine {
+    /// Whether a replay still waits for requests of its trace.
+    pub fn expects_more(&self) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| !schedule.is_over())
+    }
+
     /// Whole microseconds, as the trace has them.
     fn now(&self) -> Duration {
         let running = || self.clock.0 + Duration::from_micros(self.clock.1.elapsed().as_micros() as u64);

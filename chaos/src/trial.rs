@@ -55,6 +55,8 @@ pub struct Ending {
     pub stale: u64,
     /// Where a replay has left its trace.
     pub departure: Option<String>,
+    /// Whether a replay has ended before its trace.
+    pub is_early: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -90,7 +92,12 @@ impl Trial<'_> {
         lines.try_iter().for_each(|line| show(&line));
         let mut engine = server.engine();
         engine.journal.broken.take().map_or(Ok(()), Err)?;
-        Ok(Ending { verdict: verdict?, stale: engine.journal.stale, departure: engine.departure.take() })
+        Ok(Ending {
+            verdict: verdict?,
+            stale: engine.journal.stale,
+            departure: engine.departure.take(),
+            is_early: engine.expects_more(),
+        })
     }
 
     fn mount(

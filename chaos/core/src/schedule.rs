@@ -57,6 +57,11 @@ impl Schedule {
         (self.taken, self.last) = (self.taken + 1, *time);
     }
 
+    /// Whether the program has asked all that was recorded. A run may end before its last releases come.
+    pub fn is_over(&self) -> bool {
+        self.turns[self.taken..].iter().all(|(asked, _)| asked.op == Op::Release)
+    }
+
     /// How many requests have had their turns.
     pub fn taken(&self) -> usize {
         self.taken

@@ -86,6 +86,7 @@ fn a_failure_is_shrunk_kept_and_replayed() {
     assert_has(&replayed.stderr, "b: read needed: ");
     let other = with_script(&scene, &format!("replay {trace}"), r#"mkdir "$b/d""#).code(0);
     assert_has(&other.stderr, "is `b: lookup d`, but the trace has `a: ");
+    assert_has(&scene.chaos(&format!("replay {trace} -- true")).code(0).text(), "ended before the trace did");
     assert!(!scene.has_mounts());
 }
 

@@ -193,6 +193,8 @@ impl Replay {
         let ending = ending.map_err(|error| trouble(&error, &stop))?;
         let how = if ending.departure.is_some() {
             "after it had left the trace"
+        } else if ending.is_early {
+            "but it ended before the trace did"
         } else {
             "in the order of the trace"
         };
