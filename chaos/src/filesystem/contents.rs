@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use eggs_chaos_core::{Attributes, Call, Overwritten};
 use rustix::buffer::spare_capacity;
-use rustix::fs::{self, FallocateFlags, OFlags};
+use rustix::fs::{self, Access, FallocateFlags, OFlags};
 use rustix::io::{Errno, Result, pread, pwrite, retry_on_intr};
 
 use super::Filesystem;
@@ -87,7 +87,7 @@ impl Filesystem {
             let handle = handle.and_then(|handle| self.handles.get(&handle));
             let opened = match handle.filter(|handle| writes(handle.flags)) {
                 Some(handle) => handle.opened.clone(),
-                None => Arc::new(self.backing.open(call.file, OFlags::WRONLY)?),
+                None => self.open_to_truncate(call)?,
             };
             self.change_bytes(call, &opened, former, size..u64::MAX, || fs::ftruncate(&opened, size))?;
         }
@@ -96,6 +96,17 @@ impl Filesystem {
             self.world.file_changed(call, former, Some(Overwritten::default()));
         }
         Ok(Answer::Attributes(call.file, self.backing.stat(call.file)?))
+    }
+
+    /// The kernel sends `O_TRUNC` as a truncation without a handle, after the open. That open file is used for it, because a cluster
+    /// would publish an empty version at the close of another.
+    fn open_to_truncate(&mut self, call: &Call<'_>) -> Result<Arc<File>> {
+        let writer = self.handles.values().find(|handle| {
+            (handle.caller.client, handle.file) == (call.client, call.file) && writes(handle.flags)
+        });
+        let Some(writer) = writer else { return self.backing.open(call.file, OFlags::WRONLY).map(Arc::new) };
+        self.backing.by_path(call.file, |path| fs::access(path, Access::WRITE_OK))?;
+        Ok(Arc::clone(&writer.opened))
     }
 
     pub(super) fn sync(&mut self, call: &Call<'_>, handle: u64, only_data: bool) -> Result<()> {

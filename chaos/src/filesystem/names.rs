@@ -70,17 +70,16 @@ impl Filesystem {
         if !attributes.is_regular() || owner.0 != geteuid().as_raw() {
             return Err(Errno::STALE);
         }
+        let handle = self.open(&Call { file, ..*call }, caller, flags)?;
         if flags.contains(OFlags::TRUNC) {
-            self.set_attributes(
-                &Call { file, op: Op::Truncate, ..*call },
-                None,
-                &Wanted { size: Some(0), ..Wanted::default() },
-            )?;
+            let empty = Wanted { size: Some(0), ..Wanted::default() };
+            self.set_attributes(&Call { file, op: Op::Truncate, ..*call }, Some(handle), &empty)
+                .inspect_err(|_| self.release(call, handle))?;
         }
         Ok(Answer::Created(
             file,
-            self.backing.stat(file)?,
-            self.open(&Call { file, ..*call }, caller, flags)?,
+            self.backing.stat(file).inspect_err(|_| self.release(call, handle))?,
+            handle,
         ))
     }
 
