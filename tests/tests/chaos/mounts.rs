@@ -95,7 +95,7 @@ fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
     for mountpoint in ["m/1", "m/2", "m/deep/3"] {
         scene.directory(mountpoint);
     }
-    let first = chaosfs("mount backing m/1 --background", &[]);
+    let first = chaosfs("mount backing m/1 --background", &[("CHAOSFS_SEED", ""), ("CHAOSFS_CLIENT_ID", "")]);
     assert_has(&first.text(), "as client,");
     assert_has(&first.text(), "meta-ttl 1500ms, write-delay 800ms, rename-delay 1200ms, drop-prob 0");
     first.says(&["warning", "no log"]);

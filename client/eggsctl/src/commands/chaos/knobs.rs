@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Arg, Args};
 use eggs_chaos::{Fault, Glob, Knobs, Preset, Settings, parse_chance, parse_time};
 
 #[derive(Debug, Clone, Args)]
@@ -40,6 +40,12 @@ pub struct KnobArgs {
     /// repeated
     #[arg(long, value_name = "OP:GLOB:ERRNO:WHEN")]
     fail: Vec<Fault>,
+}
+
+/// Makes an empty variable count as one that is not set.
+pub fn without_empty_variable(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { arg.env(None) } else { arg }
 }
 
 fn parse_seed(text: &str) -> Result<u64, &'static str> {

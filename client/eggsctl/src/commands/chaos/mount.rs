@@ -8,7 +8,7 @@ use std::process::Command;
 use clap::Args;
 use eggs_chaos::{LogPlace, MountOptions, Source, parse_client};
 
-use super::knobs::KnobArgs;
+use super::knobs::{KnobArgs, without_empty_variable};
 use super::{refused, signals, tell, variable, warn};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
@@ -19,6 +19,7 @@ use crate::output::complain;
 /// Mount it once for each client. The command stays in the foreground, logs each stale or failed answer with its reason, and unmounts
 /// when it ends.
 #[derive(Debug, Args)]
+#[command(mut_args(without_empty_variable))]
 pub struct Mount {
     #[command(flatten)]
     backing: Serve,

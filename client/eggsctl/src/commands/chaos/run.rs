@@ -9,7 +9,7 @@ use clap::{Args, value_parser};
 use eggs_chaos::{CLIENTS_MAX, Event, Finding, Hunt, REPLAYS, Verdict};
 use eggs_daemon::CancellationToken;
 
-use super::knobs::KnobArgs;
+use super::knobs::{KnobArgs, without_empty_variable};
 use super::{INTERRUPTED, signals, tell, warn};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -30,6 +30,7 @@ const PROGRESS_EVERY: u64 = 25;
 ///
 /// Exit codes: 0 nothing was found; 1 a failure was found; 2 wrong usage, or the command fails without chaos too.
 #[derive(Debug, Args)]
+#[command(mut_args(without_empty_variable))]
 pub struct Run {
     /// How many mounts there are, each a client of its own
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=CLIENTS_MAX as i64))]
