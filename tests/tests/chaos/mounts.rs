@@ -80,6 +80,7 @@ fn bad_values_are_wrong_usage() {
         &finish(scene.command("mount backing m").env("CHAOSFS_DROP_PROB", "often")).code(2).stderr,
         "a chance",
     );
+    scene.chaos("umount --mount-base missing").code(0).says(&["warning", "missing: no such file"]);
     assert_has(&scene.chaos("umount").code(2).stderr, "--mount-base");
 }
 

@@ -76,7 +76,13 @@ impl Umount {
     fn run(mut self, context: &Context) -> Outcome {
         let base = self.mount_base.or_else(|| variable("MOUNT_BASE").filter(|_| self.mountpoints.is_empty()));
         match base {
-            Some(base) => self.mountpoints.extend(eggs_chaos::mounts_below(&base).map_err(refused)?),
+            Some(base) => {
+                let found = eggs_chaos::mounts_below(&base).map_err(refused)?;
+                if found.is_empty() && matches!(base.try_exists(), Ok(false)) {
+                    warn(&format!("{}: no such file or directory", base.display()));
+                }
+                self.mountpoints.extend(found);
+            }
             None if self.mountpoints.is_empty() => {
                 return Err(Failure::Usage(
                     "say what to unmount: --mount MOUNTPOINT, or --mount-base DIR".to_owned(),
