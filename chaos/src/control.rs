@@ -220,9 +220,20 @@ pub fn settle(path: &Path) -> Result<()> {
     }
 }
 
+/// Checks that a path is in a chaos mount.
+///
+/// # Errors
+/// It is not.
+pub fn check_mounted(path: &Path) -> Result<()> {
+    mount_over(path).map(drop)
+}
+
+fn mount_over(path: &Path) -> Result<Mounted> {
+    places::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))
+}
+
 fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Response> {
-    let mounted =
-        places::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))?;
+    let mounted = mount_over(path)?;
     let answer = ask(&mounted.source, &order(mounted.mountpoint), PATIENCE, &|| false).at(path)?;
     answer
         .map(|(response, _)| response)

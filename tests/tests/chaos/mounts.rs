@@ -53,12 +53,13 @@ fn places_that_are_not_fit_are_refused() {
     }
     assert!(!is_mounted(&scene.path("empty")) && read(scene.path("file")) == "kept");
     for (words, reason) in [
-        ("set empty", "empty: it is in no chaos mount"),
+        ("set m/a empty --drop-prob 1", "empty: it is in no chaos mount"),
         ("settle empty", "empty: it is in no chaos mount"),
         ("umount --mount missing", "missing: no such file or directory"),
     ] {
         scene.chaos(words).refused(&[reason]);
     }
+    assert_has(&scene.chaos("set m/a").ok().text(), "drop-prob 0");
 }
 
 #[test]

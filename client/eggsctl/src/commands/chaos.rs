@@ -116,6 +116,7 @@ struct Set {
 
 impl Set {
     fn run(self, context: &Context) -> Outcome {
+        self.mountpoints.iter().try_for_each(|path| eggs_chaos::check_mounted(path)).map_err(refused)?;
         let settings = Settings::from(self.knobs);
         for mountpoint in &self.mountpoints {
             let joined = eggs_chaos::set(mountpoint, &settings).map_err(refused)?;
