@@ -51,7 +51,15 @@ impl Kernel {
             config.mount_options.push(MountOption::DefaultPermissions);
             config.acl = SessionACL::All;
         }
-        Session::new(self, mountpoint, &config).map_err(eggs_mount_point::explained)
+        Session::new(self, mountpoint, &config).map_err(|error| {
+            let is_denied = error.kind() == io::ErrorKind::PermissionDenied && error.raw_os_error().is_some();
+            let error = eggs_mount_point::explained(error);
+            if is_denied {
+                io::Error::other(format!("{error}; root can allow it with `chmod 666 /dev/fuse`"))
+            } else {
+                error
+            }
+        })
     }
 
     fn ask(&self, header: &Header, file: INodeNo, what: What, reply: Reply) {
