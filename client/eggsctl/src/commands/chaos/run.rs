@@ -36,7 +36,7 @@ pub struct Run {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=CLIENTS_MAX as i64))]
     clients: u8,
     /// How many seeds to try, from --seed on
-    #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = parse_seeds)]
     seeds: u64,
     /// Run the command once in every mount, all at the same time. The mount is its working directory, and CHAOS_CLIENT its number
     #[arg(long)]
@@ -81,8 +81,8 @@ impl Run {
                 tell(
                     context,
                     format!(
-                        "nothing found: {} seeds passed, with {stale} stale or failed answers",
-                        hunt.seeds
+                        "nothing found: {} passed, with {stale} stale or failed answers",
+                        seeds(hunt.seeds)
                     ),
                 );
                 if stale == 0 {
@@ -100,10 +100,18 @@ impl Run {
     }
 }
 
+fn parse_seeds(text: &str) -> Result<u64, &'static str> {
+    text.parse().ok().filter(|&count| count > 0).ok_or("a whole number from 1 on is expected")
+}
+
+fn seeds(count: u64) -> String {
+    if count == 1 { "1 seed".to_owned() } else { format!("{count} seeds") }
+}
+
 fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
     match event {
         Event::MirrorPassed => {
-            tell(context, format!("passes on a plain mirror; trying {} seeds: {}", hunt.seeds, hunt.knobs));
+            tell(context, format!("passes on a plain mirror; trying {}: {}", seeds(hunt.seeds), hunt.knobs));
         }
         Event::Passed { seed } => {
             let passed = seed.wrapping_sub(hunt.knobs.seed) + 1;
