@@ -53,7 +53,7 @@ bugs! {
     /// Shards do not remember the last reply of a session (C rows).
     NoSessionCheck = "no-session-check", seed 1;
     /// Whoever thinks that it leads answers reads without asking the others.
-    StaleReads = "stale-reads", seed 1;
+    StaleReads = "stale-reads", seed 11;
     /// Stores do not write down whom they voted for.
     ForgetVote = "forget-vote", seed 1;
     /// Stores that start again apply their last entries once more.
@@ -61,11 +61,11 @@ bugs! {
     /// Snapshots come without the sessions' last answers.
     SnapshotWithoutSessions = "snapshot-without-sessions", seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", seed 1;
+    DamagedLogKept = "damaged-log-kept", seed 3;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
     /// A log is refused because files are missing that an earlier version had purged.
-    GapIsLoss = "gap-is-loss", seed 1;
+    GapIsLoss = "gap-is-loss", seed 2;
     /// A log that has lost a file is opened as if an earlier version had purged it.
     LossIsGap = "loss-is-gap", seed 1;
     /// A directory that was moved still says it belongs to its old parent.
@@ -81,7 +81,7 @@ bugs! {
     /// A death still owns what was undeleted from it.
     UndeleteKeepsDeath = "undelete-keeps-death", seed 1;
     /// A file is purged, and nobody knows its blocks any more.
-    PurgeForgetsBlocks = "purge-forgets-blocks", seed 1;
+    PurgeForgetsBlocks = "purge-forgets-blocks", seed 2;
     /// A purged name stays in the dead map.
     PurgeKeepsName = "purge-keeps-name", seed 1;
     /// Readers believe a name that a move has locked.
@@ -109,7 +109,7 @@ bugs! {
     /// A block of a living file is listed to be erased now and then.
     EraseLive = "erase-live", seed 1;
     /// Stores with the new program do what is new before the log of the group says so.
-    EarlyEffects = "early-effects", seed 1;
+    EarlyEffects = "early-effects", seed 2;
     /// Old programs open directories that are closed to them.
     OpenDirectories = "open-directories", seed 1;
     /// A removal does not say since when the past of its directory is whole.
@@ -119,15 +119,15 @@ bugs! {
     /// The collector takes what only a snapshot keeps.
     IgnorePin = "ignore-pin", seed 1;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", seed 1;
+    OwnerFirst = "owner-first", seed 6;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 1;
+    OnlyTodaysPlace = "only-todays-place", seed 16;
     /// A name that has lost old versions says that it was not there.
     ThinnedIsAbsent = "thinned-is-absent", seed 1;
     /// An order to collect says that the snapshots were read later than they were.
     LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
-    LateLooks = "late-looks", seed 1;
+    LateLooks = "late-looks", seed 3;
     /// Blocks of what is dead are erased before the metadata has let go of them.
     BlocksFirst = "blocks-first", seed 1;
     /// What a replica says of the leader gets lost on its way to the client.
@@ -149,7 +149,7 @@ bugs! {
     /// A shard alone changes directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
-    LockedIsNotEmpty = "locked-is-not-empty", seed 1;
+    LockedIsNotEmpty = "locked-is-not-empty", seed 2;
     /// A shard alone removes a directory that still belongs to another one.
     RemoveNotOwned = "remove-not-owned", seed 1;
     /// A directory that a shard alone has removed is not owned by its death.

@@ -1,6 +1,6 @@
 //! Many seeds, one seed twice, and every planted bug found.
 //!
-//! `EGGS_SIM_SEEDS=1..5000` runs other seeds than the hundred of every day; a failure prints the command that
+//! `EGGS_SIM_SEEDS=1..5000` runs other seeds than the twenty of every day; a failure prints the command that
 //! replays it.
 
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use eggs_simulation::{Bug, Options, Totals, run};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn seeds() -> std::ops::RangeInclusive<u64> {
-    let given = std::env::var("EGGS_SIM_SEEDS").unwrap_or_else(|_| "1..100".to_owned());
+    let given = std::env::var("EGGS_SIM_SEEDS").unwrap_or_else(|_| "1..20".to_owned());
     let parsed = given.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..=b.parse().ok()?));
     parsed.unwrap_or_else(|| panic!("EGGS_SIM_SEEDS={given} is no range such as 1..200"))
 }

@@ -17,7 +17,7 @@ use crate::steps::{Steps, cargo, cargo_has, run};
 use crate::test::{self, Test};
 
 /// Seeds of the simulation that every change must pass, besides those of its tests.
-const SEEDS: &str = "101..150";
+const SEEDS: &str = "21..150";
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.
 const DENY_OFFLINE: &[&str] = &["deny", "--locked", "check", "bans", "licenses", "sources"];
