@@ -134,7 +134,7 @@ impl<'a> Listing<'a> {
                 self.members(path, ".", item, &body["fields"], body["has_stripped_fields"] == true);
             }
             ("enum", _) => {
-                self.members(path, "::", item, &inner["variants"], inner["has_stripped_variants"] == true)
+                self.members(path, "::", item, &inner["variants"], inner["has_stripped_variants"] == true);
             }
             ("trait", _) => self.trait_items(path, item, &inner["items"]),
             _ => {}
