@@ -23,7 +23,7 @@ thread_local! {
 /// The first of `count` ports in a row, which are reserved until this thread ends.
 ///
 /// # Panics
-/// When there are none.
+/// When it finds no free ports.
 pub fn reserve_ports(ip: Ipv4Addr, count: u16) -> SocketAddr {
     let first = (0..TRIES).find_map(|_| {
         let first = PORTS.start + (RandomState::new().build_hasher().finish() % PORTS.len() as u64) as u16;
