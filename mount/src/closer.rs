@@ -6,15 +6,17 @@
 //! `fdinfo` can be: the kernel takes only spinlocks for them, which no close holds.
 //!
 //! The task that asks reads `statm` itself, which answers most closes. Everything else is read on threads of its own, and no close waits for
-//! them longer than a second. A process about which nothing is found out counts as a living one: its close publishes, so nothing is lost that
-//! it was told is stored.
+//! them longer than a second. If nothing is found out, the answer is [`Closer::Unknown`]. If that is because /proc hides the process, the
+//! mount says so ([`Closers::are_hidden`]).
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, io, thread};
 
 use eggs_mount_core::file::handles::{Closer, Look};
+use rustix::process::{Pid, test_kill_process};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
@@ -23,7 +25,7 @@ const PROC: &str = "/proc";
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Threads that may look, or hang in /proc. When all hang, nothing is found out any more.
 const THREADS_MAX: usize = 16;
-/// Descriptors of a process that are looked at, each in some 10 µs. In longer lists, the file is not looked for.
+/// Descriptors of a process that are looked at, each in some 10 µs. With more, the closer is unknown.
 const DESCRIPTORS_MAX: usize = 1024;
 
 /// What must be found out.
@@ -41,7 +43,7 @@ pub(crate) struct Question {
 #[derive(Debug)]
 struct Job {
     question: Question,
-    answer: oneshot::Sender<Option<Closer>>,
+    answer: oneshot::Sender<io::Result<Closer>>,
     /// The way to the thread that has the job. It goes back to those that are idle.
     again: mpsc::Sender<Job>,
     /// Of [`Closers::threads`].
@@ -54,11 +56,20 @@ pub(crate) struct Closers {
     idle: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
     /// Those that are idle or not yet begun.
     threads: Arc<Semaphore>,
+    /// /proc numbers processes as the kernel does in its requests. It does not if it was mounted for another pid namespace.
+    is_proc_ours: bool,
+    are_hidden: AtomicBool,
 }
 
 impl Default for Closers {
     fn default() -> Closers {
-        Closers { idle: Arc::default(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+        let own = fs::read_link(Path::new(PROC).join("self"));
+        Closers {
+            idle: Arc::default(),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            is_proc_ours: own.is_ok_and(|own| own == Path::new(&std::process::id().to_string())),
+            are_hidden: AtomicBool::new(false),
+        }
     }
 }
 
@@ -69,32 +80,48 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Closers {
     pub async fn look(&self, question: Question) -> Closer {
         if question.look == Look::Process && self.lives(question.thread) {
-            return Closer::UNSEEN;
+            return Closer::DONE;
         }
-        timeout(PATIENCE, self.ask(question)).await.ok().flatten().unwrap_or(Closer::UNSEEN)
+        let seen = match self.is_proc_ours {
+            true => timeout(PATIENCE, self.ask(question)).await.ok().flatten(),
+            false => Some(Err(io::Error::other("/proc is not that of this pid namespace"))),
+        };
+        if let Some(Err(error)) = &seen
+            && !has_ended(question.thread)
+            && !self.are_hidden.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(%error, "/proc does not tell who closes files, so killed writers may replace older contents");
+        }
+        seen.and_then(Result::ok).unwrap_or(Closer::Unknown)
+    }
+
+    /// Whether /proc has hidden a process that closed a file.
+    pub fn are_hidden(&self) -> bool {
+        self.are_hidden.load(Ordering::Relaxed)
     }
 
     /// Whether the thread that closes is seen, and its process is neither exiting nor in `exec`.
     pub fn lives(&self, thread: u32) -> bool {
-        life(&Path::new(PROC).join(thread.to_string())) == Some(Life::Living)
+        self.is_proc_ours
+            && life(&Path::new(PROC).join(thread.to_string())).is_ok_and(|life| life == Life::Living)
     }
 
     /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun with `exec`, its other
     /// descriptors are not known. Then it counts as having one: if it had none, the handle is released now.
     pub async fn look_back(&self, question: Question) -> Closer {
         match timeout(PATIENCE, self.ask(question)).await {
-            Ok(Some(closer @ Closer::Living { .. })) => closer,
+            Ok(Some(Ok(closer @ Closer::Living { .. }))) => closer,
             _ => Closer::Living { has_another: true, opener_has_it: false },
         }
     }
 
-    async fn ask(&self, question: Question) -> Option<Closer> {
+    async fn ask(&self, question: Question) -> Option<io::Result<Closer>> {
         let thread = Arc::clone(&self.threads).acquire_owned().await.ok()?;
         let looker = self.looker()?;
         let (answer, answered) = oneshot::channel();
         let job = Job { question, answer, again: looker.clone(), thread };
         looker.send(job).ok()?;
-        answered.await.ok().flatten()
+        answered.await.ok()
     }
 
     fn looker(&self) -> Option<mpsc::Sender<Job>> {
@@ -125,20 +152,32 @@ impl Closers {
     }
 }
 
-/// `None`: the process that closes cannot be seen.
-fn see(proc: &Path, question: &Question) -> Option<Closer> {
+/// A program that was killed while it waited has got its answer, and may be gone.
+fn has_ended(thread: u32) -> bool {
+    let pid = i32::try_from(thread).ok().and_then(Pid::from_raw);
+    pid.is_some_and(|pid| test_kill_process(pid) == Err(rustix::io::Errno::SRCH))
+}
+
+/// An error: /proc hides the process that closes, or what must be known of it.
+fn see(proc: &Path, question: &Question) -> io::Result<Closer> {
     let closer = proc.join(question.thread.to_string());
-    let has_another = || question.look == Look::Descriptors && has_file(&closer, question.file);
-    Some(match life(&closer)? {
-        Life::Exiting => {
-            let signal = signal(&closer);
-            Closer::Exiting { signal, opener_has_it: signal == 0 && opener_has_it(proc, question) }
-        }
-        Life::InExec => Closer::InExec { has_another: has_another() },
-        Life::Living => {
-            let has_another = has_another();
+    let life = life(&closer)?;
+    if life == Life::Exiting {
+        return Ok(Closer::Exiting {
+            signal: signal(&closer)?,
+            opener_has_it: opener_has_it(proc, question),
+        });
+    }
+    let has_another = match question.look {
+        Look::Descriptors => has_file(&closer, question.file)?,
+        Look::Nothing | Look::Process => Some(false),
+    };
+    Ok(match (has_another, life) {
+        (Some(has_another), Life::Living) => {
             Closer::Living { has_another, opener_has_it: !has_another && opener_has_it(proc, question) }
         }
+        (None, Life::Living) => Closer::Unknown,
+        (has_another, _) => Closer::InExec { has_another: has_another.unwrap_or(false) },
     })
 }
 
@@ -149,7 +188,9 @@ fn opener_has_it(proc: &Path, question: &Question) -> bool {
     }
     let opener = proc.join(question.opener.to_string());
     let is_other = || process(&opener) != process(&proc.join(question.thread.to_string()));
-    life(&opener) == Some(Life::Living) && is_other() && has_file(&opener, question.file)
+    life(&opener).is_ok_and(|life| life == Life::Living)
+        && is_other()
+        && matches!(has_file(&opener, question.file), Ok(Some(true)))
 }
 
 /// What a process is doing.
@@ -161,27 +202,27 @@ enum Life {
     InExec,
 }
 
-/// `None`: it cannot be seen.
-fn life(process: &Path) -> Option<Life> {
-    let statm = fs::read_to_string(process.join("statm")).ok()?;
+fn life(process: &Path) -> io::Result<Life> {
+    let statm = fs::read_to_string(process.join("statm"))?;
     // Pages of all its memory, and of its code. In `exec`, it has nothing but its arguments and environment.
-    let mut pages = statm.split_whitespace().map(str::parse::<u64>);
-    let (memory, code) = (pages.next()?.ok()?, pages.nth(2)?.ok()?);
-    Some(match (memory, code) {
-        (0, _) => Life::Exiting,
-        (_, 0) => Life::InExec,
+    let mut pages = statm.split_whitespace();
+    Ok(match (pages.next(), pages.nth(2)) {
+        (Some("0"), _) => Life::Exiting,
+        (_, Some("0")) => Life::InExec,
         _ => Life::Living,
     })
 }
 
 /// The signal that ends a process; 0 if it ends by itself. Only for a process that is exiting.
-fn signal(process: &Path) -> u8 {
-    let stat = fs::read(process.join("stat")).unwrap_or_default();
+fn signal(process: &Path) -> io::Result<u8> {
+    // Without the right to trace the process, `stat` shows 0, and `fdinfo` is refused.
+    fs::read_dir(process.join("fdinfo"))?;
+    let stat = fs::read(process.join("stat"))?;
     let stat = String::from_utf8_lossy(&stat);
     // The second field is a name in brackets, which may have spaces and brackets itself. The exit code is field 52.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let code: u32 = fields.split_whitespace().nth(52 - 3).and_then(|code| code.parse().ok()).unwrap_or(0);
-    (code & 0x7f) as u8
+    Ok((code & 0x7f) as u8)
 }
 
 /// The process that a thread is of.
@@ -191,22 +232,30 @@ fn process(thread: &Path) -> Option<u32> {
     status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
 }
 
-/// Whether a process has a descriptor that it can write to a file with this number.
-fn has_file(process: &Path, file: u64) -> bool {
-    let Ok(descriptors) = fs::read_dir(process.join("fdinfo")) else { return false };
-    let descriptors: Vec<_> = descriptors.take(DESCRIPTORS_MAX + 1).flatten().collect();
-    descriptors.len() <= DESCRIPTORS_MAX
-        && descriptors
-            .iter()
-            .any(|descriptor| fs::read_to_string(descriptor.path()).is_ok_and(|info| is_written(&info, file)))
+/// Whether a process has a descriptor that it can write to a file with this number. `None`: it has too many to tell.
+fn has_file(process: &Path, file: u64) -> io::Result<Option<bool>> {
+    let descriptors: Vec<_> =
+        fs::read_dir(process.join("fdinfo"))?.take(DESCRIPTORS_MAX + 1).flatten().collect();
+    if descriptors.len() > DESCRIPTORS_MAX {
+        return Ok(None);
+    }
+    for descriptor in descriptors {
+        match fs::read_to_string(descriptor.path()) {
+            Ok(info) if is_written(&info, file)? => return Ok(Some(true)),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
+            // It is another file, or was closed meanwhile.
+            _ => {}
+        }
+    }
+    Ok(Some(false))
 }
 
-fn is_written(info: &str, file: u64) -> bool {
+fn is_written(info: &str, file: u64) -> io::Result<bool> {
     let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let is_file = field("ino:").and_then(|number| number.parse().ok()) == Some(file);
+    let number = field("ino:").ok_or_else(|| io::Error::other("this kernel is older than Linux 5.14"))?;
     // The access mode is in the last two bits of an octal number.
     let flags = field("flags:").and_then(|flags| u32::from_str_radix(flags, 8).ok());
-    is_file && flags.is_some_and(|flags| flags & 0o3 != 0)
+    Ok(number.parse() == Ok(file) && flags.is_some_and(|flags| flags & 0o3 != 0))
 }
 
 #[cfg(test)]
@@ -243,7 +292,7 @@ mod tests {
         add(proc, 14, IN_EXEC, 0, &[]);
         add(proc, 15, IN_EXEC_WITH_LONG_ENVIRONMENT, 0, &[(5, "0100001")]);
         let see = |thread, opener, file, look| {
-            super::see(proc, &Question { thread, opener, file, look }).unwrap_or(Closer::UNSEEN)
+            super::see(proc, &Question { thread, opener, file, look }).unwrap_or(Closer::Unknown)
         };
         let living = |has_another, opener_has_it| Closer::Living { has_another, opener_has_it };
         assert_eq!(see(10, 10, 6, Look::Process), living(false, false));
@@ -256,7 +305,11 @@ mod tests {
         assert_eq!(see(14, 11, 5, Look::Descriptors), Closer::InExec { has_another: false });
         assert_eq!(see(15, 11, 5, Look::Descriptors), Closer::InExec { has_another: true });
         assert_eq!(see(15, 11, 5, Look::Process), Closer::InExec { has_another: false });
-        assert_eq!(see(0, 14, 5, Look::Descriptors), Closer::UNSEEN);
+        assert_eq!(see(0, 14, 5, Look::Descriptors), Closer::Unknown);
+        fs::write(proc.join("11/fdinfo/0"), "pos:\t0\nflags:\t0100002\nmnt_id:\t29\n").unwrap();
+        assert_eq!(see(11, 11, 5, Look::Descriptors), Closer::Unknown, "before Linux 5.14");
+        fs::remove_dir(proc.join("12/fdinfo")).unwrap();
+        assert_eq!(see(12, 12, 5, Look::Process), Closer::Unknown, "its exit code may be hidden");
         assert_eq!(see(10, 99, 7, Look::Descriptors), living(false, false), "who opened it is gone");
     }
 
@@ -266,10 +319,10 @@ mod tests {
         let question =
             Question { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };
         for _ in 0..50 {
-            assert_eq!(closers.look(question).await, Closer::UNSEEN);
+            assert_eq!(closers.look(question).await, Closer::DONE);
             // That takes no thread.
             let living = Question { look: Look::Process, ..question };
-            assert_eq!(Closers::default().look(living).await, Closer::UNSEEN);
+            assert_eq!(Closers::default().look(living).await, Closer::DONE);
         }
         assert_eq!(lock(&closers.idle).len(), 1);
     }

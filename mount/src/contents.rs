@@ -56,7 +56,7 @@ impl Mount {
             let path = stores.then(|| mount.path(node));
             let answer = match request {
                 FileRequest::Read { offset, length } => file.read(offset, length).await.map(Reply::Data),
-                FileRequest::Write { offset, data, is_page, removes_setid } => {
+                FileRequest::Write { offset, data, kind, removes_setid } => {
                     // The kernel sends 1 MiB at a time.
                     let length = data.len() as u32;
                     let ready = match removes_setid {
@@ -65,7 +65,7 @@ impl Mount {
                     };
                     match ready {
                         Ok(()) => {
-                            file.write(handle, offset, data, is_page).await.map(|()| Reply::Written(length))
+                            file.write(handle, offset, data, kind).await.map(|()| Reply::Written(length))
                         }
                         Err(errno) => Err(errno),
                     }

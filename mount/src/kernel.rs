@@ -15,6 +15,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use eggs_client::file_time;
 use eggs_mount_core::attributes::Changes;
+use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
 use eggs_mount_core::{Errno, FileRequest, HandleId, NodeId, Request};
 use eggs_proto::{Device, SpecialFile, Time};
@@ -310,14 +311,19 @@ impl Filesystem for Kernel {
         offset: u64,
         data: &[u8],
         flags: WriteFlags,
-        _: OpenFlags,
+        open_flags: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let kind = match (flags.contains(WriteFlags::FUSE_WRITE_CACHE), open_flags.0 & O_APPEND != 0) {
+            (true, _) => WriteKind::Page,
+            (false, true) => WriteKind::Append,
+            (false, false) => WriteKind::AtOffset,
+        };
         let request = FileRequest::Write {
             offset,
             data: Bytes::copy_from_slice(data),
-            is_page: flags.contains(WriteFlags::FUSE_WRITE_CACHE),
+            kind,
             removes_setid: flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
         self.ask_file(header, (ino, fh), request, Respond::Written(reply));

@@ -1,7 +1,7 @@
 //! A file that is open for writing. One task owns its core ([`eggs_mount_core::file::FileCore`]), keeps what programs write, and publishes
 //! it.
 //!
-//! [`WritableFile::begin`] starts the task for a file that has a version: a file that was made just now has an empty one, so that of
+//! [`WritableFile::begin`] starts the task for a file that has a version: a file that was made just now has a placeholder, so that of
 //! two programs that make it with `O_EXCL` one loses. As long as there is a [`WritableFile`], every request about the contents of the
 //! file goes through it, also those of programs that only read. When the last clone is dropped, the task publishes what is left and ends.
 //!
@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, ClientError, FileReader, Refusal};
+use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::Place;
 use eggs_mount_core::{Errno, Found, HandleId, NodeId};
@@ -48,6 +49,8 @@ pub(crate) struct State {
 
 /// Hears of each change of a file.
 pub(crate) type Tell = Box<dyn Fn(State) + Send + Sync>;
+/// The path in the cluster of a name, for people.
+pub(crate) type PathOf = Box<dyn Fn(&Place) -> String + Send + Sync>;
 
 /// A change of the name that is over.
 #[derive(Debug)]
@@ -94,7 +97,7 @@ struct Write {
     handle: HandleId,
     offset: u64,
     data: Bytes,
-    is_page: bool,
+    kind: WriteKind,
     answer: Answer<()>,
 }
 
@@ -130,11 +133,11 @@ impl WritableFile {
         (node, place): (NodeId, Place),
         found: Found,
         reader: Option<FileReader>,
-        tell: Tell,
+        (tell, path_of): (Tell, PathOf),
     ) -> WritableFile {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let moved = writing.moved();
-        let task = task::Task::new(writing, (node, place), found, reader, (tell, moved.clone()));
+        let task = task::Task::new(writing, (node, place), found, reader, (tell, path_of, moved.clone()));
         writing.tasks.spawn(Box::pin(task.run(received)));
         WritableFile { requests, moved, grace: writing.options.grace }
     }
@@ -181,15 +184,14 @@ impl WritableFile {
         self.ask(|answer| Request::Read { range, answer }).await
     }
 
-    /// `is_page`: the bytes were changed in mapped memory.
     pub async fn write(
         &self,
         handle: HandleId,
         offset: u64,
         data: Bytes,
-        is_page: bool,
+        kind: WriteKind,
     ) -> Result<(), Errno> {
-        self.ask(|answer| Request::Write(Write { handle, offset, data, is_page, answer })).await
+        self.ask(|answer| Request::Write(Write { handle, offset, data, kind, answer })).await
     }
 
     pub async fn resize(&self, handle: HandleId, size: u64) -> Result<(), Errno> {

@@ -41,6 +41,8 @@ pub struct Options {
     pub grace: Duration,
     /// Not used if nothing can be changed through the mount.
     pub stage: Stage,
+    /// A killed writer leaves no part of a new file.
+    pub whole_files: bool,
     /// For `.eggs/at/TIME`.
     pub read_time: ReadTime,
 }

@@ -141,7 +141,8 @@ async fn begin_writing(client: &Client, mountpoint: &Path, options: &Options) ->
     let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
     let directory = blocking(move || prepare_stage(&directory, &place)).await?;
     let staging = Staging::new(directory, options.stage.limit)?;
-    let rules = Rules { stream_after: STREAM_AFTER };
+    let stream_after = STREAM_AFTER.min(options.stage.limit / 4);
+    let rules = Rules { stream_after, whole_files: options.whole_files };
     let options = WriteOptions { rules, grace: options.grace, logs_every: LOGS_EVERY };
     Ok(Writing::new(client.clone(), staging, options))
 }

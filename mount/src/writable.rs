@@ -16,7 +16,7 @@ use eggs_proto::{InodeId, Time};
 use crate::errors::Failure;
 use crate::open_file::{Pause, SetAttributes, State, WritableFile};
 use crate::turn::Mount;
-use crate::writing::Writing;
+use crate::writing::{Warnings, Writing};
 
 /// The tasks of files that are open for writing.
 #[derive(Debug)]
@@ -62,6 +62,10 @@ impl WritableFiles {
         if let Some(writing) = &self.writing {
             writing.learn(directory, Policies::default(), parent);
         }
+    }
+
+    pub fn warnings(&self) -> Warnings {
+        self.writing.as_ref().map(|writing| writing.warnings()).unwrap_or_default()
     }
 
     /// How often bytes have moved towards the cluster.
@@ -121,7 +125,13 @@ impl Mount {
                 mount.report(Event::Written { node, first, found, is_named, must_reread });
             }
         });
-        let file = WritableFile::begin(writing, (node, place), asked.found.clone(), reader, tell);
+        let mount = Arc::downgrade(self);
+        let path_of = Box::new(move |place: &Place| {
+            let Some(mount) = mount.upgrade() else { return String::new() };
+            let root = String::from_utf8_lossy(&mount.cluster.root);
+            format!("{}{}", root.trim_end_matches('/'), mount.names().path_at(place))
+        });
+        let file = WritableFile::begin(writing, (node, place), asked.found.clone(), reader, (tell, path_of));
         files.insert(node, (first, file.clone()));
         Ok(file)
     }
@@ -135,7 +145,8 @@ impl Mount {
     ) -> Result<(), Errno> {
         let file = self.writable_file(asked, handle)?;
         let writes = how.changes();
-        let opener = Opener { thread: how.thread, writes, appends: how.append, creates: is_new && writes };
+        let (appends, empties, creates) = (how.append, how.empty, is_new && writes);
+        let opener = Opener { thread: how.thread, writes, appends, empties, creates };
         file.open(handle, opener, asked.place.is_some()).await?;
         if how.empty && !is_new {
             file.resize(handle, 0).await?;

@@ -9,8 +9,8 @@ use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
 use eggs_mount_core::request::Place;
-use eggs_proto::InodeId;
 use eggs_proto::policy::Inherited;
+use eggs_proto::{InodeId, Time};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -56,7 +56,17 @@ pub(crate) struct Writing {
     pub tasks: TaskTracker,
     /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no program hears of them any more.
     lost: Mutex<Option<Vec<Place>>>,
+    /// The last of the paths under which unpublished changes can be undeleted, and how many there were.
+    unfinished: Mutex<(Vec<String>, u64)>,
 }
+
+#[derive(Debug, Default)]
+pub(crate) struct Warnings {
+    pub closers_unknown: bool,
+    pub unfinished: Vec<String>,
+    pub unfinished_count: u64,
+}
+const UNFINISHED_MAX: usize = 8;
 
 /// Rises while bytes of one file are on their way to the cluster.
 #[derive(Debug, Clone, Default)]
@@ -95,6 +105,7 @@ impl Writing {
             moved: Arc::default(),
             tasks: TaskTracker::new(),
             lost: Mutex::default(),
+            unfinished: Mutex::default(),
         })
     }
 
@@ -120,11 +131,24 @@ impl Writing {
         }
     }
 
-    /// Changes of a file can be undeleted.
-    pub fn keep(&self, file: &Place) {
+    /// Changes of a file can be undeleted at `path`.
+    pub fn keep(&self, file: &Place, path: String) {
         if let Some(lost) = &mut *lock(&self.lost) {
             lost.retain(|lost| lost != file);
         }
+        let (paths, count) = &mut *lock(&self.unfinished);
+        paths.retain(|known| *known != path);
+        paths.push(path);
+        paths.drain(..paths.len().saturating_sub(UNFINISHED_MAX));
+        *count += 1;
+    }
+
+    /// What `eggsctl mounts` should show.
+    pub fn warnings(&self) -> Warnings {
+        let mut warnings = Warnings::default();
+        warnings.closers_unknown = self.closers.are_hidden();
+        (warnings.unfinished, warnings.unfinished_count) = lock(&self.unfinished).clone();
+        warnings
     }
 
     pub fn lost(&self) -> Vec<Place> {
@@ -198,6 +222,11 @@ impl Writing {
                 Err(_) => {}
             }
         }
+    }
+
+    /// When a version was changed last, as `stat` will say from now on. Programs such as tar compare that to the nanosecond.
+    pub async fn changed_at(&self, version: InodeId) -> Time {
+        self.client.stat_inode(version).await.map_or_else(|_| self.client.now(), |found| found.changed_at)
     }
 
     /// A directory with the policies that hold there.

@@ -8,8 +8,8 @@
 //!
 //! Invariants, cited in tests:
 //!
-//! - **MT-1** A name leads to whole versions only. What a killed writer left incomplete never gets a name, except for output and
-//!   logs ([`file::handles`]).
+//! - **MT-1** What a program wrote is published however it ends, but a killed writer does not destroy older contents that it was
+//!   replacing ([`file::handles`]).
 //! - **MT-2** fsync is answered only when the cluster has published what was written before it came in.
 //! - **MT-4** A file has at most one publication in flight.
 //! - **MT-5** A publication changes nothing but the ranges that were written and the size if it was set.

@@ -255,6 +255,9 @@ impl Names {
             gid: self.settings.gid.unwrap_or(attributes.gid),
             ..attributes
         };
+        // A publication sets the time of the last change, and the kernel asks for nothing after a close.
+        let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
+        let believed = if is_written { Duration::ZERO } else { believed };
         // 1 for a directory says that its subdirectories are not counted.
         Shown { node, attributes, links: u32::from(!removed), believed }
     }

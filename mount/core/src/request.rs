@@ -8,6 +8,7 @@ use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
 
 use crate::attributes::{Attributes, Changes, Found, View};
 use crate::errno::Errno;
+use crate::file::WriteKind;
 use crate::numbers::NodeId;
 
 /// A request of the kernel that is not answered yet.
@@ -167,7 +168,7 @@ pub enum FileRequest {
     Write {
         offset: u64,
         data: Bytes,
-        is_page: bool,
+        kind: WriteKind,
         removes_setid: bool,
     },
     /// ftruncate(2). `changes` are made together with it.

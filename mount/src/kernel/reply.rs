@@ -17,8 +17,10 @@ use fuser::{
 
 /// stat(2) counts in these blocks.
 const STAT_BLOCK: u64 = 512;
-/// What programs read and write at a time if they ask.
+/// statfs(2) counts in these.
 const BLOCK: u32 = 4096;
+/// What programs read and write of a file at a time if they ask. Each write is a request. With more, small reads would fetch much in vain.
+const FILE_BLOCK: u32 = 128 << 10;
 /// Node numbers are not used again for something else while the kernel has them.
 const GENERATION: Generation = Generation(0);
 
@@ -196,6 +198,7 @@ fn attributes(shown: &Shown) -> FileAttr {
         nlink: shown.links,
         uid: attributes.uid,
         gid: attributes.gid,
+        blksize: if attributes.is_file() { FILE_BLOCK } else { BLOCK },
         ..nothing(shown.node, attributes.kind)
     }
 }

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use eggs_client::{AttributeChanges, FileReader, MoreAttributes, NewAttributes, file_time};
 use eggs_mount_core::attributes::{Attributes, Xattrs};
 use eggs_mount_core::file::draft::StageId;
-use eggs_mount_core::file::handles::Look;
-use eggs_mount_core::file::plan::Contents;
+use eggs_mount_core::file::handles::{Closer, Look};
 use eggs_mount_core::file::publish::{Publication, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Output};
 use eggs_mount_core::request::Place;
@@ -23,18 +22,20 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::write::Blocked;
 use super::upload::{Ended, Given, Stream, Upload};
-use super::{Answer, NameChange, Request, SetAttributes, State, Tell, errno};
+use super::{Answer, NameChange, PathOf, Request, SetAttributes, State, Tell, errno};
 use crate::closer::Question;
 use crate::staging::{Base, Settled, Sources, Stage};
 use crate::writing::{Moved, Writing};
 
 /// More often, logs are not published.
 const LOGS_EVERY_MIN: Duration = Duration::from_millis(100);
+/// A killed program waits this long for its publication, so that what runs after it finds the file. Then that goes on without it.
+const KILLED_WAITS: Duration = Duration::from_secs(2);
 
 /// Now, by the clock of this host: programs compare it with that.
 fn now() -> Time {
@@ -92,6 +93,7 @@ pub(super) struct Task {
     told: Option<State>,
     must_reread: bool,
     tell: Tell,
+    path_of: PathOf,
     moved: Moved,
     writing: Arc<Writing>,
 }
@@ -102,7 +104,7 @@ impl Task {
         (node, place): (NodeId, Place),
         found: Found,
         reader: Option<FileReader>,
-        (tell, moved): (Tell, Moved),
+        (tell, path_of, moved): (Tell, PathOf, Moved),
     ) -> Task {
         let attributes = found.attributes;
         let version = Version { inode: attributes.inode, size: attributes.size };
@@ -127,6 +129,7 @@ impl Task {
             told: None,
             must_reread: false,
             tell,
+            path_of,
             moved,
             writing: Arc::clone(writing),
         }
@@ -207,6 +210,7 @@ impl Task {
             }
             Request::Release { handle, answer } => {
                 self.blocked.forget(handle);
+                self.later.retain(|later| !matches!(later, Request::Write(write) if write.handle == handle));
                 let request = self.expect(answer);
                 self.step(Event::Released { request, handle }).await;
             }
@@ -282,8 +286,9 @@ impl Task {
             Output::Settle(stage) => return Some(self.settle(stage).await),
             Output::Remove => self.remove().await,
             Output::Bury(contents) => {
-                let stream = if contents == Contents::Stream { self.stream.take() } else { None };
-                self.writing.tasks.spawn(Box::pin(self.upload().bury_all(contents, stream)));
+                let stream = if contents.is_stream() { self.stream.take() } else { None };
+                let directory = (self.path_of)(&Place { name: Bytes::new(), ..self.place });
+                self.writing.tasks.spawn(Box::pin(self.upload().bury_all(contents, stream, directory)));
             }
             Output::Abandon => self.stream = None,
             Output::Forget(stage) => {
@@ -329,7 +334,7 @@ impl Task {
     }
 
     fn publish(&mut self, publication: Publication) {
-        let is_stream = publication.contents == Contents::Stream;
+        let is_stream = publication.contents.is_stream();
         let stream = if is_stream { self.stream.take() } else { None };
         let publishing = self.writing.tasks.spawn(Box::pin(self.upload().publish(publication, stream)));
         self.publication = Some(Publishing { ended: AbortOnDropHandle::new(publishing), is_stream });
@@ -458,6 +463,14 @@ impl Task {
                 })
             }
         };
+        if matches!(closer, Some(Closer::Exiting { signal: 1.., .. })) {
+            let (inner, answered) = oneshot::channel();
+            let outer = std::mem::replace(&mut answer, inner);
+            self.writing.tasks.spawn(async move {
+                let answered = timeout(KILLED_WAITS, answered).await;
+                reply(outer, answered.ok().and_then(Result::ok).unwrap_or(Ok(())));
+            });
+        }
         let request = self.expect(answer);
         self.step(Event::Flushed { request, handle, closer }).await;
     }
@@ -482,13 +495,16 @@ impl Task {
         if set.is_err() {
             return reply(answer, set);
         }
+        self.attributes.changed_at = match self.core.is_changed() {
+            true => now(),
+            false => self.writing.changed_at(self.base.inode).await,
+        };
         let attributes = &mut self.attributes;
         attributes.mode = changes.mode.unwrap_or(attributes.mode);
         attributes.uid = changes.uid.unwrap_or(attributes.uid);
         attributes.gid = changes.gid.unwrap_or(attributes.gid);
         attributes.mtime = changes.mtime.unwrap_or(attributes.mtime);
         attributes.atime = changes.atime.unwrap_or(attributes.atime);
-        attributes.changed_at = now();
         self.xattrs = xattrs;
         self.show();
         reply(answer, Ok(()));

@@ -65,6 +65,8 @@ impl Given {
 pub(super) struct Stream {
     pub writer: FileWriter,
     given: Given,
+    /// It has one of [`Writing::streams`], for which others may wait.
+    is_while_written: bool,
     /// Its part of the memory for writers.
     _room: OwnedSemaphorePermit,
 }
@@ -97,7 +99,7 @@ impl Ended {
 }
 
 /// Writes zeros up to `end`.
-pub(super) async fn write_zeros(
+async fn write_zeros(
     writer: &mut FileWriter,
     end: u64,
     staging: &Arc<Staging>,
@@ -121,7 +123,7 @@ impl Upload {
 
     /// Writes a whole file that has no name yet. `room`: that of a stream. Any other file waits for its own.
     pub async fn write(&self, plan: &Plan, room: Option<OwnedSemaphorePermit>) -> Result<Stream, Failure> {
-        let is_stream = room.is_some();
+        let is_while_written = room.is_some();
         let room = match room {
             Some(room) => room,
             None => self.writing.room(plan.size(), &self.moved).await?,
@@ -132,21 +134,39 @@ impl Upload {
             replace: Replace::File,
             size_hint: Some(plan.size()),
         };
-        let mut writer = directory.create(&self.place.name, &options).await?.with(self.given.more.clone());
+        let writer = directory.create(&self.place.name, &options).await?.with(self.given.more.clone());
+        let mut stream = Stream { writer, given: self.given.clone(), is_while_written, _room: room };
+        self.extend(&mut stream, plan).await?;
+        Ok(stream)
+    }
+
+    /// Writes the part of the file that follows what the writer has.
+    pub async fn extend(&self, stream: &mut Stream, plan: &Plan) -> Result<(), Failure> {
         for step in plan.steps() {
             match step {
                 Step::Hole { end } => {
-                    write_zeros(&mut writer, end, &self.writing.staging, &self.moved).await?;
+                    write_zeros(&mut stream.writer, end, &self.writing.staging, &self.moved).await?;
                 }
                 Step::Bytes(parts) => {
                     let bytes = self.sources.read(&parts).await?;
-                    writer.write(&bytes).await?;
+                    stream.writer.write(&bytes).await?;
                 }
             }
             self.moved.note();
-            self.writing.streamed.fetch_add(u64::from(is_stream), Ordering::Relaxed);
+            self.writing.streamed.fetch_add(u64::from(stream.is_while_written), Ordering::Relaxed);
         }
-        Ok(Stream { writer, given: self.given.clone(), _room: room })
+        Ok(())
+    }
+
+    /// Writes all of a version that the stream does not have yet.
+    async fn finish(&self, contents: &Contents, stream: Option<Stream>) -> Result<Stream, Failure> {
+        match contents {
+            Contents::Plan(plan) => self.write(plan, None).await,
+            Contents::Stream(rest) => {
+                let mut stream = stream.ok_or(Failure::Refused(Errno::IO))?;
+                self.extend(&mut stream, rest).await.map(|()| stream)
+            }
+        }
     }
 
     /// The cluster does not answer. What was written waits for it, whoever has given up.
@@ -159,15 +179,11 @@ impl Upload {
         // Every file here has a version.
         let Some(expected) = publication.expected else { return Ended::with(Event::Refused(Errno::IO)) };
         loop {
-            let written = match (&publication.contents, stream.take()) {
-                (Contents::Stream, stream) => stream.ok_or(Failure::Refused(Errno::IO)),
-                (Contents::Plan(plan), _) => self.write(plan, None).await,
-            };
-            let error = match written {
+            let error = match self.finish(&publication.contents, stream.take()).await {
                 Ok(mut written) => match self.link(&mut written, expected).await {
                     Ok(ended) => {
                         let is_published = matches!(ended.event, Event::Published(_));
-                        let is_left = publication.contents == Contents::Stream && !is_published;
+                        let is_left = publication.contents.is_stream() && !is_published;
                         return Ended { stream: is_left.then_some(written), ..ended };
                     }
                     Err(error) => Failure::Cluster(error),
@@ -175,7 +191,7 @@ impl Upload {
                 Err(failure) => failure,
             };
             match (&publication.contents, &error) {
-                (Contents::Stream, error) => {
+                (Contents::Stream(_), error) => {
                     tracing::error!(file = %self.name(), %error, "what was written is lost");
                     return Ended::with(Event::StreamLost(error.errno()));
                 }
@@ -198,8 +214,10 @@ impl Upload {
             let error = match written.writer.publish(expected).await {
                 Ok(published) => {
                     let version = Version { inode: published.inode, size: published.size };
-                    let is_changed = self.complete(published.inode, &written.given).await;
-                    let at = if is_changed { self.writing.client.now() } else { published.created_at };
+                    let at = match self.complete(published.inode, &written.given).await {
+                        true => self.writing.changed_at(published.inode).await,
+                        false => published.created_at,
+                    };
                     return Ok(Ended { published_at: Some(at), ..Ended::with(Event::Published(version)) });
                 }
                 Err(error) => error,
@@ -262,11 +280,12 @@ impl Upload {
         }
     }
 
-    pub async fn bury_all(self, contents: Contents, stream: Option<Stream>) {
-        let written = match contents {
-            Contents::Plan(plan) if plan.copied() > BURIED_COPY_MAX => Err(Failure::Refused(Errno::FBIG)),
-            Contents::Plan(plan) => self.write(&plan, None).await,
-            Contents::Stream => stream.ok_or(Failure::Refused(Errno::IO)),
+    /// `directory`: the path of the file's directory, with a slash at its end.
+    pub async fn bury_all(self, contents: Contents, stream: Option<Stream>, directory: String) {
+        let (Contents::Plan(plan) | Contents::Stream(plan)) = &contents;
+        let written = match plan.copied() > BURIED_COPY_MAX {
+            true => Err(Failure::Refused(Errno::FBIG)),
+            false => self.finish(&contents, stream).await,
         };
         let buried = match written {
             Ok(mut written) => self.bury(&mut written).await.map_err(Failure::Cluster),
@@ -274,9 +293,9 @@ impl Upload {
         };
         match buried {
             Ok(death) => {
-                let name = String::from_utf8_lossy(&death.name);
-                tracing::info!(file = %self.name(), %name, "not published; what was written can be undeleted");
-                self.writing.keep(&self.place);
+                let path = format!("{directory}{}", String::from_utf8_lossy(&death.name));
+                tracing::warn!(file = %self.name(), path, "not published; what was written can be undeleted");
+                self.writing.keep(&self.place, path);
             }
             Err(error) => {
                 tracing::info!(file = %self.name(), %error, "not published; what was written is gone");

@@ -73,9 +73,12 @@ pub struct Mount {
     grace: Duration,
     #[arg(long, value_name = "DIR", help = format!("Where what programs write waits until it is stored in the cluster. It must not be in a mount of a cluster [default: {ROOT_CACHE}; of users other than root: $XDG_CACHE_HOME/{USER_CACHE}]"))]
     cache_dir: Option<PathBuf>,
-    /// How much may wait there. Programs that write more before they close their files are refused as if the disk were full
+    /// How much may wait there. Programs that write more, not in order, before they close their files are refused as if the disk were full
     #[arg(long, value_name = "SIZE", default_value = "16G", value_parser = sizes::typed)]
     staging_size: u64,
+    /// A program that is killed while it writes a new file leaves no file, instead of what it has written. Not for databases
+    #[arg(long)]
+    whole_files: bool,
     /// Run no programs from it
     #[arg(long)]
     no_exec: bool,
@@ -198,6 +201,7 @@ impl Mount {
             (self.read_only, "--read-only"),
             (self.allow_other, "--allow-other"),
             (self.no_exec, "--no-exec"),
+            (self.whole_files, "--whole-files"),
         ];
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;
@@ -295,6 +299,7 @@ impl Mount {
             believed: self.meta_ttl,
             grace: self.grace,
             stage: Stage { directory: cache_dir.join("staging"), limit: self.staging_size },
+            whole_files: self.whole_files,
             read_time,
         };
         let ready = || {

@@ -62,7 +62,10 @@ pub struct Draft {
     is_sized: bool,
     /// All that is behind the end of what is below was appended, so it moves with that end.
     is_appended: bool,
-    /// Every write began at the end of the file, or behind it.
+    /// Where the last write ended, and the bytes of the *run* that it is part of: writes of which each began behind the one before.
+    written: u64,
+    run: u64,
+    /// There was only one run.
     is_in_order: bool,
     is_changed: bool,
     /// What was written, by where it begins. Pieces do not overlap, and are one if their sources follow each other.
@@ -84,6 +87,8 @@ impl Draft {
             size: below,
             is_sized: false,
             is_appended: true,
+            written: 0,
+            run: 0,
             is_in_order: true,
             is_changed: false,
             pieces: BTreeMap::new(),
@@ -93,6 +98,10 @@ impl Draft {
     /// The draft of a file that was made just now: it is worth a version even if nothing is written.
     pub fn of_new_file() -> Draft {
         Draft { is_changed: true, ..Draft::on(0) }
+    }
+
+    pub fn touch(&mut self) {
+        self.is_changed = true;
     }
 
     pub fn size(&self) -> u64 {
@@ -118,11 +127,20 @@ impl Draft {
         self.shown_below() == 0 && self.is_in_order
     }
 
-    /// Whether the file is just the `streamed` bytes that the writer of the stream has.
-    pub fn is_streamed(&self, streamed: u64) -> bool {
+    /// The bytes of the run that a write at `start` would continue.
+    pub fn run_before(&self, start: u64) -> u64 {
+        if start >= self.written { self.run } else { 0 }
+    }
+
+    /// Whether the first `streamed` bytes were all written, and are where the writer of the stream has them.
+    pub fn begins_with_stream(&self, streamed: u64) -> bool {
         let whole = Source { origin: Origin::Stream, at: 0 };
-        let is_whole = |piece: &Piece| piece.end == streamed && piece.source == whole;
-        self.size == streamed && self.pieces.get(&0).is_some_and(is_whole)
+        self.pieces.get(&0).is_some_and(|piece| piece.end == streamed && piece.source == whole)
+    }
+
+    /// Whether it changes or cuts off one of the first `end` bytes of what is below.
+    pub fn changes_before(&self, end: u64) -> bool {
+        self.kept < end || self.pieces.range(..end).next().is_some()
     }
 
     /// Whether it adds to the end of the file, wherever that is, and takes nothing away from any version.
@@ -149,8 +167,23 @@ impl Draft {
 
     /// `appends`: the bytes go to the end of the file, wherever that is.
     pub fn write(&mut self, range: Range<u64>, source: Source, appends: bool) {
+        if range.start < self.written {
+            self.end_run();
+        }
+        (self.written, self.run) = (range.end, self.run + (range.end - range.start));
+        self.change(range, source, appends);
+    }
+
+    pub fn zero(&mut self, range: Range<u64>) {
+        self.change(range, Source::ZEROS, false);
+    }
+
+    fn end_run(&mut self) {
+        (self.run, self.is_in_order) = (0, false);
+    }
+
+    fn change(&mut self, range: Range<u64>, source: Source, appends: bool) {
         self.is_changed = true;
-        self.is_in_order &= range.start >= self.size;
         self.is_appended &= appends || range.end <= self.below;
         self.size = self.size.max(range.end);
         self.insert(range, source);
@@ -159,7 +192,9 @@ impl Draft {
     /// Cuts the file, or makes it longer by zeros.
     pub fn resize(&mut self, size: u64) {
         self.is_changed = true;
-        self.is_in_order = size == 0 || (self.is_in_order && size >= self.size);
+        if size == 0 {
+            (self.written, self.run, self.is_in_order) = (0, 0, true);
+        }
         self.is_sized = true;
         self.is_appended = false;
         self.kept = self.kept.min(size);
@@ -167,14 +202,21 @@ impl Draft {
         self.cut(size..u64::MAX);
     }
 
-    /// The writer of the stream has taken all of the file. Holes count as written from now on.
-    pub fn streamed(&mut self) {
-        self.pieces.clear();
-        self.insert(0..self.size, Source { origin: Origin::Stream, at: 0 });
+    /// The writer of the stream has taken a range of the file. Holes in it count as written from now on, so that they cost no memory.
+    /// What shows of the version below does not: it must follow that version (MT-5).
+    pub fn streamed(&mut self, range: Range<u64>) {
+        let behind = self.shown_below().clamp(range.start, range.end);
+        let written: Vec<Part> = self.pieces_in(range.start..behind).collect();
+        for range in written.into_iter().map(|part| part.range).chain(std::iter::once(behind..range.end)) {
+            let source = Source { origin: Origin::Stream, at: range.start };
+            self.insert(range, source);
+        }
     }
 
     /// What the writer of the stream had is in a stage now, where it can be read.
     pub fn settle(&mut self, stage: StageId) {
+        // Otherwise a program that reads what it writes would have all of the file copied for each write.
+        self.end_run();
         for piece in self.pieces.values_mut().filter(|piece| piece.source.origin == Origin::Stream) {
             piece.source.origin = Origin::Stage(stage);
         }
@@ -218,6 +260,7 @@ impl Draft {
         self.is_sized |= newer.is_sized;
         self.is_appended &= newer.is_appended;
         self.is_in_order &= newer.is_in_order;
+        (self.written, self.run) = (self.written.max(newer.written), self.run + newer.run);
         self.is_changed |= newer.is_changed;
         self
     }

@@ -4,11 +4,12 @@
 //! after it has redirected output, that of a child that inherited it, and those of a killed process. So the core asks what the
 //! closing process is doing ([`Look`]), and decides by the answer ([`Closer`]):
 //!
-//! - A process that was killed by a signal does not publish. When the last handle is gone, the table at `is_kept` says what
-//!   becomes of its changes.
+//! - A process that is ended by a signal publishes like any other, unless the file is *guarded*: the writer was replacing older
+//!   contents, or the mount keeps whole files. Then the table at `is_kept` says what becomes of its changes.
 //! - A close while the process still has another descriptor of the file, or while the process that opened the file still has it,
 //!   does not publish: a later close will.
 //! - Neither does a close by a program that has changed nothing, such as `touch`, while another one writes the file.
+//! - Neither does a close of an empty file by a process that cannot be seen: it may be that of a shell. The release publishes it.
 //! - Any other close publishes.
 
 use std::collections::BTreeMap;
@@ -21,8 +22,10 @@ pub struct Opener {
     /// The thread that opened the file.
     pub thread: u32,
     pub writes: bool,
-    /// `O_APPEND`.
+    /// `O_APPEND`. For a handle that has written: at its last write.
     pub appends: bool,
+    /// `O_TRUNC`.
+    pub empties: bool,
     /// This open has made the file.
     pub creates: bool,
 }
@@ -40,18 +43,20 @@ pub enum Look {
 /// What the process that closes a descriptor is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closer {
-    /// It lives, or cannot be seen. `has_another`: it has another descriptor of the file. `opener_has_it`: another process has
-    /// opened the file, and still has it.
+    /// It lives. `has_another`: it has another descriptor of the file. `opener_has_it`: another process has opened the file, and
+    /// still has it.
     Living { has_another: bool, opener_has_it: bool },
     /// It is in the middle of `exec`, which waits for the answer. `has_another`: it has another descriptor of the file.
     InExec { has_another: bool },
     /// It ends, by this signal, or by itself if that is 0.
     Exiting { signal: u8, opener_has_it: bool },
+    /// /proc does not tell.
+    Unknown,
 }
 
 impl Closer {
-    /// A close about which nothing was found out.
-    pub const UNSEEN: Closer = Closer::Living { has_another: false, opener_has_it: false };
+    /// A living process closes its last descriptor of the file.
+    pub const DONE: Closer = Closer::Living { has_another: false, opener_has_it: false };
 }
 
 /// What a close asks for.
@@ -91,6 +96,17 @@ impl End {
     }
 }
 
+/// What keeps the changes of killed writers from being published (MT-1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Guard {
+    #[default]
+    None,
+    /// An open has emptied a file that had bytes. This ends with the next publication.
+    OlderContents,
+    /// The file is new, in a mount that keeps whole files.
+    WholeFile,
+}
+
 #[derive(Debug)]
 struct Handle {
     opener: Opener,
@@ -106,16 +122,16 @@ struct Handle {
 }
 
 impl Handle {
-    /// Whether its changes are published if its last process was ended by a signal:
+    /// Whether its changes are published. Only in a guarded file does that depend on how its last process was ended:
     ///
     /// | | opened by the program itself | redirected output | opened with `O_APPEND` |
     /// |---|---|---|---|
     /// | asked to stop | no | yes | yes |
     /// | died | no | no | yes |
-    fn is_kept(&self) -> bool {
+    fn is_kept(&self, guard: Guard) -> bool {
         match self.end {
             None => true,
-            Some(_) if self.opener.appends => true,
+            Some(_) if guard == Guard::None || self.opener.appends => true,
             Some(End::Stopped) => self.is_redirected,
             Some(End::Killed) => false,
         }
@@ -125,6 +141,7 @@ impl Handle {
 #[derive(Debug, Default)]
 pub(crate) struct Handles {
     open: BTreeMap<HandleId, Handle>,
+    guard: Guard,
     /// There are unpublished changes that must be published, and no open handle has made them.
     has_left_changes: bool,
     /// Killed writers have left changes that must not be published by themselves.
@@ -150,8 +167,15 @@ impl Handles {
         self.open.get(&id).map(|handle| handle.opener)
     }
 
-    pub fn appends(&self, id: HandleId) -> bool {
-        self.opener(id).is_some_and(|opener| opener.appends)
+    pub fn guard(&mut self, guard: Guard) {
+        self.guard = self.guard.max(guard);
+    }
+
+    /// `fcntl` can set and clear `O_APPEND` at any time.
+    pub fn set_appends(&mut self, id: HandleId, appends: bool) {
+        if let Some(handle) = self.open.get_mut(&id) {
+            handle.opener.appends = appends;
+        }
     }
 
     pub fn have_writers(&self) -> bool {
@@ -183,6 +207,9 @@ impl Handles {
     pub fn sealed(&mut self) {
         (self.has_left_changes, self.has_ruins, self.has_pages) = (false, false, false);
         self.open.values_mut().for_each(|handle| handle.has_changes = false);
+        if self.guard == Guard::OlderContents {
+            self.guard = Guard::None;
+        }
     }
 
     /// They are unpublished changes again. Somebody wanted them published.
@@ -224,22 +251,22 @@ impl Handles {
         Close::Later
     }
 
-    pub fn close(&mut self, id: HandleId, closer: Closer) -> Close {
+    pub fn close(&mut self, id: HandleId, closer: Closer, is_empty: bool) -> Close {
         let Some(handle) = self.open.get_mut(&id) else { return Close::Later };
         let was_closed = std::mem::replace(&mut handle.was_closed, true);
         handle.end = None;
         let has_another = match closer {
             Closer::Living { has_another, .. } | Closer::InExec { has_another } => has_another,
-            Closer::Exiting { .. } => false,
+            Closer::Exiting { .. } | Closer::Unknown => false,
         };
         let redirects = has_another && !handle.has_written;
         handle.is_redirected |= redirects;
         let is_last = match closer {
             Closer::InExec { .. } => false,
-            Closer::Exiting { signal: 0, opener_has_it } => !opener_has_it,
-            Closer::Exiting { signal, .. } => {
-                handle.end = Some(End::of(signal));
-                false
+            Closer::Unknown => !is_empty,
+            Closer::Exiting { signal, opener_has_it } => {
+                handle.end = (signal != 0).then(|| End::of(signal));
+                !opener_has_it && handle.is_kept(self.guard)
             }
             Closer::Living { has_another: true, .. } if redirects || was_closed => false,
             Closer::Living { opener_has_it, .. } => !opener_has_it,
@@ -251,7 +278,7 @@ impl Handles {
     }
 
     /// Programs that still have the file count as if they had been killed. A close does not say that they are done: each child that they
-    /// start closes its own descriptor. Nobody has asked them to stop, so half of their output replaces nothing.
+    /// start closes its own descriptor. They were not asked to stop, so half of their output replaces nothing.
     pub fn cut_off(&mut self) {
         for handle in self.open.values_mut() {
             handle.end.get_or_insert(End::Killed);
@@ -260,7 +287,7 @@ impl Handles {
 
     pub fn release(&mut self, id: HandleId) -> Left {
         let Some(handle) = self.open.remove(&id) else { return Left::Nothing };
-        if handle.has_changes && handle.is_kept() {
+        if handle.has_changes && handle.is_kept(self.guard) {
             self.has_left_changes = true;
             return Left::Changes;
         }
@@ -275,7 +302,7 @@ impl Handles {
     /// Whether there are changes by others than killed writers.
     fn want_publication(&self) -> bool {
         let mut writers = self.open.values().filter(|handle| handle.has_changes);
-        self.has_left_changes || writers.any(Handle::is_kept)
+        self.has_left_changes || writers.any(|handle| handle.is_kept(self.guard))
     }
 }
 
@@ -286,7 +313,7 @@ mod tests {
     const FILE: HandleId = HandleId(1);
     const TERM: u8 = 15;
     const KILL: u8 = 9;
-    const LAST: Closer = Closer::UNSEEN;
+    const LAST: Closer = Closer::DONE;
     const HAS_ANOTHER: Closer = Closer::Living { has_another: true, opener_has_it: false };
     const IN_EXEC: Closer = Closer::InExec { has_another: false };
     const CHILD: Closer = Closer::Living { has_another: false, opener_has_it: true };
@@ -295,16 +322,20 @@ mod tests {
         Closer::Exiting { signal, opener_has_it: false }
     }
 
+    fn guarded() -> Handles {
+        Handles { guard: Guard::WholeFile, ..Handles::default() }
+    }
+
     /// A program writes to a file that was opened in one of three ways, and then closes it.
-    fn ends(opener: Opener, is_redirected: bool, closer: Closer) -> (Close, Left) {
-        let mut handles = Handles::default();
+    fn ends(guard: Guard, opener: Opener, is_redirected: bool, closer: Closer) -> (Close, Left) {
+        let mut handles = Handles { guard, ..Handles::default() };
         handles.open(FILE, Opener { thread: 7, writes: true, ..opener });
         if is_redirected {
             assert_eq!(handles.look(FILE, 7), Look::Descriptors);
-            assert_eq!(handles.close(FILE, HAS_ANOTHER), Close::Later);
+            assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
         }
         handles.changed(Some(FILE), true);
-        let close = handles.close(FILE, closer);
+        let close = handles.close(FILE, closer, false);
         if close == Close::Publish {
             handles.sealed();
         }
@@ -315,41 +346,42 @@ mod tests {
     fn who_closes_decides() {
         let itself = Opener { creates: true, ..Opener::default() };
         let appends = Opener { appends: true, ..Opener::default() };
-        for (opener, is_redirected, stopped, died) in [
-            (itself, false, Left::Ruins, Left::Ruins),
-            (itself, true, Left::Changes, Left::Ruins),
-            (appends, false, Left::Changes, Left::Changes),
-        ] {
-            assert_eq!(ends(opener, is_redirected, LAST).0, Close::Publish);
-            // By itself, with any code.
-            assert_eq!(ends(opener, is_redirected, killed(0)).0, Close::Publish);
-            assert_eq!(ends(opener, is_redirected, killed(TERM)), (Close::Later, stopped));
-            assert_eq!(ends(opener, is_redirected, killed(KILL)), (Close::Later, died));
-            assert_eq!(ends(opener, is_redirected, IN_EXEC), (Close::Later, Left::Changes));
+        let (kept, lost) = ((Close::Publish, Left::Nothing), (Close::Later, Left::Ruins));
+        for (opener, is_redirected, stopped, died) in
+            [(itself, false, lost, lost), (itself, true, kept, lost), (appends, false, kept, kept)]
+        {
+            for guard in [Guard::None, Guard::OlderContents, Guard::WholeFile] {
+                let ends = |closer| ends(guard, opener, is_redirected, closer);
+                // `killed(0)`: by itself, with any code.
+                assert_eq!([LAST, killed(0), Closer::Unknown].map(ends), [kept; 3]);
+                let by_signal = if guard == Guard::None { [kept; 2] } else { [stopped, died] };
+                assert_eq!([killed(TERM), killed(KILL)].map(ends), by_signal);
+                assert_eq!(ends(IN_EXEC), (Close::Later, Left::Changes));
+            }
         }
     }
 
     #[test]
     fn a_child_that_inherited_the_file_leaves_it_to_the_process_that_opened_it() {
-        let mut handles = Handles::default();
+        let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
         handles.changed(Some(FILE), true);
         assert_eq!(handles.look(FILE, 8), Look::Descriptors);
-        assert_eq!(handles.close(FILE, CHILD), Close::Later);
-        assert_eq!(handles.close(FILE, killed(KILL)), Close::Later, "another child, that was killed");
+        assert_eq!(handles.close(FILE, CHILD, false), Close::Later);
+        assert_eq!(handles.close(FILE, killed(KILL), false), Close::Later, "another child, that was killed");
         assert_eq!(handles.look(FILE, 7), Look::Descriptors);
-        assert_eq!(handles.close(FILE, LAST), Close::Publish);
+        assert_eq!(handles.close(FILE, LAST, false), Close::Publish);
     }
 
     #[test]
     fn a_shell_that_keeps_a_file_open_publishes_with_its_last_close() {
         // exec 3>f; echo a >&3; exec 3>&-
-        let mut handles = Handles::default();
+        let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
-        assert_eq!(handles.close(FILE, HAS_ANOTHER), Close::Later);
+        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
         handles.changed(Some(FILE), true);
-        assert_eq!(handles.close(FILE, HAS_ANOTHER), Close::Later);
-        assert_eq!(handles.close(FILE, LAST), Close::Publish);
+        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
+        assert_eq!(handles.close(FILE, LAST, false), Close::Publish);
     }
 
     #[test]
@@ -358,17 +390,17 @@ mod tests {
         let in_exec = Closer::InExec { has_another: true };
         for closers in [[in_exec, LAST], [LAST, in_exec]] {
             for (signal, left) in [(TERM, Left::Changes), (KILL, Left::Ruins)] {
-                let mut handles = Handles::default();
+                let mut handles = guarded();
                 handles.open(FILE, Opener { thread: 7, writes: true, creates: true, ..Opener::default() });
                 assert!(handles.may_be_redirected(FILE));
                 for closer in closers {
-                    if handles.close(FILE, closer) == Close::Publish {
+                    if handles.close(FILE, closer, false) == Close::Publish {
                         handles.sealed();
                     }
                 }
                 assert!(!handles.may_be_redirected(FILE));
                 handles.changed(Some(FILE), true);
-                assert_eq!(handles.close(FILE, killed(signal)), Close::Later);
+                assert_eq!(handles.close(FILE, killed(signal), false) == Close::Publish, signal == TERM);
                 assert_eq!(handles.release(FILE), left, "{closers:?} {signal}");
             }
         }
@@ -379,10 +411,10 @@ mod tests {
         for (appends, is_redirected, left) in
             [(false, false, Left::Ruins), (false, true, Left::Ruins), (true, false, Left::Changes)]
         {
-            let mut handles = Handles::default();
+            let mut handles = guarded();
             handles.open(FILE, Opener { thread: 7, writes: true, appends, ..Opener::default() });
             if is_redirected {
-                assert_eq!(handles.close(FILE, HAS_ANOTHER), Close::Later);
+                assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
             }
             handles.changed(Some(FILE), true);
             handles.cut_off();
@@ -392,11 +424,11 @@ mod tests {
 
     #[test]
     fn output_of_a_program_that_was_stopped_just_before_is_kept() {
-        let mut handles = Handles::default();
+        let mut handles = guarded();
         handles.open(FILE, Opener { thread: 7, writes: true, ..Opener::default() });
-        assert_eq!(handles.close(FILE, HAS_ANOTHER), Close::Later);
+        assert_eq!(handles.close(FILE, HAS_ANOTHER, false), Close::Later);
         handles.changed(Some(FILE), true);
-        assert_eq!(handles.close(FILE, killed(TERM)), Close::Later);
+        assert_eq!(handles.close(FILE, killed(TERM), false), Close::Publish);
         handles.cut_off();
         assert_eq!(handles.release(FILE), Left::Changes);
     }
@@ -404,10 +436,10 @@ mod tests {
     #[test]
     fn who_has_started_a_child_can_still_leave_a_file_half_way() {
         for closer in [IN_EXEC, CHILD] {
-            let mut handles = Handles::default();
+            let mut handles = guarded();
             handles.open(FILE, Opener { thread: 7, writes: true, ..Opener::default() });
             handles.changed(Some(FILE), true);
-            assert_eq!(handles.close(FILE, closer), Close::Later);
+            assert_eq!(handles.close(FILE, closer, false), Close::Later);
             handles.cut_off();
             assert_eq!(handles.release(FILE), Left::Ruins);
         }
@@ -415,15 +447,15 @@ mod tests {
 
     #[test]
     fn a_close_does_not_publish_what_another_writer_left_half_way() {
-        let mut handles = Handles::default();
+        let mut handles = guarded();
         let other = HandleId(2);
         for handle in [FILE, other] {
             handles.open(handle, Opener { thread: 7, writes: true, ..Opener::default() });
         }
         handles.changed(Some(FILE), true);
-        assert_eq!(handles.close(FILE, killed(TERM)), Close::Later);
+        assert_eq!(handles.close(FILE, killed(TERM), false), Close::Later);
         assert_eq!(handles.release(FILE), Left::Nothing);
-        assert_eq!(handles.close(other, LAST), Close::Later);
+        assert_eq!(handles.close(other, LAST, false), Close::Later);
         assert_eq!(handles.release(other), Left::Ruins);
     }
 }

@@ -29,10 +29,10 @@ mod waiters;
 use std::ops::Range;
 use std::time::Duration;
 
-use self::draft::{Part, StageId};
-use self::handles::{Close, Closer, Handles, Left, Look, Opener};
-use self::plan::Contents;
-use self::publish::{Layers, Publication, Target, Unready, Version};
+use self::draft::{Part, Source, StageId};
+use self::handles::{Close, Closer, Guard, Handles, Left, Look, Opener};
+use self::plan::{Contents, Plan};
+use self::publish::{Layers, Publication, Streams, Target, Unready, Version};
 use self::waiters::Waiters;
 use crate::errno::Errno;
 use crate::request::{HandleId, RequestId};
@@ -46,9 +46,21 @@ const REBASES_MAX: u32 = 32;
 /// What people have said about files that are written.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
-    /// New contents that are written in order are sent to the cluster from this size on. Shorter files wait in their stage for
-    /// the close.
+    /// Contents that are written in order are sent to the cluster after this many bytes ([`Streams`]). Shorter files wait in their
+    /// stage for the close.
     pub stream_after: u64,
+    /// A killed writer leaves no part of a new file.
+    pub whole_files: bool,
+}
+
+/// How a program writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteKind {
+    AtOffset,
+    /// The bytes go to the end of the file, wherever that is when they are published.
+    Append,
+    /// They were changed in mapped memory, and stay where they are, whatever the flags of the handle say.
+    Page,
 }
 
 /// Where the bytes of a write go ([`FileCore::place`]).
@@ -56,10 +68,7 @@ pub struct Rules {
 pub struct Destination {
     pub range: Range<u64>,
     pub target: Target,
-    /// The bytes go to the end of the file, wherever that is when they are published.
-    pub appends: bool,
-    /// They were changed in mapped memory.
-    pub is_page: bool,
+    pub kind: WriteKind,
 }
 
 /// What the name of a file leads to, if that is not what was expected.
@@ -162,24 +171,26 @@ pub struct FileCore {
     /// Changes of the name that are going on.
     pauses: u32,
     name: Name,
-    /// The program that made the file has not closed it, and nobody has asked for it to be published. If that program is killed,
-    /// there is no file.
+    /// The program that made the file has not closed it, and nothing was published yet: the name leads to a placeholder.
     is_new: bool,
     /// The draft should be published, although nobody waits for it.
     is_due: bool,
     /// A publication was refused, and nothing has changed since.
     refused: Option<Errno>,
-    /// A writer may begin with a stream.
-    may_stream: bool,
+    streams: Streams,
 }
 
 impl FileCore {
     /// `base`: what the name leads to; `None` for a file that this mount has made and not published.
     pub fn new(base: Option<Version>, rules: Rules) -> FileCore {
+        let mut handles = Handles::default();
+        if rules.whole_files && base.is_none_or(|base| base.size == 0) {
+            handles.guard(Guard::WholeFile);
+        }
         FileCore {
             rules,
             layers: Layers::new(base),
-            handles: Handles::default(),
+            handles,
             waiters: Waiters::default(),
             pausing: Vec::new(),
             pauses: 0,
@@ -187,13 +198,13 @@ impl FileCore {
             is_new: false,
             is_due: false,
             refused: None,
-            may_stream: true,
+            streams: Streams::OfNewContents,
         }
     }
 
-    /// Whether [`FileCore::place`] may ask for a new stream. Each takes much memory.
-    pub fn allow_stream(&mut self, may_stream: bool) {
-        self.may_stream = may_stream;
+    /// When [`FileCore::place`] may ask for a new stream.
+    pub fn allow_streams(&mut self, streams: Streams) {
+        self.streams = streams;
     }
 
     /// The size as programs of this host see it.
@@ -215,28 +226,19 @@ impl FileCore {
         self.layers.is_changed() || self.layers.under_way().is_some()
     }
 
-    /// Whether the program that made the file is still writing it: there will be a version with all of it, or no file.
+    /// Whether the program that made the file is still writing it, so that its first version is yet to come.
     pub fn is_unfinished(&self) -> bool {
         self.is_new && self.layers.is_changed()
     }
 
-    /// Where the bytes of a write go. The offset of a handle that appends is the end of the file, whatever the kernel believes.
-    pub fn place(&self, handle: HandleId, offset: u64, length: u64) -> Result<Destination, Unready> {
-        let appends = self.handles.appends(handle);
-        self.place_at(if appends { self.size() } else { offset }, length, appends)
-    }
-
-    /// As [`FileCore::place`], for bytes that a program has changed in mapped memory: they stay where they are, whatever its handle says.
-    pub fn place_page(&self, offset: u64, length: u64) -> Result<Destination, Unready> {
-        self.place_at(offset, length, false).map(|to| Destination { is_page: true, ..to })
-    }
-
-    fn place_at(&self, start: u64, length: u64, appends: bool) -> Result<Destination, Unready> {
+    /// Where the bytes of a write go. The offset of an append is the end of the file, whatever the kernel believes.
+    pub fn place(&self, offset: u64, length: u64, kind: WriteKind) -> Result<Destination, Unready> {
+        let start = if kind == WriteKind::Append { self.size() } else { offset };
         let end = start.checked_add(length).filter(|&end| end <= FILE_BYTES_MAX);
         let end = end.ok_or(Unready::Failed(Errno::FBIG))?;
-        let may_stream = self.may_stream && self.is_named() && self.pauses == 0;
-        let target = self.layers.target(start, may_stream.then_some(self.rules.stream_after))?;
-        Ok(Destination { range: start..end, target, appends, is_page: false })
+        let streams = if self.is_named() && self.pauses == 0 { self.streams } else { Streams::None };
+        let target = self.layers.target(start, streams, self.rules.stream_after)?;
+        Ok(Destination { range: start..end, target, kind })
     }
 
     /// Where the bytes of a range are, as far as the file goes.
@@ -244,8 +246,17 @@ impl FileCore {
         self.layers.read(range)
     }
 
-    /// What a change of the size needs. True: the writer of the stream must get zeros up to `size` first.
-    pub fn prepare_resize(&self, size: u64) -> Result<bool, Unready> {
+    /// What a writer that has the first `from` bytes must get before a write at `to`, which may lie behind the end of the file.
+    pub fn gap(&self, from: u64, to: u64) -> Result<Plan, Unready> {
+        let mut parts = self.read(from..to)?;
+        if to > self.size() {
+            parts.push(Part { range: self.size()..to, source: Source::ZEROS });
+        }
+        Ok(Plan::new(parts))
+    }
+
+    /// Whether the size can be changed at once.
+    pub fn prepare_resize(&self, size: u64) -> Result<(), Unready> {
         match size <= FILE_BYTES_MAX {
             true => self.layers.prepare_resize(size),
             false => Err(Unready::Failed(Errno::FBIG)),
@@ -255,7 +266,7 @@ impl FileCore {
     /// Whether bytes can be made zeros at once.
     pub fn prepare_hole(&self, range: &Range<u64>) -> Result<(), Unready> {
         match range.end <= FILE_BYTES_MAX {
-            true => self.layers.prepare_hole(),
+            true => self.layers.prepare_change(range.start),
             false => Err(Unready::Failed(Errno::FBIG)),
         }
     }
@@ -269,7 +280,7 @@ impl FileCore {
     pub fn look(&self, handle: HandleId, thread: u32) -> Look {
         // Output that was redirected goes to an empty file. The program that has opened it may have closed it, and published that.
         let may_be_output = self.size() == 0 && self.handles.may_be_redirected(handle);
-        match (self.is_changed() || self.is_new || may_be_output) && self.is_named() {
+        match (self.is_changed() || may_be_output) && self.is_named() {
             true => self.handles.look(handle, thread),
             false => Look::Nothing,
         }
@@ -288,13 +299,22 @@ impl FileCore {
         match event {
             Event::Opened { handle, opener } => {
                 self.handles.open(handle, opener);
-                self.is_new |= opener.creates;
+                if opener.empties && self.layers.size_below() > 0 {
+                    self.handles.guard(Guard::OlderContents);
+                }
+                if opener.creates {
+                    // A placeholder is not part of the past, so even a file that stays empty needs a version.
+                    self.is_new = true;
+                    self.layers.touch();
+                }
             }
             Event::Wrote { handle, to } => {
-                self.layers.write(to.range, to.target, to.appends);
+                let appends = to.kind == WriteKind::Append;
+                self.layers.write(to.range, to.target, appends);
                 self.changed(Some(handle), true);
-                if to.is_page {
-                    self.handles.page_changed();
+                match to.kind {
+                    WriteKind::Page => self.handles.page_changed(),
+                    WriteKind::AtOffset | WriteKind::Append => self.handles.set_appends(handle, appends),
                 }
                 if to.target == Target::NewStream {
                     self.forget(outputs);
@@ -318,7 +338,7 @@ impl FileCore {
             }
             Event::CutOff => self.handles.cut_off(),
             Event::LogsDue { since } => {
-                let is_log = self.handles.have_only_appended(self.layers.only_append());
+                let is_log = self.size() > 0 && self.handles.have_only_appended(self.layers.only_append());
                 self.is_due |= self.layers.is_changed() && is_log && self.layers.is_worth_a_copy(since);
             }
             Event::Paused { request } => {
@@ -384,7 +404,7 @@ impl FileCore {
         outputs: &mut Vec<Output>,
     ) {
         let close = match closer {
-            Some(closer) => self.handles.close(handle, closer),
+            Some(closer) => self.handles.close(handle, closer, self.size() == 0),
             None => self.handles.close_unseen(handle),
         };
         // What was written through this handle may be on its way.
@@ -418,10 +438,15 @@ impl FileCore {
         };
         let result = match (self.name, number) {
             (Name::Kept, Some(number)) => return self.waiters.add(request, number, is_heard),
-            (Name::Kept, None) | (Name::Removed, _) => Ok(()),
-            (Name::Taken, _) => Err(Errno::STALE),
+            _ => self.without_publication(),
         };
         outputs.push(Output::Reply { request, result });
+    }
+
+    /// The answer to a request that no publication follows. A file that is and was empty loses nothing with its name.
+    fn without_publication(&self) -> Result<(), Errno> {
+        let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
+        if self.name == Name::Taken && has_bytes { Err(Errno::STALE) } else { Ok(()) }
     }
 
     fn release(&mut self, request: RequestId, handle: HandleId, outputs: &mut Vec<Output>) {
@@ -450,7 +475,7 @@ impl FileCore {
         }
     }
 
-    /// Killed writers have left the file half-way (MT-1).
+    /// Killed writers have left a guarded file half-way (MT-1).
     fn give_up(&mut self, outputs: &mut Vec<Output>) {
         if std::mem::take(&mut self.is_new) && self.pauses == 0 && self.version().is_some() {
             self.name = Name::Removed;
@@ -463,7 +488,7 @@ impl FileCore {
     fn discard(&mut self, is_buried: bool, outputs: &mut Vec<Output>) {
         let had_stream = self.layers.has_stream();
         let contents = self.layers.discard().filter(|_| is_buried);
-        let is_stream_buried = contents == Some(Contents::Stream);
+        let is_stream_buried = contents.as_ref().is_some_and(Contents::is_stream);
         outputs.extend(contents.map(Output::Bury));
         if had_stream && !is_stream_buried {
             outputs.push(Output::Abandon);
@@ -553,10 +578,7 @@ impl FileCore {
     fn lose_name(&mut self, name: Name, outputs: &mut Vec<Output>) {
         (self.name, self.is_due) = (name, false);
         self.layers.reopen();
-        let result = match name {
-            Name::Taken => Err(Errno::STALE),
-            Name::Kept | Name::Removed => Ok(()),
-        };
+        let result = self.without_publication();
         self.waiters.answer(u64::MAX, result, outputs);
         outputs.extend(result.err().map(Output::Lost));
         self.put_aside(outputs);

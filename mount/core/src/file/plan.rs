@@ -13,12 +13,18 @@ pub const WINDOW_BYTES: u64 = 4 << 20;
 /// What a new version is made of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contents {
-    /// All of it is with the writer of the stream.
-    Stream,
+    /// The writer of the stream has its beginning, and this is the rest.
+    Stream(Plan),
     Plan(Plan),
 }
 
-/// The whole of a file, as parts.
+impl Contents {
+    pub fn is_stream(&self) -> bool {
+        matches!(self, Contents::Stream(_))
+    }
+}
+
+/// A file from some offset on, as parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     parts: Vec<Part>,
@@ -41,11 +47,12 @@ pub struct Fetch {
 }
 
 impl Plan {
-    /// `parts` follow each other from 0 on.
+    /// `parts` follow each other.
     pub fn new(parts: Vec<Part>) -> Plan {
         Plan { parts }
     }
 
+    /// Where it ends.
     pub fn size(&self) -> u64 {
         self.parts.last().map_or(0, |part| part.range.end)
     }
@@ -57,7 +64,7 @@ impl Plan {
     }
 
     pub fn steps(&self) -> Steps<'_> {
-        Steps { parts: &self.parts, at: 0 }
+        Steps { parts: &self.parts, at: self.parts.first().map_or(0, |part| part.range.start) }
     }
 }
 

@@ -43,10 +43,20 @@ pub struct Publication {
 pub enum Target {
     /// Into this stage, at the offset they have in the file.
     Stage(StageId),
-    /// To a new writer, after all that the file has now. What lies between the end of the file and the write is zeros.
+    /// To a new writer, after all that the file has before the write. What lies between the end of the file and the write is zeros.
     NewStream,
-    /// To the writer of the stream. What lies between its end and the write is zeros.
+    /// To the writer of the stream, in the same way: it first gets what lies between its end and the write.
     Stream,
+}
+
+/// When a stream may begin. Each takes much memory, and a write or read behind its end makes all of it a copy in vain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Streams {
+    None,
+    /// If nothing of an older version is left, and all was written in order.
+    OfNewContents,
+    /// Also if only the last writes were in order, and if a version must be copied for it. For when stages run out of room.
+    OfAnyRun,
 }
 
 /// Why something cannot be done at once.
@@ -60,7 +70,7 @@ pub enum Unready {
     Failed(Errno),
 }
 
-/// New contents that are sent to the cluster while they are written.
+/// The beginning of the file, sent to the cluster while it is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stream {
     None,
@@ -91,6 +101,8 @@ pub(crate) struct Layers {
     stream: Stream,
     /// Bytes that the writer of the stream has.
     streamed: u64,
+    /// They are not how the file begins any more, so the stream can only be settled.
+    is_stream_stale: bool,
     /// Where the draft's bytes go. In this stage, and only there, every byte is at the offset it has in the file.
     stage: StageId,
     unused: StageId,
@@ -110,6 +122,7 @@ impl Layers {
             number: 1,
             stream: Stream::None,
             streamed: 0,
+            is_stream_stale: false,
             stage: StageId(0),
             unused: StageId(1),
             stages: BTreeSet::new(),
@@ -123,6 +136,17 @@ impl Layers {
 
     pub fn size(&self) -> u64 {
         self.draft.size()
+    }
+
+    /// The size of what the draft changes.
+    pub fn size_below(&self) -> u64 {
+        let base = self.base.map_or(0, |base| base.size);
+        self.sealed.as_ref().map_or(base, |sealed| sealed.draft.size())
+    }
+
+    /// The draft is worth a version, even if nothing is written.
+    pub fn touch(&mut self) {
+        self.draft.touch();
     }
 
     /// Whether there are changes that no publication has begun with.
@@ -174,51 +198,41 @@ impl Layers {
         })
     }
 
-    /// Where a write at `start` goes. `stream_after`: the size from which on new contents are streamed, if they may be.
-    pub fn target(&self, start: u64, stream_after: Option<u64>) -> Result<Target, Unready> {
-        let (size, draft) = (self.draft.size(), &self.draft);
+    /// Where a write at `start` goes. `stream_after`: the bytes that must have been written in order before a stream begins.
+    pub fn target(&self, start: u64, streams: Streams, stream_after: u64) -> Result<Target, Unready> {
+        self.prepare_change(start)?;
+        let may_begin = match streams {
+            Streams::None => false,
+            Streams::OfNewContents => self.draft.is_new_in_order(),
+            Streams::OfAnyRun => true,
+        };
         match self.stream {
-            Stream::Lost(errno) => Err(Unready::Failed(errno)),
-            Stream::Open if draft.is_streamed(self.streamed) && start >= size => Ok(Target::Stream),
-            Stream::Open => Err(Unready::Settle(self.unused)),
+            _ if self.draft.pieces() >= PIECES_MAX => Err(Unready::Failed(Errno::NOSPC)),
+            Stream::Open => Ok(Target::Stream),
             Stream::None
-                if self.sealed.is_none()
-                    && start >= size
-                    && stream_after.is_some_and(|after| size >= after)
-                    && draft.is_new_in_order() =>
+                if may_begin && self.sealed.is_none() && self.draft.run_before(start) >= stream_after =>
             {
                 Ok(Target::NewStream)
             }
-            Stream::None | Stream::Sealed if draft.pieces() >= PIECES_MAX => {
-                Err(Unready::Failed(Errno::NOSPC))
-            }
-            Stream::None | Stream::Sealed => Ok(Target::Stage(self.stage)),
+            _ => Ok(Target::Stage(self.stage)),
         }
     }
 
-    /// Whether the writer of the stream must get zeros up to `size` before that becomes the size.
-    pub fn prepare_resize(&self, size: u64) -> Result<bool, Unready> {
-        match self.stream {
-            Stream::None | Stream::Sealed => Ok(false),
-            // Nothing is left of what was streamed.
-            Stream::Open | Stream::Lost(_) if size == 0 => Ok(false),
-            Stream::Open | Stream::Lost(_) => self.target(size, None).map(|target| target == Target::Stream),
-        }
+    /// Whether the size can be changed at once.
+    pub fn prepare_resize(&self, size: u64) -> Result<(), Unready> {
+        // Nothing is left of what was streamed if the file is emptied.
+        if size == 0 { Ok(()) } else { self.prepare_change(size) }
     }
 
-    /// Whether a hole can be made.
-    pub fn prepare_hole(&self) -> Result<(), Unready> {
+    /// Whether the file can be changed from `start` on. The writer of the stream cannot go back.
+    pub fn prepare_change(&self, start: u64) -> Result<(), Unready> {
         match self.stream {
-            Stream::None | Stream::Sealed => Ok(()),
-            Stream::Open => Err(Unready::Settle(self.unused)),
             Stream::Lost(errno) => Err(Unready::Failed(errno)),
+            Stream::Open if self.is_stream_stale || start < self.streamed => {
+                Err(Unready::Settle(self.unused))
+            }
+            Stream::None | Stream::Open | Stream::Sealed => Ok(()),
         }
-    }
-
-    /// The writer of the stream has got all that the draft is.
-    fn take_all(&mut self) {
-        self.draft.streamed();
-        self.streamed = self.draft.size();
     }
 
     pub fn write(&mut self, range: Range<u64>, target: Target, appends: bool) {
@@ -229,34 +243,29 @@ impl Layers {
             }
             Target::NewStream | Target::Stream => Origin::Stream,
         };
-        let source = Source { origin, at: range.start };
+        let (source, end) = (Source { origin, at: range.start }, range.end);
         self.draft.write(range, source, appends);
+        if target == Target::NewStream {
+            (self.stream, self.streamed, self.is_stream_stale) = (Stream::Open, 0, false);
+        }
         if origin == Origin::Stream {
-            self.stream = Stream::Open;
-            self.take_all();
+            self.draft.streamed(self.streamed..end);
+            self.streamed = end;
         }
     }
 
     /// Returns whether the writer of the stream is not needed any more.
     pub fn resize(&mut self, size: u64) -> bool {
-        let was_stream = self.draft.is_streamed(self.streamed);
         self.draft.resize(size);
-        if !self.has_stream() {
-            return false;
+        let is_abandoned = size == 0 && self.has_stream();
+        if is_abandoned {
+            self.stream = Stream::None;
         }
-        if size > 0 {
-            // The writer has got the new zeros.
-            if was_stream {
-                self.take_all();
-            }
-            return false;
-        }
-        self.stream = Stream::None;
-        true
+        is_abandoned
     }
 
     pub fn zero(&mut self, range: Range<u64>) {
-        self.draft.write(range, Source::ZEROS, false);
+        self.draft.zero(range);
     }
 
     /// What was streamed is in this stage now.
@@ -296,11 +305,12 @@ impl Layers {
     }
 
     fn contents(&self, draft: &Draft) -> Result<Contents, Unready> {
+        let plan = |from| Plan::new(parts(&[draft], from..draft.size()));
         match self.stream {
-            _ if !draft.uses_stream() => Ok(Contents::Plan(Plan::new(parts(&[draft], 0..draft.size())))),
+            _ if !draft.uses_stream() => Ok(Contents::Plan(plan(0))),
             Stream::Lost(errno) => Err(Unready::Failed(errno)),
-            _ if draft.is_streamed(self.streamed) => Ok(Contents::Stream),
-            _ => Err(Unready::Settle(self.unused)),
+            _ if self.is_stream_stale => Err(Unready::Settle(self.unused)),
+            _ => Ok(Contents::Stream(plan(self.streamed))),
         }
     }
 
@@ -321,9 +331,12 @@ impl Layers {
         let Some(sealed) = &mut self.sealed else { return 0 };
         sealed.rebased += 1;
         let rebased = sealed.rebased;
+        // The writer has got the rest of the file for the publication.
+        self.is_stream_stale |= sealed.draft.size() != self.streamed;
         if let Some(newest) = newest {
             self.base = Some(newest);
             sealed.draft.rebase(newest.size);
+            self.is_stream_stale |= !sealed.draft.begins_with_stream(self.streamed);
             let size = sealed.draft.size();
             if self.draft.rebase(size) {
                 self.new_stage();
@@ -346,6 +359,7 @@ impl Layers {
     pub fn reopen(&mut self) {
         let Some(sealed) = self.sealed.take() else { return };
         let newer = std::mem::replace(&mut self.draft, Draft::on(0));
+        self.is_stream_stale |= sealed.draft.size() != self.streamed || newer.changes_before(self.streamed);
         self.draft = sealed.draft.then(newer);
         if self.stream == Stream::Sealed {
             self.stream = Stream::Open;
@@ -358,8 +372,7 @@ impl Layers {
 
     /// Forgets the draft. Returns what the file would have been, if that can be put together and the draft has bytes.
     pub fn discard(&mut self) -> Option<Contents> {
-        let size = self.base.map_or(0, |base| base.size);
-        let size = self.sealed.as_ref().map_or(size, |sealed| sealed.draft.size());
+        let size = self.size_below();
         let draft = std::mem::replace(&mut self.draft, Draft::on(size));
         // On a sealed draft, it is not known yet what it changes.
         let contents = match self.sealed.is_none() && draft.has_bytes() {

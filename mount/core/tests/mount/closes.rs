@@ -5,7 +5,7 @@ use std::time::Duration;
 use eggs_mount_core::file::handles::{Closer, Opener};
 use eggs_mount_core::file::plan::Contents;
 use eggs_mount_core::file::publish::Version;
-use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules};
+use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules, WriteKind};
 use eggs_mount_core::{Errno, HandleId, RequestId};
 use eggs_proto::{InodeId, InodeType, ShardId};
 
@@ -14,6 +14,8 @@ const CLOSE: RequestId = RequestId(1);
 const RELEASE: RequestId = RequestId(2);
 const MIB: u64 = 1 << 20;
 const HOUR: u64 = 3600;
+const RULES: Rules = Rules { stream_after: u64::MAX, whole_files: false };
+const KILLED: Closer = Closer::Exiting { signal: 9, opener_has_it: false };
 
 fn version(number: u64, size: u64) -> Version {
     Version { inode: InodeId::new(InodeType::File, ShardId(1), number), size }
@@ -35,10 +37,10 @@ fn quietly(core: &mut FileCore, event: Event) {
 
 /// A program has written five bytes to a file of `size` bytes, at its beginning or at its end.
 fn written(size: u64, appends: bool) -> FileCore {
-    let mut core = FileCore::new(Some(version(1, size)), Rules { stream_after: u64::MAX });
+    let mut core = FileCore::new(Some(version(1, size)), RULES);
     let opener = Opener { thread: 7, writes: true, appends, ..Opener::default() };
     quietly(&mut core, Event::Opened { handle: FILE, opener });
-    let to = core.place(FILE, 0, 5).unwrap();
+    let to = core.place(0, 5, if appends { WriteKind::Append } else { WriteKind::AtOffset }).unwrap();
     quietly(&mut core, Event::Wrote { handle: FILE, to });
     core
 }
@@ -50,7 +52,7 @@ fn close(core: &mut FileCore, request: RequestId, closer: Closer) -> Vec<Output>
 /// The program has closed it, and waits until it is published.
 fn closed(appends: bool) -> FileCore {
     let mut core = written(9, appends);
-    assert!(publishes(&close(&mut core, CLOSE, Closer::UNSEEN)));
+    assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
     core
 }
 
@@ -61,16 +63,16 @@ fn changed(is_same_file: bool) -> Event {
 
 #[test]
 fn a_close_does_not_publish_what_another_program_still_writes() {
-    let mut core = FileCore::new(Some(version(1, 9)), Rules { stream_after: 12 });
+    let mut core = FileCore::new(Some(version(1, 9)), RULES);
     let [writer, other] = [HandleId(1), HandleId(2)];
     for (handle, thread) in [(writer, 7), (other, 8)] {
         let opener = Opener { thread, writes: true, ..Opener::default() };
         assert!(core.step(Event::Opened { handle, opener }).is_empty());
     }
-    let to = core.place(writer, 0, 5).unwrap();
+    let to = core.place(0, 5, WriteKind::AtOffset).unwrap();
     assert!(core.step(Event::Wrote { handle: writer, to }).is_empty());
     let mut flush = |handle, n| {
-        let (request, closer) = (RequestId(n), Some(Closer::UNSEEN));
+        let (request, closer) = (RequestId(n), Some(Closer::DONE));
         core.step(Event::Flushed { request, handle, closer })
     };
     assert_eq!(flush(other, 1), [Output::Reply { request: RequestId(1), result: Ok(()) }]);
@@ -115,7 +117,7 @@ fn a_program_whose_close_has_failed_can_save_the_file_again() {
     quietly(&mut core, Event::GaveUp { request: CLOSE });
     // Another descriptor is left. What was written stays, and the next close is newer than what the other mount has saved.
     quietly(&mut core, changed(true));
-    assert!(publishes(&close(&mut core, RequestId(3), Closer::UNSEEN)));
+    assert!(publishes(&close(&mut core, RequestId(3), Closer::DONE)));
     assert!(publishes(&core.step(changed(true))));
 }
 
@@ -167,4 +169,70 @@ fn a_log_that_was_refused_is_tried_again() {
     quietly(&mut core, Event::Refused(Errno::NOSPC));
     quietly(&mut core, due(5));
     assert!(publishes(&core.step(due(60))));
+}
+
+/// A program has opened a file of `size` bytes with `O_TRUNC`, or has made it.
+fn emptied(size: Option<u64>, rules: Rules) -> FileCore {
+    let mut core = FileCore::new(Some(version(1, size.unwrap_or(0))), rules);
+    let opener = Opener { thread: 7, writes: true, empties: true, creates: size.is_none(), appends: false };
+    quietly(&mut core, Event::Opened { handle: FILE, opener });
+    if size.is_some() {
+        quietly(&mut core, Event::Resized { handle: Some(FILE), size: 0 });
+    }
+    core
+}
+
+fn write(core: &mut FileCore) {
+    let to = core.place(core.size(), 5, WriteKind::AtOffset).unwrap();
+    quietly(core, Event::Wrote { handle: FILE, to });
+}
+
+#[test]
+fn a_killed_writer_keeps_what_it_wrote_unless_that_destroys_older_contents() {
+    for (size, is_synced, whole_files, is_kept) in [
+        (None, false, false, true),
+        (Some(0), false, false, true),
+        (Some(9), false, false, false),
+        (Some(9), true, false, true),
+        (None, false, true, false),
+        (None, true, true, false),
+        (Some(9), true, true, true),
+    ] {
+        let mut core = emptied(size, Rules { whole_files, ..RULES });
+        if is_synced {
+            write(&mut core);
+            assert!(publishes(&core.step(Event::Synced { request: RequestId(3) })));
+            let _ = core.step(Event::Published(version(2, 5)));
+        }
+        write(&mut core);
+        let case = format!("{size:?} {is_synced} {whole_files}");
+        assert_eq!(publishes(&close(&mut core, CLOSE, KILLED)), is_kept, "{case}");
+        assert_eq!(
+            buries(&core.step(Event::Released { request: RELEASE, handle: FILE })),
+            !is_kept,
+            "{case}"
+        );
+    }
+    assert!(publishes(&close(&mut written(9, false), CLOSE, KILLED)), "a change in place");
+}
+
+#[test]
+fn an_unknown_closer_publishes_no_empty_version() {
+    for size in [None, Some(9)] {
+        let mut core = emptied(size, RULES);
+        assert!(!publishes(&close(&mut core, CLOSE, Closer::Unknown)));
+        write(&mut core);
+        assert!(publishes(&close(&mut core, CLOSE, Closer::Unknown)));
+        // `: > f`
+        let mut core = emptied(size, RULES);
+        assert!(!publishes(&close(&mut core, CLOSE, Closer::Unknown)));
+        assert!(publishes(&core.step(Event::Released { request: RELEASE, handle: FILE })));
+    }
+}
+
+#[test]
+fn an_empty_file_that_another_host_has_removed_is_closed_without_an_error() {
+    let mut core = emptied(None, RULES);
+    assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
+    assert_eq!(core.step(Event::Changed(None)), [Output::Reply { request: CLOSE, result: Ok(()) }]);
 }

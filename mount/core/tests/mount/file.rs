@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use eggs_mount_core::file::draft::{Origin, Part, StageId};
 use eggs_mount_core::file::handles::{Closer, Look, Opener};
-use eggs_mount_core::file::plan::{Contents, Step};
-use eggs_mount_core::file::publish::{Publication, Target, Unready, Version};
-use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules};
+use eggs_mount_core::file::plan::{Contents, Plan, Step};
+use eggs_mount_core::file::publish::{Publication, Streams, Target, Unready, Version};
+use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules, WriteKind};
 use eggs_mount_core::{Errno, HandleId, RequestId};
 use eggs_proto::{InodeId, InodeType, ShardId};
 
-const RULES: Rules = Rules { stream_after: 12 };
+const STREAM_AFTER: u64 = 8;
 /// Offsets are below this, so that changes often meet.
 const OFFSETS: u64 = 40;
 const STEPS: usize = 80;
@@ -134,8 +134,8 @@ struct Handle {
 
 impl Handle {
     /// The table of the design, once more.
-    fn is_kept(&self) -> bool {
-        match self.killed_by {
+    fn is_kept(&self, is_guarded: bool) -> bool {
+        match self.killed_by.filter(|_| is_guarded) {
             None => true,
             Some(9) => self.opener.appends,
             Some(_) => self.opener.appends || self.is_redirected,
@@ -170,6 +170,11 @@ struct Mount {
     handles: Vec<Handle>,
     /// Handles that were released with changes that are not published.
     ruined: Vec<HandleId>,
+    /// Where the last write ended.
+    written: u64,
+    keeps_whole: bool,
+    /// An open has emptied a file that had bytes, and no publication has begun since.
+    replaces: bool,
     /// Those that are not answered.
     requests: BTreeMap<RequestId, Request>,
     asked: u64,
@@ -182,9 +187,12 @@ struct Mount {
 }
 
 impl Mount {
-    fn new(base: Option<Version>, bug: Option<Bug>) -> Mount {
+    fn new(base: Option<Version>, whole_files: bool, bug: Option<Bug>) -> Mount {
         Mount {
-            core: FileCore::new(base, RULES),
+            core: FileCore::new(base, Rules { stream_after: STREAM_AFTER, whole_files }),
+            keeps_whole: whole_files && base.is_none_or(|base| base.size == 0),
+            replaces: false,
+            written: 0,
             stages: BTreeMap::new(),
             stream: None,
             has_lost_stream: false,
@@ -227,6 +235,20 @@ impl Mount {
         bytes
     }
 
+    /// Adds to the beginning of a file what a plan says.
+    fn follow(&mut self, cluster: &Cluster, mut contents: Vec<u8>, plan: &Plan) -> Vec<u8> {
+        for step in plan.steps() {
+            match step {
+                Step::Hole { end } => contents.resize(end as usize, 0),
+                Step::Bytes(parts) => {
+                    assert_eq!(parts[0].range.start, contents.len() as u64);
+                    contents.extend(self.bytes(cluster, &parts));
+                }
+            }
+        }
+        contents
+    }
+
     fn request(&mut self, request: Request) -> RequestId {
         self.asked += 1;
         self.requests.insert(RequestId(self.asked), request);
@@ -257,7 +279,7 @@ impl Mount {
                 self.seal();
                 self.settle(stage);
             }
-            Output::Bury(Contents::Stream) | Output::Abandon => {
+            Output::Bury(Contents::Stream(_)) | Output::Abandon => {
                 let has_lost_it = std::mem::take(&mut self.has_lost_stream);
                 assert_ne!(self.stream.take().is_some(), has_lost_it, "no stream");
             }
@@ -291,6 +313,7 @@ impl Mount {
     /// Changes are given up that no publication has begun with.
     fn forget(&mut self) {
         self.changes.clear();
+        self.replaces = false;
         if self.sealed.is_none() {
             self.published = self.made;
         }
@@ -299,6 +322,7 @@ impl Mount {
     fn seal(&mut self) {
         if self.sealed.is_none() {
             self.sealed = Some(std::mem::take(&mut self.changes));
+            self.replaces = false;
         }
     }
 
@@ -334,7 +358,8 @@ impl Mount {
 
     fn write(&mut self, cluster: &Cluster, n: usize, offset: u64, bytes: Vec<u8>) {
         let handle = self.handles[n];
-        let Some(to) = self.ask(|core| core.place(handle.id, offset, bytes.len() as u64)) else { return };
+        let kind = if handle.opener.appends { WriteKind::Append } else { WriteKind::AtOffset };
+        let Some(to) = self.ask(|core| core.place(offset, bytes.len() as u64, kind)) else { return };
         let start = to.range.start as usize;
         match to.target {
             Target::Stage(stage) => {
@@ -345,12 +370,20 @@ impl Mount {
                 }
             }
             target => {
-                if target == Target::NewStream {
-                    let parts = self.core.read(0..u64::MAX).expect("nothing was streamed before");
-                    self.stream = Some(self.bytes(cluster, &parts));
+                let stream = self.stream.take().filter(|_| target == Target::Stream).unwrap_or_default();
+                let from = stream.len();
+                let gap = self.core.gap(from as u64, to.range.start).expect("it was not streamed yet");
+                let stream = self.follow(cluster, stream, &gap);
+                assert_eq!(stream.len(), start);
+                // Holes that are streamed count as written.
+                let from = from.max(self.shown_below(cluster));
+                if !handle.opener.appends && from < start {
+                    self.made(
+                        handle.id,
+                        Change::Write { at: Some(from as u64), bytes: stream[from..].to_vec() },
+                    );
                 }
-                self.extend_stream(handle, start);
-                self.stream.as_mut().expect("no stream").extend(&bytes);
+                self.stream = Some([stream, bytes.clone()].concat());
             }
         }
         self.handles[n].has_written = true;
@@ -359,22 +392,22 @@ impl Mount {
         self.step(Event::Wrote { handle: handle.id, to });
     }
 
-    /// Writes zeros up to `size` into the stream. What it has counts as written, holes too.
-    fn extend_stream(&mut self, handle: Handle, size: usize) {
-        let stream = self.stream.as_mut().expect("no stream");
-        assert!(stream.len() <= size);
-        stream.resize(size, 0);
-        if !handle.opener.appends {
-            let bytes = stream.clone();
-            self.made(handle.id, Change::Write { at: Some(0), bytes });
-        }
+    /// What the unsealed changes are made to.
+    fn below(&self, cluster: &Cluster) -> Vec<u8> {
+        let base = cluster.contents(self.core.version().map(|version| version.inode));
+        replay(base, self.sealed.as_deref().unwrap_or_default())
+    }
+
+    /// How much of that was not cut off.
+    fn shown_below(&self, cluster: &Cluster) -> usize {
+        self.changes.iter().fold(self.below(cluster).len(), |shown, made| match made.change {
+            Change::Resize(size) => shown.min(size as usize),
+            Change::Write { .. } => shown,
+        })
     }
 
     fn resize(&mut self, handle: Handle, size: u64) {
-        let Some(grows_stream) = self.ask(|core| core.prepare_resize(size)) else { return };
-        if grows_stream {
-            self.extend_stream(handle, size as usize);
-        }
+        let Some(()) = self.ask(|core| core.prepare_resize(size)) else { return };
         if size == 0 || size != self.core.size() {
             self.made(handle.id, Change::Resize(size));
         }
@@ -411,7 +444,7 @@ impl Mount {
 
     fn release(&mut self, n: usize) {
         let handle = self.handles.remove(n);
-        if !handle.is_kept() {
+        if !handle.is_kept(self.keeps_whole || self.replaces) {
             self.ruined.push(handle.id);
         }
         let is_last = handle.opener.writes && self.handles.iter().all(|handle| !handle.opener.writes);
@@ -456,9 +489,13 @@ impl Mount {
     /// Ends the publication under way as the cluster decides.
     fn publish(&mut self, cluster: &mut Cluster, is_refused: bool) {
         let Some(publication) = self.publication.take() else { return };
+        if let Contents::Stream(rest) = &publication.contents {
+            let stream = self.stream.take().expect("no stream");
+            self.stream = Some(self.follow(cluster, stream, rest));
+        }
         if is_refused {
             self.reopen();
-            self.has_lost_stream = publication.contents == Contents::Stream && self.asked.is_multiple_of(2);
+            self.has_lost_stream = publication.contents.is_stream() && self.asked.is_multiple_of(2);
             if self.has_lost_stream {
                 self.stream = None;
                 return self.step(Event::StreamLost(Errno::IO));
@@ -470,17 +507,8 @@ impl Mount {
             return self.meet(cluster);
         }
         let contents = match &publication.contents {
-            Contents::Stream => self.stream.take().expect("no stream"),
-            Contents::Plan(plan) => {
-                let mut contents = Vec::new();
-                for step in plan.steps() {
-                    match step {
-                        Step::Hole { end } => contents.resize(end as usize, 0),
-                        Step::Bytes(parts) => contents.extend(self.bytes(cluster, &parts)),
-                    }
-                }
-                contents
-            }
+            Contents::Stream(_) => self.stream.take().expect("no stream"),
+            Contents::Plan(plan) => self.follow(cluster, Vec::new(), plan),
         };
         let sealed = self.sealed.take().expect("nothing was sealed");
         assert_eq!(contents, replay(cluster.contents(cluster.name), &sealed), "MT-5: {sealed:?}");
@@ -529,7 +557,7 @@ impl World {
         let contents = (0..size).map(|_| b'.').collect();
         let base = (!creates || random.one_in(2)).then(|| cluster.add(None, contents));
         let mounts = if kind == Kind::Alone { 1 } else { 2 };
-        let mounts = (0..mounts).map(|_| Mount::new(base, bug)).collect();
+        let mounts = (0..mounts).map(|_| Mount::new(base, random.one_in(2), bug)).collect();
         let mut world = World { random, kind, cluster, mounts, opened: 0 };
         for m in 0..world.mounts.len() {
             world.open(m, base.is_none() || (creates && m == 0));
@@ -545,25 +573,31 @@ impl World {
             Kind::Appending => true,
         };
         let writes = creates || !self.random.one_in(5);
-        let opener = Opener { thread: 7, writes, appends, creates };
+        let empties = writes && !creates && self.kind != Kind::Appending && self.random.one_in(3);
+        let opener = Opener { thread: 7, writes, appends, empties, creates };
         let id = HandleId(self.opened);
         let handle = Handle { id, opener, has_written: false, is_redirected: false, killed_by: None };
         let mount = &mut self.mounts[m];
         mount.handles.push(handle);
         mount.step(Event::Opened { handle: id, opener });
-        if creates && mount.core.version().is_none() {
+        if creates {
             mount.made(id, Change::Write { at: Some(0), bytes: Vec::new() });
+        }
+        if empties {
+            mount.replaces |= !mount.below(&self.cluster).is_empty();
+            mount.resize(handle, 0);
         }
     }
 
     fn closer(&mut self) -> Closer {
         let opener_has_it = self.random.one_in(5);
-        match self.random.below(8) {
+        match self.random.below(9) {
             0 => Closer::InExec { has_another: opener_has_it },
             1 => Closer::Exiting { signal: 9, opener_has_it },
             2 => Closer::Exiting { signal: 15, opener_has_it },
             3 => Closer::Exiting { signal: 0, opener_has_it },
             4 => Closer::Living { has_another: true, opener_has_it },
+            5 => Closer::Unknown,
             _ => Closer::Living { has_another: false, opener_has_it },
         }
     }
@@ -580,7 +614,13 @@ impl World {
             0..=6 if handle.opener.writes => {
                 let byte = b'a' + (self.opened % 26) as u8;
                 // Often in order, so that there are streams.
-                let offset = if self.random.one_in(2) { self.mounts[m].core.size() } else { offset };
+                let mount = &mut self.mounts[m];
+                let offset = [offset, mount.core.size(), mount.written, mount.written + 2]
+                    [self.random.below(4) as usize];
+                mount.core.allow_streams(
+                    [Streams::OfNewContents, Streams::OfAnyRun][self.random.below(2) as usize],
+                );
+                mount.written = offset + length;
                 self.mounts[m].write(&self.cluster, n, offset, vec![byte; length as usize]);
             }
             7 if handle.opener.writes && self.kind != Kind::Appending => {
@@ -641,7 +681,7 @@ impl World {
                 mount.publish(&mut self.cluster, false);
             }
             while !mount.handles.is_empty() {
-                mount.flush(0, Closer::UNSEEN);
+                mount.flush(0, Closer::DONE);
                 mount.release(0);
             }
             while mount.publication.is_some() {

@@ -2,24 +2,21 @@
 //!
 //! New contents of a long file go to the cluster at once, through a stream. A few files may do that at a time, since each takes much
 //! memory. Others are kept on the disk of this host, until half of the room for that is used: the rest is for files that cannot be
-//! streamed. Then they wait for a stream.
+//! streamed. Then they wait for a stream, and so does whatever else is written in order, on top of a version that must be copied for it.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use eggs_mount_core::file::plan::Plan;
-use eggs_mount_core::file::publish::{Target, Unready};
-use eggs_mount_core::file::{Destination, Event, FileCore};
+use eggs_mount_core::file::publish::{Streams, Target};
+use eggs_mount_core::file::{Destination, Event, FileCore, WriteKind};
 use eggs_mount_core::{Errno, HandleId};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Task, reply};
-use crate::open_file::upload::write_zeros;
-use crate::open_file::{Write, errno};
+use crate::open_file::{Request, Write, errno};
 use crate::staging::local;
 
 /// What a program may do when it is run. A change of the file takes that away.
@@ -67,6 +64,8 @@ enum Unwritten {
     Failed(Errno),
     /// It waits for a stream.
     Blocked,
+    /// Its stage has no room.
+    Full,
 }
 
 impl From<Errno> for Unwritten {
@@ -78,9 +77,20 @@ impl From<Errno> for Unwritten {
 impl Task {
     /// `room`: for a stream, if the write has waited for it.
     pub(super) async fn write(&mut self, write: Write, room: Option<OwnedSemaphorePermit>) {
-        let Write { handle, offset, ref data, is_page, .. } = write;
-        match self.try_write(handle, offset, data.clone(), is_page, room).await {
+        let streams = match room.is_some() || self.writing.staging.is_half_full() {
+            true => Streams::OfAnyRun,
+            false => Streams::OfNewContents,
+        };
+        let mut written = self.try_write(&write, streams, room).await;
+        if matches!(written, Err(Unwritten::Full)) && streams != Streams::OfAnyRun {
+            // The disk has less room than it may use.
+            written = self.try_write(&write, Streams::OfAnyRun, None).await;
+        }
+        match written {
             Ok(()) => reply(write.answer, Ok(())),
+            // The end of the publication frees its stages, or lets a stream begin.
+            Err(Unwritten::Full) if self.publication.is_some() => self.later.push(Request::Write(write)),
+            Err(Unwritten::Full) => reply(write.answer, Err(Errno::NOSPC)),
             Err(Unwritten::Failed(errno)) => reply(write.answer, Err(errno)),
             Err(Unwritten::Blocked) => {
                 self.blocked.writes.push(write);
@@ -103,47 +113,38 @@ impl Task {
 
     async fn try_write(
         &mut self,
-        handle: HandleId,
-        offset: u64,
-        data: Bytes,
-        is_page: bool,
+        write: &Write,
+        streams: Streams,
         room: Option<OwnedSemaphorePermit>,
     ) -> Result<(), Unwritten> {
+        let &Write { handle, offset, ref data, kind, .. } = write;
         if data.is_empty() {
             return Ok(());
         }
-        let length = data.len() as u64;
-        let place = |core: &FileCore| match is_page {
-            true => core.place_page(offset, length),
-            false => core.place(handle, offset, length),
-        };
-        let Placed { to, room, lacks_stream } = self.place(place, room).await?;
+        let Placed { to, room, lacks_stream } = self.place(write, streams, room).await?;
         match to.target {
             Target::Stage(_) if lacks_stream && self.writing.staging.is_half_full() => {
                 return Err(Unwritten::Blocked);
             }
             Target::Stage(stage) => {
                 let stage = self.stages.entry(stage).or_insert_with(|| self.writing.staging.stage());
-                let written = Arc::clone(stage).write(to.range.start, data).await;
+                let written = Arc::clone(stage).write(to.range.start, data.clone()).await;
                 match written.map_err(|error| local(error).errno()) {
-                    // The disk has less room than it may use.
                     Err(Errno::NOSPC) if lacks_stream => return Err(Unwritten::Blocked),
+                    Err(Errno::NOSPC) => return Err(Unwritten::Full),
                     written => written?,
                 }
             }
             Target::NewStream => {
-                self.begin_stream(room).await?;
-                if let Err(errno) = self.write_stream(to.range.start, &data).await {
-                    // All that was written before is still in its stage.
-                    self.stream = None;
-                    return Err(Unwritten::Failed(errno));
-                }
+                self.begin_stream(to.range.start, room).await?;
+                // If this fails, all that was written before is still in its stage.
+                self.write_stream(to.range.start, data).await?;
             }
-            Target::Stream => self.extend_stream(to.range.start, &data).await?,
+            Target::Stream => self.extend_stream(to.range.start, data).await?,
         }
         // Another mount has made the file longer than the kernel knows, and the kernel has put the bytes where it believed its end.
         self.must_reread |= to.range.start != offset;
-        if !is_page {
+        if kind != WriteKind::Page {
             // The kernel does so itself, but for those that another host has given the file a moment ago.
             self.xattrs.retain(|(name, _)| name != CAPABILITIES);
         }
@@ -155,11 +156,13 @@ impl Task {
     /// Where the bytes of a write go. A new stream gets its part of the memory; if there is none, the file stays in its stage.
     async fn place(
         &mut self,
-        question: impl Fn(&FileCore) -> Result<Destination, Unready>,
+        write: &Write,
+        streams: Streams,
         room: Option<OwnedSemaphorePermit>,
     ) -> Result<Placed, Errno> {
-        self.core.allow_stream(true);
-        let to = self.ask(&question).await?;
+        let question = |core: &FileCore| core.place(write.offset, write.data.len() as u64, write.kind);
+        self.core.allow_streams(streams);
+        let to = self.ask(question).await?;
         if to.target != Target::NewStream {
             return Ok(Placed { to, room: None, lacks_stream: false });
         }
@@ -167,23 +170,27 @@ impl Task {
         if room.is_some() {
             return Ok(Placed { to, room, lacks_stream: false });
         }
-        self.core.allow_stream(false);
-        let to = self.ask(&question).await?;
+        self.core.allow_streams(Streams::None);
+        let to = self.ask(question).await?;
         Ok(Placed { to, room: None, lacks_stream: !self.blocked.was_in_vain })
     }
 
-    async fn begin_stream(&mut self, room: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
-        let parts = self.ask(|core| core.read(0..u64::MAX)).await?;
-        let written = self.upload().write(&Plan::new(parts), room).await;
+    async fn begin_stream(&mut self, start: u64, room: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
+        let before = self.ask(|core| core.gap(0, start)).await?;
+        let written = self.upload().write(&before, room).await;
         self.stream = Some(written.map_err(|failure| failure.errno())?);
         Ok(())
     }
 
+    /// After an error, there is no stream.
     async fn write_stream(&mut self, start: u64, data: &[u8]) -> Result<(), Errno> {
-        let stream = self.stream.as_mut().ok_or(Errno::IO)?;
-        let zeros = write_zeros(&mut stream.writer, start, &self.writing.staging, &self.moved).await;
-        zeros.map_err(|failure| failure.errno())?;
+        let mut stream = self.stream.take().ok_or(Errno::IO)?;
+        if stream.writer.written() < start {
+            let gap = self.core.gap(stream.writer.written(), start).map_err(|_| Errno::IO)?;
+            self.upload().extend(&mut stream, &gap).await.map_err(|failure| failure.errno())?;
+        }
         stream.writer.write(data).await.map_err(|error| errno(&error))?;
+        self.stream = Some(stream);
         self.moved.note();
         self.writing.streamed.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -193,16 +200,13 @@ impl Task {
     async fn extend_stream(&mut self, start: u64, data: &[u8]) -> Result<(), Errno> {
         let written = self.write_stream(start, data).await;
         if let Err(errno) = written {
-            self.stream = None;
             self.step(Event::StreamLost(errno)).await;
         }
         written
     }
 
     pub(super) async fn resize(&mut self, handle: HandleId, size: u64) -> Result<(), Errno> {
-        if self.ask(|core| core.prepare_resize(size)).await? {
-            self.extend_stream(size, &[]).await?;
-        }
+        self.ask(|core| core.prepare_resize(size)).await?;
         self.touch();
         self.step(Event::Resized { handle: Some(handle), size }).await;
         Ok(())
