@@ -6,6 +6,7 @@ mod kills;
 mod large;
 mod model;
 mod others;
+mod stopped;
 mod suites;
 mod writing;
 

@@ -1,7 +1,7 @@
-"""What is left of a file by how its writer ends: closers.py DIRECTORY SAME-DIRECTORY-IN-ANOTHER-MOUNT
+"""What is left of a file by how its writer ends: closers.py DIRECTORY SAME-DIRECTORY-IN-ANOTHER-MOUNT [--whole-files]
 
 Each case writes a file that is new, and one that has old contents. Whatever was closed must be there for the other mount at once.
-What a killed writer left half-way must not be there, now or later."""
+What a killed writer wrote is there too, unless it replaced old contents, or the mount keeps whole files."""
 
 import mmap
 import os
@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 
-HERE, THERE = sys.argv[1:]
+HERE, THERE, *OPTIONS = sys.argv[1:]
 OLD = b"old contents\n"
 NEW = b"0123456789abcdef" * 1000
 # Files of this length are sent to the cluster while they are written.
@@ -130,7 +130,7 @@ def has_many_open(path):
 def dies_with_threads(path):
     descriptor = begin(path)
     for _ in range(3):
-        threading.Thread(target=lambda: [os.write(descriptor, b"x") for _ in range(10**6)], daemon=True).start()
+        threading.Thread(target=lambda: [os.pwrite(descriptor, NEW[:1], 0) for _ in range(10**6)], daemon=True).start()
     time.sleep(0.1)
     os.kill(os.getpid(), signal.SIGKILL)
 
@@ -140,7 +140,23 @@ def dies_appending(path):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-# What the file has afterwards. `None`: what it had before.
+def dies_changing(path):
+    begin(path, flags=0)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def dies_after_fsync(path):
+    descriptor = begin(path, contents=NEW[:5000])
+    os.fsync(descriptor)
+    os.write(descriptor, NEW[5000:])
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+class Unfinished(bytes):
+    """What a new file has. A file with old contents keeps those."""
+
+
+# What the file has afterwards.
 CLOSED = {
     "closes": (closes, NEW),
     "closes-long": (closes_long, LONG),
@@ -157,25 +173,27 @@ CLOSED = {
 }
 # What is told of a close is found out while the program goes on, so it may be gone by then.
 CLOSED |= {f"close-kill-{n}": (closes_and_dies, b"") for n in range(10)}
-# A killed program does not wait until what it has left is published, or put away.
+# A killed program does not wait long until what it has left is published, and not at all until it is put away.
 KILLED = {
     "output-term": (shell("exec sh -c 'echo hi; kill -TERM $$; sleep 9' > \"$1\""), b"hi\n"),
     "server-term": (serves({}), b"hi\n"),
     # A process in exec has only its arguments and environment.
     "server-term-environment": (serves({"LONG": "x" * 20000}), b"hi\n"),
-    "output-kill": (shell("exec sh -c 'echo hi; kill -KILL $$; sleep 9' > \"$1\""), None),
-    "kill": (dies(signal.SIGKILL), None),
-    "kill-long": (dies(signal.SIGKILL, LONG), None),
-    "term": (dies(signal.SIGTERM), None),
-    "int": (dies(signal.SIGINT), None),
-    "segv": (dies(signal.SIGSEGV), None),
-    "threads-kill": (dies_with_threads, None),
+    "output-kill": (shell("exec sh -c 'echo hi; kill -KILL $$; sleep 9' > \"$1\""), Unfinished(b"hi\n")),
+    "kill": (dies(signal.SIGKILL), Unfinished(NEW)),
+    "kill-long": (dies(signal.SIGKILL, LONG), Unfinished(LONG)),
+    "term": (dies(signal.SIGTERM), Unfinished(NEW)),
+    "int": (dies(signal.SIGINT), Unfinished(NEW)),
+    "segv": (dies(signal.SIGSEGV), Unfinished(NEW)),
+    "threads-kill": (dies_with_threads, Unfinished(NEW)),
     "append-kill": (dies_appending, "appended"),
     "exec-term": (becomes_a_server, b"hi\n"),
-    "many-open-kill": (has_many_open, None),
+    "many-open-kill": (has_many_open, Unfinished(NEW[:5000])),
 }
-KILLED |= {f"unwritten-kill-{n}": (dies(signal.SIGKILL, b""), None) for n in range(10)}
-KILLED |= {f"unwritten-output-kill-{n}": (shell("exec sh -c 'kill -KILL $$' > \"$1\""), None) for n in range(10)}
+if not OPTIONS:
+    KILLED |= {"change-kill": (dies_changing, NEW), "fsync-kill": (dies_after_fsync, NEW)}
+KILLED |= {f"unwritten-kill-{n}": (dies(signal.SIGKILL, b""), Unfinished()) for n in range(10)}
+KILLED |= {f"unwritten-output-kill-{n}": (shell("exec sh -c 'kill -KILL $$' > \"$1\""), Unfinished()) for n in range(10)}
 
 
 def read(path):
@@ -214,7 +232,9 @@ def main():
                 run(path)
                 os._exit(0)
             os.waitpid(child, 0)
-            expected = before if after is None else (before or b"") + NEW if after == "appended" else after
+            expected = (before or b"") + NEW if after == "appended" else after
+            if isinstance(after, Unfinished) and (before or OPTIONS):
+                expected = before
             wrong += check(name, expected, 0 if case in CLOSED else PATIENCE_SECONDS)
             expectations[name] = expected
     time.sleep(1)

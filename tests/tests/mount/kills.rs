@@ -1,4 +1,4 @@
-//! Rounds of SIGKILL under a load: for programs that write, for the process of the mount, and for every daemon. No file is ever half there,
+//! Rounds of SIGKILL under a load: for programs that write, for the process of the mount, and for every daemon. With `--whole-files`, no file is ever half there,
 //! and none is lost whose `close` was answered.
 //!
 //! A short run belongs to every test run; `EGGS_TEST_ROUNDS=50` is the long one.
@@ -141,7 +141,7 @@ fn programs_are_killed_while_they_write() {
     let up = Up::start(&folder.path().join("data"));
     let mut random = rng("killed programs");
     for round in 0..rounds(5) {
-        let [mount, other] = two_mounts(up.address(), folder.path(), &[]);
+        let [mount, other] = two_mounts(up.address(), folder.path(), &["--whole-files"]);
         let writers = sources.copy(&mount, round);
         let_work(&writers, &mut random);
         kill_writers(writers, &sources, &other);
@@ -193,7 +193,8 @@ fn every_daemon_is_killed_while_programs_read_and_write() {
     }
     daemons.ctl().in_folder(folder.path()).ok("put -r tree /tree");
     for round in 0..rounds(1) {
-        let [mount, other] = two_mounts(daemons.shuckle(), folder.path(), &["--meta-ttl", "0"]);
+        let [mount, other] =
+            two_mounts(daemons.shuckle(), folder.path(), &["--meta-ttl", "0", "--whole-files"]);
         let writers = sources.copy(&mount, round);
         let (mounted, stop) = (mount.path().join("tree"), AtomicBool::new(false));
         std::thread::scope(|scope| {

@@ -1,12 +1,13 @@
 //! Large files: a change copies them, which takes no more memory than for small ones, and none is refused while the cluster has room.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write as _;
+use std::io::{Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, can_mount, forget_peak, peak_bytes, scratch, until};
+use rustix::fs::{FallocateFlags, fallocate};
 
 const MIB: usize = 1 << 20;
 /// A version that is written, and one that is read in order, each with a program as in `limits.rs`.
@@ -87,6 +88,51 @@ fn a_third_long_copy_waits_for_one_of_the_others() {
         copying.join().unwrap();
     });
     assert!(fs::read(&third).unwrap() == part.repeat(4 * STREAMED_MIB));
+    mount.stop();
+    up.stop();
+}
+
+#[test]
+fn files_that_are_written_in_order_are_longer_than_the_staging_size() {
+    const PARTS: usize = 24;
+    const LENGTH: u64 = (PARTS * MIB) as u64;
+    type Begin = fn(&mut File);
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--staging-size", "8M"]);
+    let beginnings: [(&str, Begin); 8] = [
+        ("plain", |_| {}),
+        ("allocated", |file| fallocate(file, FallocateFlags::empty(), 0, LENGTH).unwrap()),
+        ("zeroed", |file| fallocate(file, FallocateFlags::ZERO_RANGE, 0, LENGTH).unwrap()),
+        ("too-long", |file| file.set_len(2 * LENGTH).unwrap()),
+        ("synced", |file| file.write_all(b"header").and_then(|()| file.sync_all()).unwrap()),
+        ("allocated-synced", |file| file.set_len(LENGTH + 5).and_then(|()| file.sync_all()).unwrap()),
+        ("trailer", |file| file.write_all_at(b"trailer", LENGTH + 5).unwrap()),
+        ("again", |file| file.write_all(&[7; 5 * MIB]).and_then(|()| file.rewind()).unwrap()),
+    ];
+    for (name, begin) in beginnings {
+        for syncs_at in [None, Some(PARTS / 2)] {
+            let [mounted, local] = [mount.path(), folder.path()].map(|directory| {
+                let path = directory.join(format!("{name}-{syncs_at:?}"));
+                let mut file = File::create(&path).unwrap();
+                begin(&mut file);
+                for n in 0..PARTS {
+                    file.write_all(&vec![n as u8 + 1; MIB]).unwrap_or_else(|error| panic!("{name}: {error}"));
+                    if syncs_at == Some(n) {
+                        file.sync_all().unwrap();
+                    }
+                }
+                file.sync_all().unwrap();
+                path
+            });
+            let stored = up.ctl().ok(&format!("cat /{name}-{syncs_at:?}")).stdout;
+            assert!(stored == fs::read(&local).unwrap(), "{}", mounted.display());
+            fs::remove_file(local).unwrap();
+        }
+    }
     mount.stop();
     up.stop();
 }

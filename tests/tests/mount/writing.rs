@@ -1,4 +1,4 @@
-//! Programs write files in a mount: what they rely on, and what is left when they are killed.
+//! Programs write files in a mount, and what they rely on.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
@@ -10,7 +10,7 @@ use eggs_tests::{
     MountedDirectory, Outcome, TOO_LONG, Tree, Up, assert_same_tree, bytes, can_mount, checkout, run,
     scratch, until,
 };
-use rustix::fs::{FallocateFlags, SeekFrom as SeekTo, fallocate, seek};
+use rustix::fs::{FallocateFlags, OFlags, SeekFrom as SeekTo, fallocate, fcntl_setfl, seek};
 
 use super::{has, two_mounts};
 
@@ -27,7 +27,7 @@ fn program(name: &str, folder: &Path, arguments: &[&str]) -> Outcome {
 }
 
 /// One of the scripts beside this file.
-fn script(name: &str, arguments: &[&Path]) -> Outcome {
+pub(super) fn script(name: &str, arguments: &[&Path]) -> Outcome {
     let script = checkout().join("tests/tests/mount").join(name);
     run(Command::new("python3").arg(script).args(arguments), b"", TOO_LONG)
 }
@@ -107,28 +107,76 @@ fn git_and_vim_work() {
 }
 
 #[test]
-fn killed_writers_leave_whole_files() {
+fn databases_work() {
     if !can_mount() || !has("python3") {
         return;
     }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl();
-    let one = MountedDirectory::start(up.address(), &folder.path().join("one"), &[]);
-    let other = MountedDirectory::start(up.address(), &folder.path().join("other"), &["--meta-ttl", "0"]);
-    let outcome = script("closers.py", &[one.path(), other.path()]);
-    assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.text(), outcome.stderr);
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
+    script("databases.py", &[mount.path()]).ok();
+    up.ctl().assert_clean();
+    mount.stop();
+    up.stop();
+}
 
-    // What has got no name can be undeleted.
-    until("what a killed program has written", TOO_LONG, || {
-        (ctl.run(["undelete", "/kill-new"]).code == Some(0)).then_some(())
-    });
-    assert_eq!(ctl.ok("cat /kill-new").stdout.len(), 16_000);
+#[test]
+fn appending_counts_as_it_is_at_each_write() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let [one, other] = two_mounts(up.address(), folder.path(), &[]);
+    let (here, there) = (one.path().join("f"), other.path().join("f"));
+    fs::write(&here, "first\n").unwrap();
+    let mut file = OpenOptions::new().write(true).open(&here).unwrap();
+    OpenOptions::new().append(true).open(&there).unwrap().write_all(b"second\n").unwrap();
+    fcntl_setfl(&file, OFlags::APPEND).unwrap();
+    file.write_all(b"third\n").unwrap();
+    drop(file);
+    assert_eq!(fs::read_to_string(&there).unwrap(), "first\nsecond\nthird\n");
 
-    let databases = one.path().join("databases");
-    fs::create_dir(&databases).unwrap();
-    script("databases.py", &[&databases]).ok();
-    ctl.assert_clean();
+    let file = OpenOptions::new().append(true).open(&here).unwrap();
+    fcntl_setfl(&file, OFlags::empty()).unwrap();
+    file.write_all_at(b"FIRST", 0).unwrap();
+    drop(file);
+    assert_eq!(fs::read_to_string(&there).unwrap(), "FIRST\nsecond\nthird\n");
+    other.stop();
+    one.stop();
+    up.stop();
+}
+
+/// Otherwise tar says that the file changed as it was read, and git reads it again.
+#[test]
+fn a_file_that_was_closed_keeps_its_times() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let [one, other] = two_mounts(up.address(), folder.path(), &[]);
+    let times = |path: PathBuf| {
+        let found = fs::metadata(path).unwrap();
+        assert!(found.blksize() >= 64 << 10);
+        (found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec())
+    };
+    for size in [0, 10, 100_000, 18_000_000] {
+        for is_synced in [false, true] {
+            let name = format!("{size}-{is_synced}");
+            let mut file = File::create(one.path().join(&name)).unwrap();
+            // While it is open for reading, the mount answers from what it knows of its writer.
+            let _reader = File::open(one.path().join(&name)).unwrap();
+            file.write_all(&vec![1; size]).unwrap();
+            if is_synced {
+                file.sync_all().unwrap();
+                file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(9)).unwrap();
+            }
+            assert_eq!(file.metadata().unwrap().len(), size as u64);
+            drop(file);
+            assert_eq!(times(one.path().join(&name)), times(other.path().join(&name)), "{name}");
+        }
+    }
     other.stop();
     one.stop();
     up.stop();
