@@ -2,6 +2,7 @@
 //!
 //! Every function here is called by a thread that reads requests. It hands the request on and returns (MT-7).
 
+mod connection;
 mod init;
 mod reply;
 pub(crate) mod session;
@@ -9,13 +10,14 @@ pub(crate) mod session;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use eggs_client::file_time;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::file::WriteKind;
+use eggs_mount_core::numbers::Life;
 use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
 use eggs_mount_core::{Errno, FileRequest, HandleId, NodeId, Request};
 use eggs_proto::{Device, SpecialFile, Time};
@@ -30,6 +32,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::turn::Mount;
 
+pub(crate) use connection::Connection;
+pub(crate) use init::terms;
 pub(crate) use reply::Respond;
 pub(crate) use session::{Session, Teller};
 
@@ -47,6 +51,8 @@ pub(crate) struct Kernel {
     mount: Arc<Mount>,
     /// Cancelled when the kernel has let go of the mount.
     ended: CancellationToken,
+    life: Life,
+    offer: Arc<OnceLock<init::Offer>>,
 }
 
 fn node(number: INodeNo) -> NodeId {
@@ -86,7 +92,10 @@ fn opening(header: &fuser::Request, flags: i32) -> Opening {
 
 impl Kernel {
     fn ask(&self, header: &fuser::Request, request: Request, respond: Respond) {
-        self.mount.ask(request, respond, header.pid());
+        match self.life {
+            Life(0) => self.mount.ask(request, respond, header.pid()),
+            _ => self.mount.ask_after_others(request, respond, header.pid()),
+        }
     }
 
     fn ask_file(
@@ -96,10 +105,17 @@ impl Kernel {
         request: FileRequest,
         respond: Respond,
     ) {
+        if self.life.is_after(handle(fh)) {
+            // What was written through it is lost, and the version that it read is not known.
+            return respond.send(Err(Errno::IO));
+        }
         self.mount.ask_file((node(ino), handle(fh)), request, respond, header.pid());
     }
 
     fn list(&self, header: &fuser::Request, fh: FileHandle, wanted: Wanted, respond: Respond) {
+        if self.life.is_after(handle(fh)) {
+            return respond.send(Err(Errno::STALE));
+        }
         self.ask(header, Request::List { handle: handle(fh), wanted }, respond);
     }
 }
@@ -110,7 +126,7 @@ fn room(bytes: usize) -> u32 {
 
 impl Filesystem for Kernel {
     fn init(&mut self, _: &fuser::Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        init::negotiate(config);
+        self.offer.get_or_init(|| init::negotiate(config));
         Ok(())
     }
 

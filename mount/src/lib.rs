@@ -6,7 +6,8 @@
 //! Reading order: `serve` (the life of a mount), `kernel` (requests in, replies out), `turn` (what becomes of a request), `cluster`
 //! (calls to the cluster), `contents` and `read` (what files say), `writable` (which files are being written), `open_file` (one of them),
 //! `staging` and `writing` (where its bytes wait), `closer` (whether a writer is done), `waiting` and `watch` (deadlines), `record` and
-//! `heartbeat` (what others hear of the mount), [`life`](prepare) (mountpoints).
+//! `heartbeat` (what others hear of the mount), [`life`](prepare) (mountpoints), `site`, `keeper`, `supervise` and `former` (how one
+//! process follows another).
 //!
 //! Invariants, cited where they are kept:
 //!
@@ -19,14 +20,18 @@
 //!   waits for longer than a second.
 //! - **MT-12** Read-ahead, written bytes and publications have a budget each, for all files together. When the budget is used up, a read
 //!   fetches only what it needs, a write that does not fit the staging directory is refused, and a publication waits for others.
+//! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a request keeps a clone open.
+//!   So the death of a process ends every request that it has read.
 
 mod closer;
 mod cluster;
 mod contents;
 mod dead;
 mod errors;
+mod former;
 mod heartbeat;
 mod holes;
+mod keeper;
 mod kernel;
 mod life;
 mod notices;
@@ -35,19 +40,24 @@ mod options;
 mod read;
 mod record;
 mod serve;
+mod site;
 mod space;
 mod staging;
 mod supervise;
 mod trouble;
 mod turn;
+mod user;
 mod waiting;
 mod watch;
 mod writable;
 mod writing;
 
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, unmount, users};
+pub use keeper::Keeper;
 pub use life::{outside_mounts, prepare};
 pub use options::{Options, ReadTime, Stage};
 pub use record::{Progress, Running};
 pub use serve::{ServeError, serve};
+pub use site::Site;
 pub use supervise::{LOST, stay_alive, supervise, terminate};
+pub use user::{is_root_of, only_owner};

@@ -48,7 +48,7 @@ pub(crate) fn clear(mountpoint: &Path) -> Result<(), Unfit> {
 pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
     let Some(mounted) = Mounted::at(mountpoint)?.filter(Mounted::is_ours) else { return Ok(false) };
     let own = std::process::id();
-    let is_other = |running: &Running| running.mountpoint == mountpoint && running.pid != own;
+    let is_other = |running: &Running| running.serves(&mounted) && running.pid != own;
     if let Some(running) = Running::all().into_iter().find(is_other) {
         return Err(Unfit::Mounted(running.pid));
     }

@@ -24,11 +24,12 @@ impl Notices {
         let (sender, notices) = channel::<Notice>();
         let waiting = Arc::clone(&self.waiting);
         let tell = move || {
+            // SAFETY: this thread uses no other descriptor, and logs nothing.
+            unsafe { kernel.isolate_thread() };
             while let Ok(notice) = notices.recv() {
                 waiting.fetch_sub(1, Ordering::Relaxed);
-                if let Err(error) = kernel.tell(&notice) {
-                    tracing::debug!(?notice, %error, "the kernel takes no notice");
-                }
+                // The kernel may have forgotten the node already.
+                let _ = kernel.tell(&notice);
             }
         };
         match std::thread::Builder::new().name("eggs-notices".to_owned()).spawn(tell) {

@@ -2,6 +2,9 @@
 //!
 //! So a live process is found without touching its mount: whoever touches a mount waits for its process. That there is no record proves
 //! nothing, since it may have been removed; then the kernel is asked ([`is_dead`](crate::is_dead)).
+//!
+//! The file is named `PID-DEVICE`, since copies of a mount have its device number, but other paths. Beside it is a socket, at which
+//! `umount` asks a process that goes on for such copies.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -10,12 +13,20 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use eggs_mount_point::Mounted;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{UnixListener, UnixStream};
+
+use crate::user::{is_root_of, outer_uid};
+
 /// Longest record: a path, an error message, some names of files, and some numbers.
 const BYTES_MAX: u64 = 64 << 10;
 /// What a process says while it stores what programs have written, after the kernel has let go of the mount.
 pub(crate) const STORING: &str = "storing";
 /// What it says when all of that is stored.
 pub(crate) const STORED: &str = "stored";
+/// The extension of the socket.
+const SOCKET: &str = "socket";
 
 /// The record of this process. It goes when it is dropped.
 #[derive(Debug)]
@@ -40,6 +51,8 @@ pub struct Running {
     pub last_error: Option<String>,
     /// See [`Record::note`].
     end: String,
+    /// Of the record.
+    path: PathBuf,
     /// The record. It can be read when it has no name any more.
     file: File,
 }
@@ -61,10 +74,10 @@ pub enum Progress {
 /// and `/run/user` goes with the last login.
 fn folder() -> io::Result<PathBuf> {
     let user = rustix::process::geteuid();
-    if user.is_root() {
+    if is_root_of("/run") {
         return Ok(PathBuf::from("/run/eggsfs/mounts"));
     }
-    let own = PathBuf::from(format!("/tmp/eggsfs-{}", user.as_raw()));
+    let own = PathBuf::from(format!("/tmp/eggsfs-{}", outer_uid()));
     match own.symlink_metadata() {
         Ok(found) if !found.is_dir() || found.uid() != user.as_raw() => {
             Err(io::Error::other(format!("{} belongs to another user", own.display())))
@@ -76,11 +89,12 @@ fn folder() -> io::Result<PathBuf> {
 impl Record {
     /// # Errors
     /// The folder cannot be made or written to.
-    pub fn create(mountpoint: &Path) -> io::Result<Record> {
+    pub fn create(mountpoint: &Path, device: &str) -> io::Result<Record> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder()?)?;
         // Now it is there, and is looked at: another user may have been faster.
         let (folder, pid) = (folder()?, std::process::id());
-        let (new, path) = (folder.join(format!("{pid}.new")), folder.join(pid.to_string()));
+        let path = folder.join(format!("{pid}-{device}"));
+        let new = path.with_extension("new");
         // It gets its name once it is locked, so the process of a record that is not locked has ended.
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
         file.lock()?;
@@ -89,6 +103,13 @@ impl Record {
         record.write(0, 0, None, "")?;
         std::fs::rename(&new, &record.path)?;
         Ok(record)
+    }
+
+    /// Where [`Running::store_closed`] asks.
+    pub fn listen(&self) -> io::Result<UnixListener> {
+        let socket = self.path.with_extension(SOCKET);
+        let _ = std::fs::remove_file(&socket);
+        UnixListener::bind(socket)
     }
 
     /// Notes how the mount is, if that is news. `end` is empty while the kernel has it, then [`STORING`], and at last [`STORED`] or what is
@@ -118,8 +139,13 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
+        remove(&self.path);
     }
+}
+
+fn remove(record: &Path) {
+    let _ = std::fs::remove_file(record.with_extension(SOCKET));
+    let _ = std::fs::remove_file(record);
 }
 
 /// Whether the process that had locked a record has ended.
@@ -143,8 +169,30 @@ impl Running {
     }
 
     /// The live process that has a mount.
-    pub fn of(mountpoint: &Path) -> Option<Running> {
-        Running::all().into_iter().find(|running| running.mountpoint == mountpoint)
+    pub fn of(mounted: &Mounted) -> Option<Running> {
+        Running::all().into_iter().find(|running| running.serves(mounted))
+    }
+
+    /// Whether it has made this mount, or the one of which this is a copy.
+    pub fn serves(&self, mounted: &Mounted) -> bool {
+        match self.path.file_name().and_then(|name| name.to_str()?.split_once('-')) {
+            Some((_, device)) => device == mounted.device(),
+            // Of version 0.2.0.
+            None => self.mountpoint == mounted.mountpoint,
+        }
+    }
+
+    /// Waits until a process that goes on for copies of its mount has stored the files that programs have closed, and returns
+    /// [`Progress::Stored`] or [`Progress::Lost`]. `None`: it does not go on, or does not say so.
+    pub async fn store_closed(&self) -> Option<Progress> {
+        let socket = UnixStream::connect(self.path.with_extension(SOCKET)).await.ok()?;
+        let mut answer = String::new();
+        socket.take(BYTES_MAX).read_to_string(&mut answer).await.ok()?;
+        match &answer[..] {
+            "" => None,
+            STORED => Some(Progress::Stored),
+            _ => Some(Progress::Lost(answer)),
+        }
     }
 
     /// # Errors
@@ -152,7 +200,7 @@ impl Running {
     pub fn progress(&self) -> io::Result<Progress> {
         // In this order: the process says the last word before it ends.
         let has_ended = is_free(&self.file)?;
-        let end = Running::read(self.file.try_clone()?)?.map(|now| now.end).unwrap_or_default();
+        let end = Running::read(self.file.try_clone()?, &self.path)?.map(|now| now.end).unwrap_or_default();
         Ok(match (has_ended, &end[..]) {
             (false, "") => Progress::Mounted,
             (false, _) => Progress::Storing,
@@ -169,21 +217,21 @@ impl Running {
         }
         let file = File::open(path)?;
         if is_free(&file)? {
-            std::fs::remove_file(path)?;
+            remove(path);
             return Ok(None);
         }
-        Running::read(file)
+        Running::read(file, path)
     }
 
-    fn read(file: File) -> io::Result<Option<Running>> {
+    fn read(file: File, path: &Path) -> io::Result<Option<Running>> {
         let (mut text, mut record) = (Vec::new(), &file);
         record.rewind()?;
         record.take(BYTES_MAX).read_to_end(&mut text)?;
-        Ok(parse(&text, file))
+        Ok(parse(&text, file, path))
     }
 }
 
-fn parse(text: &[u8], file: File) -> Option<Running> {
+fn parse(text: &[u8], file: File, path: &Path) -> Option<Running> {
     let mut lines = text.splitn(7, |&byte| byte == b'\n');
     let mut line = || Some(String::from_utf8_lossy(lines.next()?).into_owned());
     let (pid, version, waiting, errors) = (line()?, line()?, line()?, line()?);
@@ -196,6 +244,7 @@ fn parse(text: &[u8], file: File) -> Option<Running> {
         errors: errors.parse().ok()?,
         last_error: Some(last_error).filter(|error| !error.is_empty()),
         end,
+        path: path.to_owned(),
         file,
     })
 }
@@ -207,12 +256,13 @@ mod tests {
     #[test]
     fn a_process_is_found_by_its_mountpoint_while_it_lives() {
         let mountpoint = Path::new("/nowhere/a\nb");
-        let Ok(record) = Record::create(mountpoint) else {
+        let Ok(record) = Record::create(mountpoint, "0:0") else {
             eggs_testkit::skip("no place for records");
             return;
         };
         record.note(3, 1, Some("stat of /a:\nno answer"), "");
-        let running = Running::of(mountpoint).unwrap();
+        let find = || Running::all().into_iter().find(|running| running.mountpoint == mountpoint);
+        let running = find().unwrap();
         assert_eq!((running.pid, running.waiting, running.errors), (std::process::id(), 3, 1));
         assert_eq!(running.last_error.as_deref(), Some("stat of /a: no answer"));
         assert_eq!(running.progress().unwrap(), Progress::Mounted);
@@ -221,7 +271,7 @@ mod tests {
         // Who waits for the end learns what was said last, although the record is gone.
         record.note(0, 1, None, "not stored: /a\n");
         drop(record);
-        assert!(Running::of(mountpoint).is_none());
+        assert!(find().is_none());
         assert_eq!(running.progress().unwrap(), Progress::Lost("not stored: /a ".to_owned()));
     }
 }

@@ -1,5 +1,6 @@
 //! A mount from its beginning to its end.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -7,21 +8,23 @@ use std::time::Duration;
 
 use eggs_client::{Client, ClientError};
 use eggs_mount_core::file::Rules;
-use eggs_mount_core::{Names, Settings, View};
-use eggs_mount_point::{explained, unmount};
+use eggs_mount_core::{Names, NodeId, Settings, View};
+use eggs_mount_point::unmount;
 use futures_util::future::LocalBoxFuture;
+use tokio::io::AsyncWriteExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::{Cluster, found};
 use crate::heartbeat::{first_report, heartbeat};
-use crate::kernel::Session;
-use crate::life::{clear, is_left_behind, prepare_stage, widen_read_ahead};
+use crate::kernel::{Connection, Session};
+use crate::life::{is_left_behind, prepare_stage};
 use crate::options::Options;
-use crate::record::{Record, STORED, STORING};
+use crate::record::{STORED, STORING};
+use crate::site::Site;
 use crate::staging::Staging;
 use crate::turn::Mount;
-use crate::watch::watch;
+use crate::watch::{report_alive, watch};
 use crate::writable::WritableFiles;
 use crate::writing::{WriteOptions, Writing};
 
@@ -31,6 +34,8 @@ const STREAM_AFTER: u64 = 16 << 20;
 const LOGS_EVERY: Duration = Duration::from_secs(5);
 /// Of more files that are lost, the first are named. The log has all of them.
 const NAMED_MAX: usize = 5;
+/// How often a mount that ends looks whether files are still open, or not yet stored.
+const LOOKED_EVERY: Duration = Duration::from_millis(20);
 
 /// Why there is no mount, or how it has ended.
 #[derive(Debug, thiserror::Error)]
@@ -52,43 +57,41 @@ pub enum ServeError {
     Lost(String),
 }
 
-/// Mounts a directory of a cluster at a place that was [prepared](crate::prepare), and serves it until it is unmounted. When `stop` is
-/// cancelled, the mount is detached: programs that use it may do so for another `options.grace`. `ready` is called once it is mounted.
+/// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and all its copies are
+/// unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do so for another `options.grace`. `ready` is
+/// called once it is mounted.
 ///
 /// # Errors
 /// See [`ServeError`]. After `ready` was called, only the last two come.
 pub fn serve<'a>(
     client: Client,
-    mountpoint: &'a Path,
+    site: Site,
     options: &'a Options,
     stop: &'a CancellationToken,
     ready: &'a dyn Fn(),
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
+        let (mountpoint, keeper) = (&site.mountpoint().to_owned(), Arc::clone(&site.keeper));
         let mount = Arc::new(find(client, mountpoint, options).await?);
-        let (beginning, place, said) = (Arc::clone(&mount), mountpoint.to_owned(), options.clone());
-        let session = blocking(move || {
-            // Not before all is found: a mount whose process has died keeps programs from the directory below it.
-            clear(&place).map_err(io::Error::other)?;
-            match Record::create(&place) {
-                Ok(record) => drop(beginning.record.set(record)),
-                Err(error) => {
-                    tracing::warn!(%error, "`eggsctl mounts` and `umount` will not know this process");
-                }
-            }
-            let session = Session::begin(beginning, &place, &said).map_err(explained)?;
-            widen_read_ahead(&place);
-            Ok(session)
-        });
-        let session = session.await.map_err(ServeError::Kernel)?;
+        let (beginning, said) = (Arc::clone(&mount), options.clone());
+        let session = blocking(move || site.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
+        let Some(session) = session else { return Ok(()) };
+        let connection = Arc::clone(&session.connection);
         mount.notices.begin(session.teller());
         let watching = AbortOnDropHandle::new(tokio::spawn(watch(Arc::downgrade(&mount))));
+        let reporting = report_alive(Arc::clone(&mount), Arc::clone(&connection), keeper);
+        let _reporting = AbortOnDropHandle::new(tokio::spawn(reporting));
         let (first, unmounted) = (first_report(&mount, mountpoint, options), CancellationToken::new());
         mount.spawn(heartbeat(Arc::clone(&mount), first, unmounted.clone()));
+        let answering = answer_umount(&mount, &connection, options.grace);
         ready();
         tokio::select! {
             () = session.ended.cancelled() => {}
-            () = stop.cancelled() => detach(mountpoint, &session, options.grace).await,
+            () = stop.cancelled() => {}
+            () = answering => {}
+        }
+        if !session.ended.is_cancelled() {
+            detach(&mount, mountpoint, &session, options.grace).await;
         }
         // It notes the state, too.
         watching.abort();
@@ -102,9 +105,69 @@ pub fn serve<'a>(
         if let Err(error) = blocking(move || session.join()).await {
             tracing::warn!(%error, "the connection with the kernel ended with an error");
         }
-        let is_cut_off = blocking(move || Ok(has_ended && is_left_behind(&place).unwrap_or(false))).await;
-        if is_cut_off.unwrap_or(false) { Err(ServeError::CutOff) } else { ended }
+        let is_cut_off =
+            move || has_ended && connection.is_at(&place) && is_left_behind(&place).unwrap_or(false);
+        if blocking(move || Ok(is_cut_off())).await.unwrap_or(false) {
+            Err(ServeError::CutOff)
+        } else {
+            ended
+        }
     })
+}
+
+/// Tells each `umount` that has left copies of the mount when the files that programs have closed are stored. Never returns.
+fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> impl Future<Output = ()> {
+    let listener = mount.record.get().and_then(|record| record.listen().ok());
+    async move {
+        while let Some(listener) = &listener
+            && let Ok((mut asker, _)) = listener.accept().await
+        {
+            // Otherwise the process ends, and its record tells how.
+            if connection.is_alive() {
+                let late = store_closed(mount, connection, grace).await;
+                let answer = if late.is_empty() {
+                    STORED.to_owned()
+                } else {
+                    format!("not stored: {}; its process keeps trying", named(&late))
+                };
+                let _ = asker.write_all(answer.as_bytes()).await;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+/// Waits for the files that no program has open any more, as long as they make progress. Returns those that are left.
+async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
+    // The kernel tells of the last close of a file in the background.
+    let _ = tokio::time::timeout(LOOKED_EVERY * 5, until(|| !connection.has_unread())).await;
+    tokio::time::sleep(LOOKED_EVERY).await;
+    let closed = || {
+        let open: BTreeSet<NodeId> = mount.names().open_files().collect();
+        mount.writable.nodes().into_iter().filter(move |node| !open.contains(node))
+    };
+    let waited_for: BTreeSet<NodeId> = closed().collect();
+    let left = || closed().filter(|node| waited_for.contains(node));
+    while_moving(mount, grace, until(|| left().next().is_none())).await;
+    left().map(|node| mount.path(node)).collect()
+}
+
+async fn until(is_true: impl Fn() -> bool) {
+    while !is_true() {
+        tokio::time::sleep(LOOKED_EVERY).await;
+    }
+}
+
+/// Waits for `work`. False: no bytes have moved towards the cluster for the grace time.
+async fn while_moving(mount: &Mount, grace: Duration, work: impl Future<Output = ()>) -> bool {
+    tokio::pin!(work);
+    let mut moved = mount.writable.moved();
+    while tokio::time::timeout(grace, &mut work).await.is_err() {
+        if std::mem::replace(&mut moved, mount.writable.moved()) == moved {
+            return false;
+        }
+    }
+    true
 }
 
 fn named(files: &[String]) -> String {
@@ -139,28 +202,23 @@ async fn find(client: Client, mountpoint: &Path, options: &Options) -> Result<Mo
 
 async fn begin_writing(client: &Client, mountpoint: &Path, options: &Options) -> io::Result<Arc<Writing>> {
     let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
-    let directory = blocking(move || prepare_stage(&directory, &place)).await?;
-    let staging = Staging::new(directory, options.stage.limit)?;
-    let stream_after = STREAM_AFTER.min(options.stage.limit / 4);
-    let rules = Rules { stream_after, whole_files: options.whole_files };
+    let limit = options.stage.limit;
+    let staging = blocking(move || Staging::new(prepare_stage(&directory, &place)?, limit));
+    let staging =
+        tokio::time::timeout(options.grace, staging).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let rules = Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: options.whole_files };
     let options = WriteOptions { rules, grace: options.grace, logs_every: LOGS_EVERY };
     Ok(Writing::new(client.clone(), staging, options))
 }
 
 /// Publishes what programs have written, as long as that makes progress. Returns the files of which something is lost.
 async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
-    let ending = mount.end();
-    tokio::pin!(ending);
-    let (mut moved, mut lost) = (mount.writable.moved(), Vec::new());
-    while tokio::time::timeout(grace, &mut ending).await.is_err() {
-        let before = std::mem::replace(&mut moved, mount.writable.moved());
-        if moved == before {
-            let paths = mount.writable.nodes().into_iter().map(|node| mount.path(node));
-            // A file that has no name any more is shown so, and has nothing to store.
-            lost = paths.filter(|path| path != "/").collect();
-            tracing::warn!("calls to the cluster are left undone");
-            break;
-        }
+    let mut lost = Vec::new();
+    if !while_moving(mount, grace, mount.end()).await {
+        let paths = mount.writable.nodes().into_iter().map(|node| mount.path(node));
+        // A file that has no name any more is shown so, and has nothing to store.
+        lost = paths.filter(|path| path != "/").collect();
+        tracing::warn!("calls to the cluster are left undone");
     }
     lost.extend(mount.writable.lost().iter().map(|file| mount.names().path_at(file)));
     lost.sort_unstable();
@@ -171,14 +229,20 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
     lost
 }
 
-/// Lets nobody else in, and waits for those who are.
-async fn detach(mountpoint: &Path, session: &Session, grace: Duration) {
-    let place = mountpoint.to_owned();
-    if let Err(error) = blocking(move || unmount(&place, true)).await {
-        tracing::error!(%error, mountpoint = %mountpoint.display(), "cannot unmount");
-        return;
-    }
-    if tokio::time::timeout(grace, session.ended.cancelled()).await.is_err() {
+/// Lets nobody else in, and waits for the programs that use the mount. Copies of it may stay for ever, so there only open files count.
+async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
+    let (place, connection) = (mountpoint.to_owned(), Arc::clone(&session.connection));
+    let is_used = blocking(move || match connection.is_at(&place).then(|| unmount(&place, false)) {
+        Some(Err(_)) => unmount(&place, true).map(|()| true),
+        _ => Ok(false),
+    });
+    let is_used = match is_used.await {
+        Ok(is_used) => is_used,
+        Err(error) => return tracing::error!(%error, mountpoint = %mountpoint.display(), "cannot unmount"),
+    };
+    let is_idle = || mount.waiting.len() == 0 && mount.names().open_files().next().is_none();
+    let idle = until(|| !is_used && session.connection.is_alive() && is_idle());
+    if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_err() {
         tracing::warn!("programs still use the mount; they lose it now");
     }
 }

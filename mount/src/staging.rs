@@ -91,6 +91,8 @@ impl Staging {
 
     /// A file without a name, so that nothing is left of it when the process ends.
     fn file(&self) -> io::Result<File> {
+        // People clear their caches.
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         loop {
             let number = self.files.fetch_add(1, Ordering::Relaxed);
             let path = self.directory.join(format!("{}-{number}", std::process::id()));

@@ -1,8 +1,12 @@
-//! A small process that looks after the one that has the mount: if that is killed, the next one removes what it left, and mounts again.
-//! Also what keeps both alive when memory is short.
+//! A small process that looks after the one that has the mount, as systemd would. It keeps the connection with the kernel, and starts
+//! another process if that one dies or hangs. Also what keeps both alive when memory is short.
 
 use std::collections::VecDeque;
 use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -11,6 +15,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::keeper::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
+use crate::kernel::Connection;
 
 /// The exit code of a mount process that has ended because it was unmounted, or asked to, and has lost something that programs had
 /// written. Another one could not store it either.
@@ -21,56 +28,144 @@ const LATE: i32 = -500;
 /// So many processes may begin within [`PERIOD`]. The next one waits.
 const STARTS_MAX: usize = 5;
 const PERIOD: Duration = Duration::from_secs(60);
+/// How often requests are refused while no process may begin.
+const REFUSED_EVERY: Duration = Duration::from_millis(100);
+/// This program, even if its file was removed or replaced.
+const RUNNING: &str = "/proc/self/exe";
 
-/// Runs a mount process until it ends by itself or `stop` is cancelled, and begins another one whenever it ends otherwise. `ready` gets
-/// what the first one says once it has mounted; then it closes its standard output.
+/// Runs a mount process until it ends by itself or `stop` is cancelled, and begins another one whenever it ends otherwise, or does not
+/// answer for about the `grace` time. `command` gets the path of the program. `ready` gets what the first process says once it has
+/// mounted; then that closes its standard output.
 ///
 /// # Errors
-/// The program cannot be run.
+/// The first process cannot be started.
 pub async fn supervise(
-    command: impl Fn() -> io::Result<std::process::Command>,
+    command: impl Fn(&Path) -> io::Result<std::process::Command>,
+    grace: Duration,
     stop: &CancellationToken,
     ready: impl FnOnce(&[u8]) -> io::Result<()>,
 ) -> io::Result<ExitStatus> {
-    let mut child = Command::from(command()?).stdout(Stdio::piped()).spawn()?;
+    // The path is asked for only now. After an upgrade the kernel would name the file that was deleted.
+    let program = std::env::current_exe()?;
+    let mut supervisor = Supervisor { command, program, grace, stop, connection: None };
+    let mut first = supervisor.start(Stdio::piped)?;
     let mut said = Vec::new();
-    if let Some(mut stdout) = child.stdout.take() {
-        tokio::select! {
-            read = stdout.read_to_end(&mut said) => drop(read?),
-            () = stop.cancelled() => {
-                terminate(&child);
-                return child.wait().await;
-            }
-        }
+    if let Some(mut stdout) = first.child.stdout.take() {
+        stop.run_until_cancelled(stdout.read_to_end(&mut said)).await.transpose()?;
     }
     if said.is_empty() {
         // There is no mount, and it has said why.
-        return child.wait().await;
+        return supervisor.watch(&mut first).await;
     }
     ready(&said)?;
-    let mut starts = VecDeque::from([Instant::now()]);
+    let (mut process, mut starts) = (first, VecDeque::from([Instant::now()]));
     loop {
-        let status = tokio::select! {
-            status = child.wait() => status?,
-            () = stop.cancelled() => {
-                terminate(&child);
-                return child.wait().await;
-            }
-        };
-        if status.success() || status.code() == Some(LOST.into()) {
+        let status = supervisor.watch(&mut process).await?;
+        if status.success() || status.code() == Some(LOST.into()) || process.is_stopping {
             return Ok(status);
         }
         tracing::error!(%status, "the mount process ended; starting another one");
-        if starts.len() >= STARTS_MAX
-            && let Some(first) = starts.pop_front()
-        {
-            tokio::select! {
-                () = tokio::time::sleep_until(first + PERIOD) => {}
-                () = stop.cancelled() => return Ok(status),
-            }
+        match stop.run_until_cancelled(supervisor.replace(&mut starts)).await {
+            Some(next) => process = next,
+            None => return Ok(status),
         }
-        starts.push_back(Instant::now());
-        child = Command::from(command()?).stdout(Stdio::null()).spawn()?;
+    }
+}
+
+struct Supervisor<'a, C> {
+    command: C,
+    program: PathBuf,
+    grace: Duration,
+    stop: &'a CancellationToken,
+    connection: Option<Connection>,
+}
+
+/// A mount process.
+struct Process {
+    child: Child,
+    socket: tokio::net::UnixDatagram,
+    /// It has begun to answer the kernel.
+    has_reported: bool,
+    is_stopping: bool,
+}
+
+impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
+    /// Runs the program that is installed now, or else the one of this process.
+    fn start(&self, stdout: fn() -> Stdio) -> io::Result<Process> {
+        let start = |program: &Path| {
+            let (socket, theirs) = UnixDatagram::pair()?;
+            let kept: Vec<_> = self.connection.iter().flat_map(Connection::descriptors).collect();
+            keeper::send(socket.as_fd(), KEEP, &kept)?;
+            let (socket, mut command) = (keeper::listen(socket)?, (self.command)(program)?);
+            command.arg0(&self.program).stdin(OwnedFd::from(theirs)).stdout(stdout());
+            Ok(Process {
+                child: Command::from(command).spawn()?,
+                socket,
+                has_reported: false,
+                is_stopping: false,
+            })
+        };
+        start(&self.program).or_else(|_: io::Error| start(Path::new(RUNNING)))
+    }
+
+    /// Starts the next process as soon as one may begin. `starts`: when the last ones began.
+    async fn replace(&self, starts: &mut VecDeque<Instant>) -> Process {
+        loop {
+            starts.retain(|start| start.elapsed() < PERIOD);
+            if starts.len() < STARTS_MAX {
+                starts.push_back(Instant::now());
+                match self.start(Stdio::null) {
+                    Ok(process) => return process,
+                    Err(error) => tracing::error!(%error, "no mount process can be started"),
+                }
+            }
+            self.connection.iter().for_each(Connection::refuse_unread);
+            tokio::time::sleep(REFUSED_EVERY).await;
+        }
+    }
+
+    /// Waits for the end of a process, and kills it if it hangs.
+    async fn watch(&mut self, process: &mut Process) -> io::Result<ExitStatus> {
+        // Missed reports are counted, not timed: if the whole host stands still, no process is to blame.
+        let mut missed = 0;
+        let status = loop {
+            tokio::select! {
+                status = process.child.wait() => break status?,
+                Ok(message) = keeper::next(&process.socket) => {
+                    self.hear(process, message);
+                    missed = 0;
+                }
+                () = self.stop.cancelled(), if !process.is_stopping => {
+                    process.is_stopping = true;
+                    if keeper::send(process.socket.as_fd(), STOPPING, &[]).is_err() {
+                        terminate(&process.child);
+                    }
+                }
+                () = tokio::time::sleep(hung_after(self.grace) / REPORTS) => {
+                    missed += 1;
+                    if missed == REPORTS && process.has_reported {
+                        tracing::error!("the mount process does not answer, and is killed");
+                        let _ = process.child.start_kill();
+                    } else if missed >= REPORTS {
+                        // It takes long to begin or to die.
+                        self.connection.iter().for_each(Connection::refuse_unread);
+                    }
+                }
+            }
+        };
+        while let Ok(message) = keeper::receive(process.socket.as_fd()) {
+            self.hear(process, message);
+        }
+        Ok(status)
+    }
+
+    fn hear(&mut self, process: &mut Process, (message, descriptors): (String, Vec<OwnedFd>)) {
+        match &message[..] {
+            KEEP | LET_GO => self.connection = Connection::of(descriptors),
+            ALIVE => process.has_reported = true,
+            STOPPING => process.is_stopping = true,
+            _ => {}
+        }
     }
 }
 
@@ -116,7 +211,7 @@ mod tests {
                 said = bytes.to_vec();
                 Ok(())
             };
-            let status = supervise(|| shell(&script), &stop, ready).await.unwrap();
+            let status = supervise(|_| shell(&script), PERIOD, &stop, ready).await.unwrap();
             assert!(status.code() == Some(code) && said == b"ready\n");
             assert_eq!(std::fs::read_to_string(&file).unwrap(), "x\nx\n");
             std::fs::remove_file(&file).unwrap();
@@ -134,7 +229,7 @@ mod tests {
     #[tokio::test]
     async fn a_process_that_does_not_mount_is_not_started_again() {
         let stop = CancellationToken::new();
-        let status = supervise(|| shell("exit 3"), &stop, |_| Ok(())).await.unwrap();
+        let status = supervise(|_| shell("exit 3"), PERIOD, &stop, |_| Ok(())).await.unwrap();
         assert_eq!(status.code(), Some(3));
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct Mount {
     pub trouble: Trouble,
     pub notices: Notices,
     names: Mutex<Names>,
-    /// Made just before the mount.
+    /// Set when the kernel is answered.
     pub record: OnceLock<Record>,
     /// How long the cluster is asked for an answer about names.
     grace: Duration,
@@ -93,6 +93,11 @@ impl Mount {
 
     fn next_request(&self) -> RequestId {
         RequestId(self.requests.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// How many requests have been taken.
+    pub fn requests_so_far(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
     }
 
     /// Takes a request about names. It is answered now, or by a task.

@@ -1,5 +1,5 @@
 //! Looks after requests that wait for long: those past their deadline are answered with an error, and so are those of programs that
-//! were killed. Also keeps open files from being collected.
+//! were killed. Also keeps open files from being collected, and tells the keeper that the process answers.
 //!
 //! The kernel keeps a killed program until its request is answered, and does not say that it was killed. /proc does: the status of
 //! a thread lists the signals that wait for it. It is read on a thread of its own, since reading of /proc may hang; then killed
@@ -9,8 +9,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use eggs_mount_core::{Errno, RequestId};
+use eggs_mount_core::{Errno, HandleId, RequestId};
 
+use crate::keeper::{ALIVE, Keeper, REPORTS};
+use crate::kernel::Connection;
 use crate::turn::Mount;
 
 /// How often waiting requests are looked at, and how old they are before.
@@ -50,6 +52,23 @@ pub(crate) async fn watch(mount: Weak<Mount>) {
             let _ = tokio::time::timeout(HOLD_INTERVAL, waiting.some.notified()).await;
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Reports to the keeper as long as the process answers: its tasks run, the locks that all requests need are free, and the threads that
+/// read requests keep up. Requests that wait for the cluster or a disk do not count, because they have deadlines, and another process
+/// would wait as well. The process must not try its own mount (MT-11).
+pub(crate) async fn report_alive(mount: Arc<Mount>, connection: Arc<Connection>, keeper: Arc<Keeper>) {
+    let Some(hung_after) = keeper.hung_after else { return };
+    let mut taken = None;
+    loop {
+        drop(mount.names());
+        let _ = (mount.waiting.len(), mount.writable.nodes(), mount.files.get(HandleId(0)));
+        let before = taken.replace(mount.requests_so_far());
+        if taken != before || !connection.has_unread() {
+            keeper.tell(ALIVE, &[]);
+        }
+        tokio::time::sleep(hung_after / REPORTS).await;
     }
 }
 

@@ -6,6 +6,8 @@ mod kills;
 mod large;
 mod model;
 mod others;
+mod outages;
+mod restarts;
 mod stopped;
 mod suites;
 mod writing;
@@ -333,7 +335,9 @@ fn a_mount_whose_process_is_killed_is_made_again() {
     ctl.refused("umount m", &["in use by", &std::process::id().to_string()]);
     drop(open);
     until("an idle mount", TOO_LONG, || (ctl.run(["umount", "m"]).code == Some(0)).then_some(()));
-    assert!(!is_mounted(&mountpoint) && mount.process().is_none());
+    assert!(!is_mounted(&mountpoint));
+    // The namespaces of other tests may have copies of the mount.
+    until("the end of the process", TOO_LONG, || mount.process().is_none().then_some(()));
     assert!(names(&mountpoint).is_empty());
     up.stop();
 }

@@ -18,6 +18,7 @@
 //!   of it.
 //! - **MT-13** A node is forgotten only when the kernel has let go of all its look-ups, no handle is open, and none of its changes wait
 //!   to be published.
+//! - **MT-19** A number or handle that a former process gave the kernel leads to the same directory, or to an error.
 
 pub mod ahead;
 pub mod attributes;

@@ -15,6 +15,7 @@
 
 mod attributes;
 mod expected;
+mod former;
 mod listing;
 mod lookup;
 mod make;
@@ -31,7 +32,7 @@ use std::time::Duration;
 
 use crate::attributes::{Attributes, Found, View};
 use crate::errno::Errno;
-use crate::numbers::NodeId;
+use crate::numbers::{Life, NodeId};
 use crate::request::{
     Answer, Call, Event, HandleId, New, Output, Place, Question, Reply, Request, RequestId, Shown,
 };
@@ -68,6 +69,7 @@ pub struct Names {
     opened: BTreeMap<HandleId, OpenFile>,
     listings: BTreeMap<HandleId, Listing>,
     last_handle: u64,
+    life: Life,
     /// Changes made through this mount.
     changes: u64,
     changed_names: RecentNames,
@@ -103,6 +105,7 @@ impl Names {
             opened: BTreeMap::new(),
             listings: BTreeMap::new(),
             last_handle: 0,
+            life: Life::default(),
             changes: 0,
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
@@ -258,8 +261,9 @@ impl Names {
         // A publication sets the time of the last change, and the kernel asks for nothing after a close.
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
         let believed = if is_written { Duration::ZERO } else { believed };
+        let generation = if attributes.is_directory() { 0 } else { self.life.0 };
         // 1 for a directory says that its subdirectories are not counted.
-        Shown { node, attributes, links: u32::from(!removed), believed }
+        Shown { node, generation, attributes, links: u32::from(!removed), believed }
     }
 
     /// The path of a node below the mountpoint, for people.

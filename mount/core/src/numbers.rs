@@ -9,12 +9,14 @@
 //! | 1 | the root of the mount |
 //! | 2^24 to 2^52 | a file that got a number before it was published (`TakeNumbers`) |
 //! | bit 52, then 2 bits kind, 8 bits shard, 41 bits counter | any other identity, which is the id of the first version |
-//! | bits 52 and 51, then a counter of the mount | what cannot have the number of its identity: another node has it, or it is of the past |
+//! | bits 52 and 51, then 15 bits [`Life`], 36 bits counter | what cannot have the number of its identity: another node has it, or it is of the past |
 
 use std::fmt;
 
-use eggs_proto::InodeId;
 use eggs_proto::limits::NUMBER_END;
+use eggs_proto::{InodeId, InodeType, ShardId};
+
+use crate::request::HandleId;
 
 /// A file, directory or link, as the kernel and programs call it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,6 +24,38 @@ pub struct NodeId(pub u64);
 
 impl NodeId {
     pub const ROOT: NodeId = NodeId(1);
+
+    /// The directory that has this [`number`], if it is the number of one.
+    pub fn directory(self) -> Option<InodeId> {
+        let (shard, counter) = ((self.0 >> COUNTER_BITS) as u8, self.0 & ((1 << COUNTER_BITS) - 1));
+        let inode = InodeId::new(InodeType::Directory, ShardId(shard), counter);
+        (number(inode, 0) == self).then_some(inode)
+    }
+}
+
+/// How many processes have answered for a mount before this one. Each has its own handles and numbers, since the kernel may still have
+/// those of the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Life(pub u16);
+
+impl Life {
+    const BITS: u32 = 15;
+    const AT: u32 = 36;
+
+    /// `None`: the numbers are used up.
+    pub fn next(self) -> Option<Life> {
+        self.0.checked_add(1).filter(|next| next >> Life::BITS == 0).map(Life)
+    }
+
+    /// Whether a former process has opened the handle.
+    pub fn is_after(self, handle: HandleId) -> bool {
+        handle.0 < self.first()
+    }
+
+    /// Where its counters begin.
+    pub(crate) fn first(self) -> u64 {
+        u64::from(self.0) << Life::AT
+    }
 }
 
 impl fmt::Debug for NodeId {
@@ -38,6 +72,7 @@ const KIND_AT: u32 = 61;
 const OWN: u64 = NUMBER_END | (NUMBER_END >> 1);
 
 const _: () = assert!(NUMBER_END == 1 << (COUNTER_BITS + SHARD_BITS + 3));
+const _: () = assert!(NUMBER_END >> 1 == 1 << (Life::BITS + Life::AT));
 
 /// The number of the file with this identity; `inode` is one of its versions.
 pub fn number(inode: InodeId, identity: u64) -> NodeId {
@@ -61,6 +96,10 @@ pub(crate) struct OwnNumbers {
 }
 
 impl OwnNumbers {
+    pub fn of(life: Life) -> OwnNumbers {
+        OwnNumbers { given: life.first() }
+    }
+
     pub fn next(&mut self) -> NodeId {
         self.given += 1;
         NodeId(OWN | self.given)
@@ -70,7 +109,6 @@ impl OwnNumbers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use eggs_proto::{InodeType, ShardId};
 
     const EXACT_IN_FLOATING_POINT: u64 = 1 << 53;
 
@@ -81,6 +119,20 @@ mod tests {
         assert_eq!(number(version(2), version(1).0), first);
         assert_eq!(number(version(1), 0), first);
         assert_eq!(number(version(3), 1 << 30), NodeId(1 << 30), "one that was taken before publication");
+    }
+
+    #[test]
+    fn only_the_number_of_a_directory_tells_an_inode() {
+        let inode = |kind| InodeId::new(kind, ShardId(200), 1 << 40);
+        let directory = inode(InodeType::Directory);
+        assert_eq!(number(directory, directory.0).directory(), Some(directory));
+        let last = OwnNumbers::of(Life((1 << Life::BITS) - 1)).next();
+        let others = [InodeType::File, InodeType::Symlink].map(|kind| number(inode(kind), 0));
+        for other in [NodeId::ROOT, NodeId(1 << 30), OwnNumbers::default().next(), last].iter().chain(&others)
+        {
+            assert!(other.directory().is_none() && other.0 < EXACT_IN_FLOATING_POINT, "{other:?}");
+        }
+        assert_eq!(Life((1 << Life::BITS) - 1).next(), None);
     }
 
     #[test]

@@ -473,6 +473,8 @@ pub enum Reply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shown {
     pub node: NodeId,
+    /// Tells the node from one that a former process has given the same number.
+    pub generation: u16,
     pub attributes: Attributes,
     /// Names that lead to it.
     pub links: u32,

@@ -20,6 +20,8 @@ pub use table::{Mounted, SUBTYPE};
 const HELPER: &str = "fusermount3";
 /// Of more programs that use a mount, the first are named.
 const USERS_MAX: usize = 5;
+/// As many as the kernel follows in one path.
+const LINKS_MAX: usize = 40;
 /// For a dead process the kernel answers at once, but a busy host may need long to run a thread.
 const DEAD_WITHIN: Duration = Duration::from_secs(5);
 
@@ -75,14 +77,26 @@ pub fn check_directory(mountpoint: &Path) -> Result<(), Unfit> {
     }
 }
 
-/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is mounted at the end: a slash
-/// there would be one.
+/// The path of a mountpoint as the table of mounts has it. Links are followed without a look at what is mounted at the end, which may be
+/// dead. realpath(3) would look before glibc 2.33, and so would a slash at the end.
 ///
 /// # Errors
 /// There is no such place.
 pub fn full(mountpoint: &Path) -> io::Result<PathBuf> {
-    let without_slash: PathBuf = mountpoint.components().collect();
-    without_slash.canonicalize()
+    let mut path = std::path::absolute(mountpoint)?;
+    for _ in 0..LINKS_MAX {
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+            return path.canonicalize();
+        };
+        let parent = parent.canonicalize()?;
+        let place = parent.join(name);
+        match place.read_link() {
+            Ok(target) => path = parent.join(target),
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(place),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(Errno::LOOP.into())
 }
 
 /// Unmounts. `lazy`: also if programs use it, which may then go on; nobody else finds it any more.
@@ -165,6 +179,20 @@ mod tests {
         assert!(missing(rustix::io::Errno::NOENT.into()).contains("/dev/fuse"));
         assert!(missing(rustix::io::Errno::ACCESS.into()).contains("/dev/fuse"));
         assert_eq!(missing(io::Error::other("fusermount3: refused\n")), "fusermount3: refused");
+    }
+
+    #[test]
+    fn links_lead_to_the_mountpoint() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().canonicalize().unwrap();
+        std::fs::create_dir_all(path.join("m/below")).unwrap();
+        for (link, target) in [("one", "m/"), ("two", "./one"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, path.join(link)).unwrap();
+        }
+        for typed in ["m", "m/", "m/.", "two/", "two/below/.."] {
+            assert_eq!(full(&path.join(typed)).unwrap(), path.join("m"), "{typed}");
+        }
+        assert!(full(&path.join("loop")).is_err() && full(&path.join("none")).is_err());
     }
 
     #[test]

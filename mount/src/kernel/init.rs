@@ -1,6 +1,9 @@
 //! What is agreed with the kernel when a mount begins.
 
+use eggs_proto::ClusterId;
 use fuser::{InitFlags, KernelConfig};
+
+use crate::options::Options;
 
 /// What is asked for, one by one: an older kernel does without.
 ///
@@ -27,11 +30,49 @@ const WANTED: [InitFlags; 10] = [
 ];
 
 /// One request takes a page of the client's, and the kernel allows no more without being told to.
-const WRITE_BYTES: u32 = 1 << 20;
+pub(super) const WRITE_BYTES: u32 = 1 << 20;
 /// Requests of read-ahead and the like at a time.
 const IN_BACKGROUND: u16 = 64;
 
-pub(super) fn negotiate(config: &mut KernelConfig) {
+/// What the kernel has said of itself when a connection began.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Offer {
+    /// Of version 7 of the protocol.
+    pub minor: u32,
+    pub flags: u64,
+}
+
+impl Offer {
+    /// Whether the kernel tells two nodes with one number apart by their generations, as Linux does since 5.14. Otherwise a program with
+    /// an open file of a former process could get pages of another version (MT-19).
+    pub(super) fn has_generations(self) -> bool {
+        self.minor >= 34
+    }
+
+    /// The request that has made the offer: a `fuse_in_header` and a `fuse_init_in`.
+    pub(super) fn request(self) -> Vec<u8> {
+        const INIT: u32 = 26;
+        let flags = self.flags | InitFlags::FUSE_INIT_EXT.bits();
+        let mut words = [0; 26];
+        let length = size_of_val(&words) as u32;
+        words[..2].copy_from_slice(&[length, INIT]);
+        words[10..15].copy_from_slice(&[7, self.minor, WRITE_BYTES, flags as u32, (flags >> 32) as u32]);
+        words.into_iter().flat_map(u32::to_ne_bytes).collect()
+    }
+}
+
+/// All that cannot change while a connection lasts. A version of this program that numbers nodes or handles otherwise must change it.
+pub(crate) fn terms(cluster: ClusterId, options: &Options) -> String {
+    let Options { path, at, read_only, allow_other, no_exec, .. } = options;
+    let wanted = WANTED.into_iter().collect::<InitFlags>().bits();
+    format!(
+        "{wanted} {WRITE_BYTES} {cluster} {} {read_only} {allow_other} {no_exec} {}",
+        at.0,
+        path.escape_ascii()
+    )
+}
+
+pub(super) fn negotiate(config: &mut KernelConfig) -> Offer {
     for wanted in WANTED {
         if let Err(refused) = config.add_capabilities(wanted) {
             tracing::debug!(?refused, "the kernel does without");
@@ -40,4 +81,5 @@ pub(super) fn negotiate(config: &mut KernelConfig) {
     // Both are within the limits that fuser checks.
     let _ = config.set_max_write(WRITE_BYTES);
     let _ = config.set_max_background(IN_BACKGROUND);
+    Offer { minor: config.kernel_abi().1, flags: config.capabilities().bits() }
 }

@@ -21,8 +21,6 @@ const STAT_BLOCK: u64 = 512;
 const BLOCK: u32 = 4096;
 /// What programs read and write of a file at a time if they ask. Each write is a request. With more, small reads would fetch much in vain.
 const FILE_BLOCK: u32 = 128 << 10;
-/// Node numbers are not used again for something else while the kernel has them.
-const GENERATION: Generation = Generation(0);
 
 /// The way back to a request of the kernel.
 #[derive(Debug)]
@@ -49,12 +47,12 @@ impl Respond {
             (respond, Err(errno)) => respond.refuse(errno),
             (Respond::Entry(to), Ok(Reply::Entry(entry))) => {
                 let Entry { shown, believed } = entry;
-                to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), GENERATION);
+                to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), generation(&shown));
             }
             (Respond::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
                 // No node at all: the kernel believes that there is none.
                 let nothing = nothing(NodeId(0), InodeType::File);
-                to.entry_with_ttls(&Duration::ZERO, &believed, &nothing, GENERATION);
+                to.entry_with_ttls(&Duration::ZERO, &believed, &nothing, Generation(0));
             }
             (Respond::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
             (Respond::Attributes(to), Ok(Reply::Attributes(shown))) => {
@@ -70,7 +68,7 @@ impl Respond {
             }
             (Respond::Create(to), Ok(Reply::Created(Entry { shown, .. }, opened))) => {
                 let handle = FileHandle(opened.handle.0);
-                to.created(&shown.believed, &attributes(&shown), GENERATION, handle, flags(opened));
+                to.created(&shown.believed, &attributes(&shown), generation(&shown), handle, flags(opened));
             }
             (Respond::Written(to), Ok(Reply::Written(bytes))) => to.written(bytes),
             (Respond::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
@@ -112,6 +110,10 @@ impl Respond {
     }
 }
 
+fn generation(shown: &Shown) -> Generation {
+    Generation(shown.generation.into())
+}
+
 fn flags(opened: Opened) -> FopenFlags {
     let mut flags = FopenFlags::empty();
     flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keep_pages);
@@ -137,7 +139,8 @@ fn send_names_plus(mut to: ReplyDirectoryPlus, names: &[Named]) {
             None => (nothing(*node, *kind), Duration::ZERO),
         };
         let name = OsStr::from_bytes(name);
-        if to.add(INodeNo(node.0), *offset, name, &believed, &attributes, GENERATION) {
+        let generation = entry.as_ref().map_or(Generation(0), |entry| generation(&entry.shown));
+        if to.add(INodeNo(node.0), *offset, name, &believed, &attributes, generation) {
             tracing::error!("a page of a directory does not fit its reply");
             break;
         }

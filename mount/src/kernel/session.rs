@@ -1,18 +1,21 @@
-//! The connection with the kernel: from mounting to the end of the mount.
+//! The time in which this process answers the kernel: from mounting, or from taking over a connection, to the end of the mount.
 
 use std::ffi::OsStr;
 use std::io;
 use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 
 use eggs_mount_core::Notice;
-use eggs_mount_point::SUBTYPE;
+use eggs_mount_core::numbers::Life;
+use eggs_mount_point::{Mounted, SUBTYPE};
 use fuser::{BackgroundSession, INodeNo, MountOption, Notifier, SessionACL};
 use tokio_util::sync::CancellationToken;
 
-use super::Kernel;
+use super::{Connection, Kernel};
 use crate::options::Options;
 use crate::turn::Mount;
 
@@ -27,27 +30,82 @@ pub(crate) struct Session {
     session: ManuallyDrop<BackgroundSession>,
     /// Cancelled when the kernel has let go of the mount: it was unmounted, and nobody uses it any more.
     pub ended: CancellationToken,
+    pub connection: Arc<Connection>,
+    /// The descriptor that `fuser` uses.
+    channel: RawFd,
 }
 
 impl Session {
-    /// Mounts, and answers requests from now on. Waits for the kernel, so this is no call for a thread with tasks.
+    /// Mounts, and answers requests from now on. Also returns whether another process can take the connection over.
     ///
     /// # Errors
     /// What mount(2) or `fusermount3` says.
-    pub fn begin(mount: Arc<Mount>, mountpoint: &Path, options: &Options) -> io::Result<Session> {
-        let ended = CancellationToken::new();
-        let kernel = Kernel { mount, ended: ended.clone() };
-        let session = fuser::Session::new(kernel, mountpoint, &config(options))?.spawn()?;
-        Ok(Session { session: ManuallyDrop::new(session), ended })
+    pub fn begin(
+        mount: Arc<Mount>,
+        mountpoint: &Path,
+        terms: &str,
+        options: &Options,
+    ) -> io::Result<(Session, bool)> {
+        let (ended, offer) = (CancellationToken::new(), Arc::default());
+        let kernel = Kernel { mount, ended: ended.clone(), life: Life::default(), offer: Arc::clone(&offer) };
+        let session = fuser::Session::new(kernel, mountpoint, &config(options))?;
+        let mounted = Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
+        let (device, offer) =
+            (session.as_fd().try_clone_to_owned()?, offer.get().copied().unwrap_or_default());
+        let connection = Connection::new(device, offer, mounted.device(), terms)?;
+        let can_be_kept = offer.has_generations() && read_from_clone(&session, &connection).is_ok();
+        if !can_be_kept {
+            tracing::info!("with this kernel, bind mounts will not outlive this process");
+        }
+        Ok((Session::run(session, connection, ended)?, can_be_kept))
+    }
+
+    /// Answers the requests of a connection that a former process has made.
+    ///
+    /// # Errors
+    /// The device cannot be cloned.
+    pub fn resume(mount: Arc<Mount>, connection: Connection, options: &Options) -> io::Result<Session> {
+        let (ended, config) = (CancellationToken::new(), config(options));
+        let kernel = Kernel { mount, ended: ended.clone(), life: connection.life, offer: Arc::default() };
+        // `fuser` begins only with a handshake, and the kernel makes none again. So a socket repeats it.
+        let (repeater, socket) = UnixDatagram::pair()?;
+        repeater.send(&connection.offer.request())?;
+        let session = fuser::Session::from_fd(kernel, socket.into(), config.acl, config)?;
+        read_from_clone(&session, &connection)?;
+        Session::run(session, connection, ended)
+    }
+
+    fn run(
+        session: fuser::Session<Kernel>,
+        connection: Connection,
+        ended: CancellationToken,
+    ) -> io::Result<Session> {
+        let (channel, connection) = (session.as_fd().as_raw_fd(), Arc::new(connection));
+        Ok(Session { session: ManuallyDrop::new(session.spawn()?), ended, connection, channel })
     }
 
     pub fn teller(&self) -> Teller {
-        Teller(self.session.notifier())
+        let connection = Arc::clone(&self.connection);
+        Teller { notifier: self.session.notifier(), connection, channel: self.channel }
     }
 
     /// Waits for the threads that read requests, if the kernel has let go of the mount. Otherwise they go on until the process ends.
     pub fn join(self) -> io::Result<()> {
         if self.ended.is_cancelled() { ManuallyDrop::into_inner(self.session).join() } else { Ok(()) }
+    }
+}
+
+/// Puts a clone of the device in the place of the session's descriptor (MT-18).
+fn read_from_clone(session: &fuser::Session<Kernel>, connection: &Connection) -> io::Result<()> {
+    replace(session.as_fd().as_raw_fd(), connection.clone_device(0)?.as_fd())
+}
+
+/// `channel`: of a session that lives.
+fn replace(channel: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: `channel` stays open and keeps its owner, which only reads requests from it and writes replies.
+    match unsafe { libc::dup3(by.as_raw_fd(), channel, libc::O_CLOEXEC) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
     }
 }
 
@@ -70,13 +128,37 @@ fn config(options: &Options) -> fuser::Config {
 
 /// Tells the kernel what it has not asked for.
 #[derive(Debug)]
-pub(crate) struct Teller(Notifier);
+pub(crate) struct Teller {
+    notifier: Notifier,
+    connection: Arc<Connection>,
+    channel: RawFd,
+}
 
 impl Teller {
+    /// Leaves the calling thread no descriptor but the device itself. A notice may wait for a request that this process has read, and
+    /// SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
+    ///
+    /// # Safety
+    /// The thread must do nothing afterwards but [`Teller::tell`]. It must not even log.
+    pub unsafe fn isolate_thread(&self) {
+        let close = |first: u32, last: u32| {
+            // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses none that is closed.
+            unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE) == 0 }
+        };
+        let channel = self.channel.cast_unsigned();
+        // The first call closes nothing. It fails before Linux 5.9.
+        if close(u32::MAX, u32::MAX) && replace(self.channel, self.connection.descriptors()[0]).is_ok() {
+            close(0, channel - 1);
+            close(channel + 1, u32::MAX);
+        }
+    }
+
     pub fn tell(&self, notice: &Notice) -> io::Result<()> {
         match notice {
-            Notice::Forget { parent, name } => self.0.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name)),
-            Notice::Reread { node } => self.0.inval_inode(INodeNo(node.0), 0, 0),
+            Notice::Forget { parent, name } => {
+                self.notifier.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name))
+            }
+            Notice::Reread { node } => self.notifier.inval_inode(INodeNo(node.0), 0, 0),
         }
     }
 }

@@ -21,18 +21,18 @@ fn helper(name: &str, words: &[&str]) -> Outcome {
 }
 
 /// A program whose output a shell has sent to a file.
-struct Server(Process);
+pub(super) struct Server(Process);
 
 impl Server {
     /// Returns when it has written a line.
-    fn start(log: &Path) -> Server {
+    pub fn start(log: &Path) -> Server {
         let script = r#"exec >"$0"; echo started; echo ready >&2; exec sleep 1000"#;
         let server = Process::spawn("server", Command::new("sh").args(["-c", script]).arg(log));
         server.wait_for("its first line", TOO_LONG, |line| (line == "ready").then_some(()));
         Server(server)
     }
 
-    fn stop(mut self) {
+    pub fn stop(mut self) {
         self.0.signal(Signal::TERM);
         self.0.wait(TOO_LONG);
     }
@@ -136,7 +136,10 @@ fn only_dead_mounts_are_replaced() {
     ctl.refused(&inside, &["it is in a mount of a cluster"]);
 
     // It lives, whatever has become of its record.
-    fs::remove_file(format!("/run/eggsfs/mounts/{first}")).unwrap();
+    let records = fs::read_dir("/run/eggsfs/mounts").unwrap().flatten();
+    let is_its =
+        |record: &fs::DirEntry| record.file_name().to_string_lossy().starts_with(&format!("{first}-"));
+    records.filter(is_its).for_each(|record| fs::remove_file(record.path()).unwrap());
     ctl.refused(&format!("mount --log {} m", mount.log), &["a live process has mounted something there"]);
     assert_eq!(fs::read(mountpoint.join("f")).unwrap(), b"f");
 

@@ -1,8 +1,8 @@
 //! `mount`: a directory of the cluster as one of this host.
 //!
 //! By default there are three processes. The command returns when the mount is ready. A small process in the background looks after
-//! the one that has the mount, and starts another one if that is killed. With `--foreground` the command has the mount itself.
-//! `deploy/systemd/eggs-mount@.service` runs it so.
+//! the one that has the mount, and starts another one if that dies or hangs. With `--foreground` the command has the mount itself.
+//! `deploy/systemd/eggs-mount@.service` runs it so, and then systemd looks after it.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use eggs_client::{Client, ClientError};
 use eggs_daemon::CancellationToken;
-use eggs_mount::{Options, ServeError, Stage, Unfit};
+use eggs_mount::{Keeper, Options, ServeError, Site, Stage, Unfit};
 use eggs_proto::Time;
 use tokio::io::AsyncReadExt as _;
 
@@ -37,8 +37,8 @@ const INTERRUPTED: &str = "interrupted before it was mounted";
 
 /// Mount a directory of the cluster
 ///
-/// Programs read and write the files as any others. Returns when the mount is ready; `eggsctl umount` ends it. A mount whose process was
-/// killed is made again. Below MOUNTPOINT, .eggs/at/TIME has the tree as it was then, and .eggs/dead what was deleted.
+/// Programs read and write the files as any others. Returns when the mount is ready; `eggsctl umount` ends it. If its process dies or hangs,
+/// another one takes over. Below MOUNTPOINT, .eggs/at/TIME has the tree as it was then, and .eggs/dead what was deleted.
 ///
 /// Users other than root need fusermount3 (of the package fuse3). In /etc/fstab a mount is a line like
 /// `127.0.0.1:5000:/PATH MOUNTPOINT eggsfs _netdev,allow_other 0 0`.
@@ -144,24 +144,24 @@ impl Mount {
         Failure::io(self.mountpoint.display(), error)
     }
 
-    /// The full path of the mountpoint, if it is fit for one.
-    fn prepared(&self) -> Outcome<PathBuf> {
-        eggs_mount::prepare(&self.mountpoint).map_err(|error| match error {
+    fn unfit(&self, error: Unfit) -> Failure {
+        match error {
             Unfit::Io(error) => self.refused(&error),
             error => Failure::refused(self.mountpoint.display(), error),
-        })
+        }
     }
 
     /// Starts the processes in the background, and waits until they have mounted.
     async fn begin(&self, context: &Context, stop: &CancellationToken) -> Outcome {
         // They look at the log first. If that is below `/` or `/var`, it is the mountpoint that is wrong.
-        self.prepared()?;
+        eggs_mount::prepare(&self.mountpoint).map_err(|error| self.unfit(error))?;
         let at = match self.at.typed() {
             None => None,
             // `10min` stays the same instant, whenever a process begins.
             Some(_) => Some(self.at.time(context.client().await?).await?.0.to_string()),
         };
-        let command = self.command(context, Process::Parent, at.as_deref());
+        let command = std::env::current_exe()
+            .and_then(|program| self.command(&program, context, Process::Parent, at.as_deref()));
         let mut command = command.map_err(|error| self.refused(&error))?;
         // A working directory would keep a file system from being unmounted.
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped());
@@ -187,10 +187,16 @@ impl Mount {
     }
 
     /// This command once more, as another process.
-    fn command(&self, context: &Context, process: Process, at: Option<&str>) -> io::Result<Command> {
+    fn command(
+        &self,
+        program: &Path,
+        context: &Context,
+        process: Process,
+        at: Option<&str>,
+    ) -> io::Result<Command> {
         let global = &context.global;
         let milliseconds = |duration: Duration| format!("{}ms", duration.as_millis());
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(program);
         command.arg("mount").args((0..global.verbose).map(|_| "-v"));
         command.arg("--shuckle").arg(global.shuckle().join(","));
         command.arg("--meta-ttl").arg(milliseconds(self.meta_ttl));
@@ -240,8 +246,8 @@ impl Mount {
             drop(out);
             leave_terminal(&log)
         };
-        let child = || self.command(context, Process::Child, self.at.typed());
-        let status = eggs_mount::supervise(child, stop, ready).await;
+        let child = |program: &Path| self.command(program, context, Process::Child, self.at.typed());
+        let status = eggs_mount::supervise(child, self.grace, stop, ready).await;
         ended(status.map_err(|error| self.refused(&error))?.code())
     }
 
@@ -279,13 +285,17 @@ impl Mount {
         // Half a mount would let programs wait for ever.
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::descriptors::raise_limit();
-        let mountpoint = self.prepared()?;
+        let keeper = if log.is_some() { Keeper::supervisor(self.grace) } else { Keeper::systemd() };
+        let site = Site::new(&self.mountpoint, keeper, stop).map_err(|error| self.unfit(error))?;
+        let mountpoint = site.mountpoint().to_owned();
         let cache_dir = self.cache_dir.clone().unwrap_or_else(default_cache);
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
             client = self.connect(context, &shuckle) => client.map_err(|error| failure("", error))?,
             () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
+            () = site.unmounted() => return Ok(()),
         };
+        let (only_user, only_group) = eggs_mount::only_owner();
         let options = Options {
             host: this_host(),
             source: format!("{}:{}", shuckle.join(","), self.path),
@@ -294,8 +304,8 @@ impl Mount {
             read_only: self.read_only,
             allow_other: self.allow_other,
             no_exec: self.no_exec,
-            uid: self.uid,
-            gid: self.gid,
+            uid: self.uid.or(only_user),
+            gid: self.gid.or(only_group),
             believed: self.meta_ttl,
             grace: self.grace,
             stage: Stage { directory: cache_dir.join("staging"), limit: self.staging_size },
@@ -308,7 +318,7 @@ impl Mount {
             }
             eggs_daemon::systemd::ready();
         };
-        let served = eggs_mount::serve(client, &mountpoint, &options, stop, &ready).await;
+        let served = eggs_mount::serve(client, site, &options, stop, &ready).await;
         eggs_daemon::systemd::stopping();
         served.map_err(|error| match error {
             ServeError::Cluster(error) => failure(&self.path, error),
@@ -337,7 +347,7 @@ fn default_cache() -> PathBuf {
 
 /// `folder`: the variable that names it, and where it is below the home directory otherwise.
 fn default_place(of_root: &str, folder: (&str, &str), of_user: &str) -> Option<PathBuf> {
-    if rustix::process::geteuid().is_root() {
+    if eggs_mount::is_root_of("/var") {
         return Some(of_root.into());
     }
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -377,9 +387,10 @@ mod tests {
         };
         let cli::Command::Mount(mount) = command("ExecStart=") else { panic!("not mount") };
         assert!(mount.foreground && mount.allow_other && mount.mountpoint == Path::new("/mnt/data"));
-        assert!(matches!(command("ExecStop=-"), cli::Command::Umount(_)));
+        // systemd runs it after a crash, too, and programs would then write to the directory below the mount.
+        assert!(!unit.contains("\nExecStop"));
         assert!(unit.contains("\nEnvironment=DIRECTORY=/ OPTIONS=--allow-other\n"));
-        let lost = format!("\nRestartPreventExitStatus={}\n", eggs_mount::LOST);
+        let lost = format!("\nRestartPreventExitStatus={} 130\n", eggs_mount::LOST);
         assert!(unit.contains(&lost), "no {lost}");
     }
 }

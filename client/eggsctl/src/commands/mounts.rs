@@ -118,7 +118,7 @@ fn mounted_here() -> Outcome<Vec<JsonMount>> {
     let all = Mounted::all().map_err(|error| Failure::io("/proc", &error))?;
     let (host, running) = (this_host(), Running::all());
     let mounts = all.into_iter().filter(Mounted::is_ours).map(|mounted| {
-        let running = running.iter().find(|running| running.mountpoint == mounted.mountpoint);
+        let running = running.iter().find(|running| running.serves(&mounted));
         JsonMount::here(&host, mounted, running)
     });
     Ok(mounts.collect())

@@ -15,7 +15,8 @@ const LOOKED_EVERY: Duration = Duration::from_millis(20);
 /// End mounts of `eggsctl mount`
 ///
 /// Returns when all that programs have written is stored, and fails if something could not be. fusermount3 -u does not wait for that, and
-/// umount(8) only where it finds this program as /sbin/umount.fuse.eggsfs.
+/// umount(8) only where it finds this program as /sbin/umount.fuse.eggsfs. Bind mounts, and copies of the mount in other mount namespaces,
+/// go on working until they are unmounted, too.
 #[derive(Debug, Args)]
 pub struct Umount {
     /// Also if programs use it. They may continue for a while, and other programs no longer find the mount
@@ -41,21 +42,30 @@ impl Umount {
         let Some(mounted) = Mounted::at(&mountpoint).map_err(refused)?.filter(Mounted::is_ours) else {
             return Err(Failure::refused(typed.display(), "no directory of a cluster is mounted there"));
         };
-        let running = Running::of(&mountpoint);
+        let running = Running::of(&mounted);
+        let is_busy = |error: &io::Error| error.kind() == io::ErrorKind::ResourceBusy;
         // Nobody can use one whose process is dead.
-        let is_dead = || mounted.is_of_this_user() && eggs_mount::is_dead(&mountpoint);
-        let lazy = self.lazy || (running.is_none() && is_dead());
-        match eggs_mount::unmount(&mountpoint, lazy) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+        let is_dead = || running.is_none() && mounted.is_of_this_user() && eggs_mount::is_dead(&mountpoint);
+        match eggs_mount::unmount(&mountpoint, self.lazy) {
+            Err(error) if is_busy(&error) && is_dead() => {
+                eggs_mount::unmount(&mountpoint, true).map_err(refused)?
+            }
+            Err(error) if is_busy(&error) => {
                 return Err(Failure::refused(typed.display(), busy(&mountpoint)));
             }
             unmounted => unmounted.map_err(refused)?,
         }
         let Some(running) = running.filter(|_| !self.lazy) else { return Ok(()) };
-        let reason = match stored(&running, context).await.map_err(refused)? {
-            None => return Ok(()),
-            Some(reason) => format!("unmounted, but {reason}"),
+        let reason = match tokio::time::timeout(context.global.wait_timeout(), running.store_closed()).await {
+            Ok(Some(Progress::Lost(reason))) => Some(reason),
+            Ok(Some(_)) => {
+                tracing::info!(process = running.pid, "the process goes on for copies of the mount");
+                None
+            }
+            Ok(None) => stored(&running, context).await.map_err(refused)?,
+            Err(_) => Some(format!("process {} has not stored everything yet", running.pid)),
         };
+        let Some(reason) = reason.map(|reason| format!("unmounted, but {reason}")) else { return Ok(()) };
         Err(Failure::refused(typed.display(), reason))
     }
 }
@@ -67,7 +77,7 @@ async fn stored(running: &Running, context: &Context) -> io::Result<Option<Strin
         let patience = match running.progress()? {
             Progress::Stored => return Ok(None),
             Progress::Lost(reason) => return Ok(Some(reason)),
-            // Another mount namespace may have it, too.
+            // It hangs, or it is of version 0.2.0 and another mount namespace has the mount, too.
             Progress::Mounted => context.global.timeout(),
             Progress::Storing => context.global.wait_timeout(),
         };

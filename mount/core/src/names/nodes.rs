@@ -6,7 +6,7 @@ use std::time::Duration;
 use eggs_proto::{InodeId, InodeType};
 
 use crate::attributes::{Attributes, Found, View, Xattrs};
-use crate::numbers::{NodeId, OwnNumbers, number};
+use crate::numbers::{Life, NodeId, OwnNumbers, number};
 use crate::request::{HandleId, Notice, Place, Writable};
 
 /// Nodes beyond this number are given back by the kernel, some with each new one. Each takes about 400 bytes here, and more there.
@@ -258,10 +258,27 @@ impl Nodes {
 
     fn number(&mut self, view: View, attributes: &Attributes) -> NodeId {
         let number = number(attributes.inode, attributes.identity);
-        match view == self.view && !self.nodes.contains_key(&number) {
+        // The next process takes the number of a directory for its inode.
+        let is_true = number.directory().is_none_or(|told| told == attributes.inode);
+        match view == self.view && is_true && !self.nodes.contains_key(&number) {
             true => number,
             false => self.own.next(),
         }
+    }
+
+    pub fn begin_life(&mut self, life: Life) {
+        self.own = OwnNumbers::of(life);
+    }
+
+    /// Takes in a directory that the kernel got from a former process, unless it has a node by now. Its place is not known.
+    pub fn adopt(&mut self, id: NodeId, found: Found) {
+        let (view, inode) = (self.view, found.attributes.inode);
+        if self.nodes.contains_key(&id) || self.of_inode(view, inode).is_some() {
+            return;
+        }
+        self.by_inode.insert((view, inode), id);
+        self.insert(id, view, found, Duration::ZERO);
+        self.nodes.entry(id).and_modify(|node| node.lookups = 1);
     }
 
     /// Notes where a node is. What was there before is there no more.

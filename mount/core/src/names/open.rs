@@ -198,6 +198,11 @@ impl Names {
         Ok(Next::Ask(Call::Open { view, place, inode, handle }))
     }
 
+    /// The files that programs have open. A file may come more than once.
+    pub fn open_files(&self) -> impl Iterator<Item = NodeId> {
+        self.opened.values().map(|open| open.node)
+    }
+
     pub(super) fn close(&mut self, handle: HandleId) -> Step {
         self.let_go(handle);
         Ok(Next::Reply(Reply::Done))

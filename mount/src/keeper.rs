@@ -1,0 +1,153 @@
+//! The keeper of a mount process: systemd, or [`supervise`](crate::supervise). It holds the connection with the kernel while one process
+//! follows another, and it replaces a process that has stopped reporting.
+//!
+//! Both get the messages of sd_notify(3). They differ in how they hand the connection back: systemd as in sd_listen_fds(3), and the
+//! supervisor with its first message on the socket that is the standard input of the mount process.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use rustix::io::FdFlags;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags,
+};
+use tokio::io::Interest;
+
+/// Comes with the descriptors of a connection.
+pub(crate) const KEEP: &str = "FDSTORE=1\nFDNAME=eggsfs";
+pub(crate) const LET_GO: &str = "FDSTOREREMOVE=1\nFDNAME=eggsfs";
+/// The process answers the kernel.
+pub(crate) const ALIVE: &str = "WATCHDOG=1";
+/// The process was asked to end, so no other one must follow.
+pub(crate) const STOPPING: &str = "STOPPING=1";
+/// A process reports this many times within the time after which it counts as hung.
+pub(crate) const REPORTS: u32 = 5;
+/// A busy host may keep a process from running for some seconds, and what programs have not closed is lost with it.
+const HUNG_AFTER_MIN: Duration = Duration::from_secs(10);
+/// Those of a connection.
+const DESCRIPTORS_MAX: usize = 2;
+const FIRST_OF_SYSTEMD: RawFd = 3;
+
+/// How long the supervisor waits for a report. Programs should not wait longer for a hung process than for the cluster.
+pub(crate) fn hung_after(grace: Duration) -> Duration {
+    grace.max(HUNG_AFTER_MIN)
+}
+
+/// The way from a mount process to its keeper. If it has none, nothing is sent.
+#[derive(Debug)]
+pub struct Keeper {
+    /// `None`: systemd's is found through the environment.
+    supervisor: Option<UnixDatagram>,
+    pub(crate) hung_after: Option<Duration>,
+    /// What it has kept of the former process.
+    pub(crate) kept: Vec<OwnedFd>,
+}
+
+/// A number that systemd has put into the environment, unless the variable `addressee` names another process.
+fn from_systemd(name: &str, addressee: &str) -> Option<u64> {
+    let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
+    number(name).filter(|_| number(addressee).is_none_or(|pid| pid == u64::from(std::process::id())))
+}
+
+impl Keeper {
+    /// Of a process in the foreground. Call it only once, since it takes the descriptors that systemd has passed.
+    pub fn systemd() -> Keeper {
+        let are_ours = std::env::var_os("LISTEN_PID").is_some();
+        let passed = from_systemd("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
+        let kept = (FIRST_OF_SYSTEMD..).zip(0..passed.min(DESCRIPTORS_MAX as u64)).map(|(number, _)| {
+            // SAFETY: systemd has opened these descriptors for this process, and nothing else here takes them.
+            let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
+            let _ = rustix::io::fcntl_setfd(&descriptor, FdFlags::CLOEXEC);
+            descriptor
+        });
+        let hung_after = from_systemd("WATCHDOG_USEC", "WATCHDOG_PID").filter(|micros| *micros > 0);
+        Keeper { supervisor: None, hung_after: hung_after.map(Duration::from_micros), kept: kept.collect() }
+    }
+
+    /// Of a process that [`supervise`](crate::supervise) has started with the same `grace`.
+    pub fn supervisor(grace: Duration) -> Keeper {
+        let greeted = io::stdin().as_fd().try_clone_to_owned().map(UnixDatagram::from).and_then(|socket| {
+            let (_, kept) = receive(socket.as_fd())?;
+            Ok(Keeper { supervisor: Some(socket), hung_after: Some(hung_after(grace)), kept })
+        });
+        // The supervisor of an earlier version has no socket.
+        greeted.unwrap_or(Keeper { supervisor: None, hung_after: None, kept: Vec::new() })
+    }
+
+    pub(crate) fn is_supervisor(&self) -> bool {
+        self.supervisor.is_some()
+    }
+
+    /// Never waits. A keeper that does not listen is no reason to end the mount.
+    pub(crate) fn tell(&self, message: &str, descriptors: &[BorrowedFd<'_>]) {
+        let sent = match &self.supervisor {
+            Some(socket) => send(socket.as_fd(), message, descriptors),
+            None => tell_systemd(message, descriptors),
+        };
+        if let Err(error) = sent {
+            tracing::debug!(%error, message, "the keeper of this process does not listen");
+        }
+    }
+
+    /// Returns when the supervisor asks this process to end.
+    pub(crate) fn asked_to_end(&self) -> impl Future<Output = ()> + use<> {
+        let socket = self.supervisor.as_ref().and_then(|socket| listen(socket.try_clone().ok()?).ok());
+        async move {
+            match socket {
+                Some(socket) if next(&socket).await.is_ok() => {}
+                _ => std::future::pending().await,
+            }
+        }
+    }
+}
+
+fn tell_systemd(message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let socket = UnixDatagram::unbound()?;
+    socket.connect_addr(&match name.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&name)?,
+    })?;
+    send(socket.as_fd(), message, descriptors)
+}
+
+pub(crate) fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    if !descriptors.is_empty() {
+        control.push(SendAncillaryMessage::ScmRights(descriptors));
+    }
+    let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+    rustix::net::sendmsg(socket, &[IoSlice::new(message.as_bytes())], &mut control, flags)?;
+    Ok(())
+}
+
+/// A message that has arrived, and its descriptors.
+pub(crate) fn receive(socket: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let (mut control, mut message) = (RecvAncillaryBuffer::new(&mut space), [0; 128]);
+    let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
+    let length =
+        rustix::net::recvmsg(socket, &mut [IoSliceMut::new(&mut message)], &mut control, flags)?.bytes;
+    let descriptors = control.drain().filter_map(|part| match part {
+        RecvAncillaryMessage::ScmRights(descriptors) => Some(descriptors),
+        _ => None,
+    });
+    Ok((String::from_utf8_lossy(&message[..length]).into_owned(), descriptors.flatten().collect()))
+}
+
+pub(crate) fn listen(socket: UnixDatagram) -> io::Result<tokio::net::UnixDatagram> {
+    socket.set_nonblocking(true)?;
+    tokio::net::UnixDatagram::from_std(socket)
+}
+
+/// Waits for a message.
+pub(crate) async fn next(socket: &tokio::net::UnixDatagram) -> io::Result<(String, Vec<OwnedFd>)> {
+    socket.async_io(Interest::READABLE, || receive(socket.as_fd())).await
+}

@@ -1,0 +1,132 @@
+//! The connection with the kernel, which outlives a mount process as long as its [keeper](crate::keeper) has the device open.
+//!
+//! No process reads requests from that device: each reads from clones of it. When a process dies, the kernel ends the requests that it
+//! had read with ECONNABORTED, and the others wait for the next process (MT-18). None is sent again, since it may have been carried out.
+
+use std::ffi::CString;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use eggs_mount_core::numbers::Life;
+use eggs_mount_point::Mounted;
+use rustix::fs::MemfdFlags;
+use rustix::ioctl::{Setter, opcode};
+use rustix::mount::MountFlags;
+
+use super::init::{Offer, WRITE_BYTES};
+use crate::options::Options;
+
+/// Registries, a path, and some numbers.
+const NOTES_BYTES_MAX: usize = 64 << 10;
+/// The kernel hands a request only to a buffer that has room for the longest write and its headers.
+const REQUEST_BYTES_MAX: usize = 2 * WRITE_BYTES as usize;
+/// Of the requests that wait, this many are refused at a time.
+const REFUSED_MAX: usize = 1 << 16;
+
+/// A connection, and what its next process must know.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    device: File,
+    /// In memory: `LIFE MINOR FLAGS NUMBER TERMS`, see the other fields. Only the first word ever changes.
+    notes: File,
+    /// Of the last process that has answered requests.
+    pub life: Life,
+    pub offer: Offer,
+    /// The device number of its mounts.
+    pub number: String,
+    /// What was mounted, and how. A process with other terms cannot use it.
+    pub terms: String,
+}
+
+impl Connection {
+    pub(super) fn new(device: OwnedFd, offer: Offer, number: &str, terms: &str) -> io::Result<Connection> {
+        let notes = File::from(rustix::fs::memfd_create("eggsfs", MemfdFlags::CLOEXEC)?);
+        let (life, Offer { minor, flags }) = (Life::default(), offer);
+        notes.write_all_at(format!("{:05} {minor} {flags} {number} {terms}", life.0).as_bytes(), 0)?;
+        let (number, terms) = (number.to_owned(), terms.to_owned());
+        Ok(Connection { device: device.into(), notes, life, offer, number, terms })
+    }
+
+    /// Finds a connection in what a keeper has kept.
+    pub fn of(kept: Vec<OwnedFd>) -> Option<Connection> {
+        let is_device = |file: &File| file.metadata().is_ok_and(|found| found.file_type().is_char_device());
+        let (mut devices, mut others): (Vec<_>, Vec<_>) =
+            kept.into_iter().map(File::from).partition(is_device);
+        let (device, notes) = (devices.pop()?, others.pop()?);
+        let mut text = vec![0; NOTES_BYTES_MAX];
+        let length = notes.read_at(&mut text, 0).ok()?;
+        let mut words = std::str::from_utf8(&text[..length]).ok()?.splitn(5, ' ');
+        let life = Life(words.next()?.parse().ok()?);
+        let offer = Offer { minor: words.next()?.parse().ok()?, flags: words.next()?.parse().ok()? };
+        let (number, terms) = (words.next()?.to_owned(), words.next()?.to_owned());
+        Some(Connection { device, notes, life, offer, number, terms })
+    }
+
+    /// What a keeper must keep. The device comes first.
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.device.as_fd(), self.notes.as_fd()]
+    }
+
+    /// Must come before a process gives the kernel any number.
+    pub fn begin_life(&mut self, life: Life) -> io::Result<()> {
+        self.life = life;
+        self.notes.write_all_at(format!("{:05}", life.0).as_bytes(), 0)
+    }
+
+    /// False if its last mount is gone, or if it was cut.
+    pub fn is_alive(&self) -> bool {
+        self.events() & libc::POLLERR == 0
+    }
+
+    /// Whether the mount at a place has its device number.
+    pub fn is_at(&self, mountpoint: &Path) -> bool {
+        Mounted::at(mountpoint).ok().flatten().is_some_and(|mounted| mounted.device() == self.number)
+    }
+
+    /// Whether the kernel has requests that no process has read.
+    pub fn has_unread(&self) -> bool {
+        self.events() == libc::POLLIN
+    }
+
+    fn events(&self) -> i16 {
+        let mut polled = libc::pollfd { fd: self.device.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+        // SAFETY: the pointer is to one `pollfd`, as the count says.
+        unsafe { libc::poll(&raw mut polled, 1, 0) };
+        polled.revents
+    }
+
+    /// A descriptor to read requests from. `flags`: of open(2).
+    pub(super) fn clone_device(&self, flags: i32) -> io::Result<File> {
+        const CLONE: rustix::ioctl::Opcode = opcode::read::<u32>(229, 0);
+        let clone = File::options().read(true).write(true).custom_flags(flags).open("/dev/fuse")?;
+        let original = self.device.as_raw_fd().cast_unsigned();
+        // SAFETY: FUSE_DEV_IOC_CLONE reads one `u32`.
+        unsafe { rustix::ioctl::ioctl(&clone, Setter::<CLONE, u32>::new(original)) }?;
+        Ok(clone)
+    }
+
+    /// Ends the requests that wait for a process with ECONNABORTED, because none will come soon.
+    pub fn refuse_unread(&self) {
+        if !self.has_unread() {
+            return;
+        }
+        let Ok(mut clone) = self.clone_device(libc::O_NONBLOCK) else { return };
+        let mut request = vec![0; REQUEST_BYTES_MAX];
+        let count = (0..REFUSED_MAX).take_while(|_| clone.read(&mut request).is_ok()).count();
+        tracing::warn!(count, "no process answers for the mount, so programs get errors");
+    }
+
+    /// Mounts a connection that only copies of its mount have kept alive. It takes Linux 5.15, and the right to call mount(2).
+    pub fn mount_again(&self, mountpoint: &Path, options: &Options) -> io::Result<()> {
+        let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+        flags.set(MountFlags::RDONLY, options.read_only);
+        flags.set(MountFlags::NOEXEC, options.no_exec);
+        // The kernel wants these words, but keeps what it was told the first time.
+        let words =
+            CString::new(format!("fd={},rootmode=40000,user_id=0,group_id=0", self.device.as_raw_fd()))?;
+        Ok(rustix::mount::mount(&options.source, mountpoint, "fuse", flags, words.as_c_str())?)
+    }
+}

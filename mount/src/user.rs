@@ -1,0 +1,30 @@
+//! The user of this process, who may be root only in a user namespace (`unshare -Urm`).
+
+use std::os::unix::fs::MetadataExt as _;
+
+use rustix::process::geteuid;
+
+/// Whether this process runs as root, and a directory of the system belongs to that root.
+pub fn is_root_of(directory: &str) -> bool {
+    geteuid().is_root() && !std::fs::metadata(directory).is_ok_and(|found| found.uid() != 0)
+}
+
+/// The lines of `uid_map` or `gid_map`: the first id in this namespace, the first one outside, and how many follow.
+fn ranges(map: &str) -> Vec<[u32; 3]> {
+    let map = std::fs::read_to_string(format!("/proc/self/{map}")).unwrap_or_default();
+    let numbers: Vec<u32> = map.split_whitespace().filter_map(|number| number.parse().ok()).collect();
+    numbers.as_chunks().0.to_vec()
+}
+
+/// Tells this user from others who are root in namespaces of their own.
+pub(crate) fn outer_uid() -> u32 {
+    let user = geteuid().as_raw();
+    ranges("uid_map").into_iter().find(|[inner, ..]| *inner == user).map_or(user, |[_, outer, _]| outer)
+}
+
+/// The only user and the only group of this user namespace, if it has no others. The kernel lets no program there change a file that
+/// has another owner, so these should be shown as the owners of everything.
+pub fn only_owner() -> (Option<u32>, Option<u32>) {
+    let only = |map| if let [[id, _, 1]] = ranges(map)[..] { Some(id) } else { None };
+    (only("uid_map"), only("gid_map"))
+}

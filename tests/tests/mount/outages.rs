@@ -1,0 +1,102 @@
+//! What programs get while the cluster or the disk of `--cache-dir` does not answer, and afterwards.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use eggs_tests::{MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, can_mount, run, scratch, until};
+use rustix::io::Errno;
+use rustix::process::Signal;
+
+/// More than a mount keeps in memory of what is written to a file.
+const STAGED: usize = 1 << 20;
+
+#[test]
+fn a_read_times_out_and_the_next_one_works() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let mut up = Up::start(&folder.path().join("data"));
+    let contents = bytes(3 << 20, 1);
+    up.ctl().run_with(["put", "-", "/f"], &contents).ok();
+    let mount = MountedDirectory::start(
+        up.address(),
+        &folder.path().join("m"),
+        &["--grace", "1s", "--meta-ttl", "1h"],
+    );
+    let (file, mut read) = (File::open(mount.path().join("f")).unwrap(), vec![0; contents.len()]);
+    up.process().hold();
+    let error = Errno::from_io_error(&file.read_exact_at(&mut read, 0).unwrap_err());
+    assert!(matches!(error, Some(Errno::IO | Errno::TIMEDOUT)), "{error:?}");
+    until("the error is shown", TOO_LONG, || {
+        up.ctl().ok("mounts --here").text().contains("read of /f").then_some(())
+    });
+    up.process().signal(Signal::CONT);
+    until("a read", TOO_LONG, || file.read_exact_at(&mut read, 0).ok());
+    assert!(read == contents);
+    drop(file);
+    mount.stop();
+    up.stop();
+}
+
+/// A file system on which every change waits, until this is dropped.
+struct Frozen<'a>(&'a Path);
+
+impl Frozen<'_> {
+    fn new(disk: &Path) -> Frozen<'_> {
+        run(Command::new("fsfreeze").arg("--freeze").arg(disk), b"", TOO_LONG).ok();
+        Frozen(disk)
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status();
+    }
+}
+
+#[test]
+fn a_dead_cache_directory_fails_only_the_writes_that_need_it() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let cache = folder.path().join("m.cache");
+    let Some(_disk) = SlowDisk::mount(&cache, 64 << 20) else { return };
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "2s"]);
+    let contents = bytes(STAGED, 1);
+    let write = |name: &str| {
+        fs::write(mount.path().join(name), &contents).map_err(|error| Errno::from_io_error(&error))
+    };
+    let small_files_work = || {
+        fs::write(mount.path().join("small"), "small").unwrap();
+        assert_eq!(fs::read(mount.path().join("small")).unwrap(), b"small");
+    };
+
+    // People clear their caches.
+    fs::remove_dir(cache.join("staging")).unwrap();
+    write("cleared").unwrap();
+    assert!(ctl.ok("cat /cleared").stdout == contents);
+
+    // As a disk does after errors.
+    let remount = |options: &str| {
+        run(Command::new("mount").args(["-o", options]).arg(&cache), b"", TOO_LONG).code == Some(0)
+    };
+    until("a read-only disk", TOO_LONG, || remount("remount,ro").then_some(()));
+    assert_eq!(write("refused"), Err(Some(Errno::IO)));
+    small_files_work();
+    assert!(remount("remount,rw"));
+
+    let frozen = Frozen::new(&cache);
+    assert_eq!(write("frozen"), Err(Some(Errno::TIMEDOUT)));
+    small_files_work();
+    drop(frozen);
+    write("frozen").unwrap();
+    assert!(ctl.ok("cat /frozen").stdout == contents);
+    mount.stop();
+    up.stop();
+}

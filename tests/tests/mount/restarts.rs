@@ -1,0 +1,445 @@
+//! One mount process follows another: under the supervisor, and under what systemd does for the unit. Bind mounts, working directories
+//! and copies in other namespaces live on, and what the former process had open gives errors.
+
+use std::fs::{self, File};
+use std::io::{IoSliceMut, Write as _};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use eggs_tests::{
+    Daemons, MountedDirectory, OtherUser, Process, TOO_LONG, Up, Watchdog, binary, bytes, can_mount,
+    checkout, is_mounted, run, scratch, until,
+};
+use rustix::io::{Errno, FdFlags};
+use rustix::mount::UnmountFlags;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{InBackground, has, names};
+
+/// A bind mount, as the volume of a container is.
+struct Bound(PathBuf);
+
+impl Bound {
+    fn new(directory: &Path, at: PathBuf) -> Bound {
+        fs::create_dir(&at).unwrap();
+        rustix::mount::mount_bind(directory, &at).unwrap();
+        Bound(at)
+    }
+}
+
+impl Drop for Bound {
+    fn drop(&mut self) {
+        let _ = rustix::mount::unmount(&self.0, UnmountFlags::DETACH);
+    }
+}
+
+fn signal(process: i32, signal: Signal) {
+    kill_process(Pid::from_raw(process).unwrap(), signal).unwrap();
+}
+
+/// A field of `/proc/PID/status`, as long as the process is there.
+fn status(process: i32, field: &str) -> Option<String> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    status.lines().find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
+}
+
+fn supervisor_of(process: i32) -> i32 {
+    status(process, "PPid:").unwrap().parse().unwrap()
+}
+
+fn wait_for_end(process: i32) {
+    let has_ended = || status(process, "State:").is_none_or(|state| state.starts_with('Z'));
+    until("the end of a process", TOO_LONG, || has_ended().then_some(()));
+}
+
+impl InBackground {
+    fn mount_with(&self, options: &str) -> Watchdog {
+        let (log, mountpoint) = (&self.log, self.mountpoint.display());
+        self.ctl.ok(&format!("mount --log {log} --cache-dir {log}.cache {options} {mountpoint}"));
+        Watchdog::over(&self.mountpoint)
+    }
+
+    /// The process that has the mount, and how many requests wait there. The cluster is not asked.
+    fn here(&self) -> Option<(i32, u64)> {
+        let mounts = self.ctl.ok("mounts --here --json").json();
+        let mount =
+            mounts.as_array()?.iter().find(|mount| mount["path"].as_str() == self.mountpoint.to_str())?;
+        Some((mount["process"].as_i64()?.try_into().ok()?, mount["waiting"].as_u64()?))
+    }
+
+    fn running(&self) -> i32 {
+        until("a mount process", TOO_LONG, || self.here()).0
+    }
+
+    /// Returns when it has ended, without waiting for the next one.
+    fn kill(&self) {
+        let process = self.running();
+        signal(process, Signal::KILL);
+        until("the end of all its threads", TOO_LONG, || status(process, "State:").is_none().then_some(()));
+    }
+}
+
+#[test]
+fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /volume/work /other");
+    let mount = InBackground::new(&ctl, folder.path());
+    let (_watchdog, root) = (mount.mount(), &mount.mountpoint);
+    let volume = Bound::new(&root.join("volume"), folder.path().join("volume"));
+    let [work, other] = ["volume/work", "other"].map(|path| File::open(root.join(path)).unwrap());
+    let inside = |directory: &File| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+
+    for round in 0..2 {
+        let (read, written) = (volume.0.join("read"), volume.0.join("written"));
+        ctl.run_with(["put", "-", "/volume/read"], &bytes(100_000, 1)).ok();
+        fs::write(&written, "stored").unwrap();
+        fs::write(inside(&work).join("moved"), "moved").unwrap();
+        let past = File::open(root.join(".eggs/at/0s/other")).unwrap();
+        let reader = File::open(&read).unwrap();
+        let number = reader.metadata().unwrap().ino();
+        let writer = File::options().write(true).open(&written).unwrap();
+        writer.write_all_at(b"lost, and longer", 0).unwrap();
+        mount.kill();
+
+        assert!(writer.sync_all().is_err() && writer.write_all_at(b"more", 0).is_err(), "round {round}");
+        assert_eq!(names(&volume.0), ["read", "work", "written"]);
+        fs::rename(inside(&work).join("moved"), inside(&other).join("moved")).unwrap();
+        assert_eq!(ctl.ok("cat /other/moved").text(), "moved");
+        assert_eq!(fs::read_to_string(&written).unwrap(), "stored");
+        // The new process gives out handles and numbers, too. None of them is taken for a former one.
+        let mut next = File::options().append(true).open(&written).unwrap();
+        next.write_all(b" again").unwrap();
+        assert!(writer.sync_all().is_err() && writer.write_all_at(b"more", 0).is_err());
+        drop(writer);
+        next.sync_all().unwrap();
+        assert_eq!(ctl.ok("cat /volume/written").text(), "stored again");
+        let _opened = File::open(root.join(".eggs/at/0s/volume")).unwrap();
+        assert_eq!(
+            fs::read_dir(inside(&past)).unwrap_err().raw_os_error(),
+            Some(Errno::STALE.raw_os_error())
+        );
+        // The file keeps its number, but who has the former version open gets no page of the next one.
+        ctl.run_with(["put", "-", "/volume/read"], &bytes(100_000, 2)).ok();
+        let again = File::open(&read).unwrap();
+        assert!(fs::read(&read).unwrap() == bytes(100_000, 2) && again.metadata().unwrap().ino() == number);
+        assert!(reader.read_at(&mut [0; 10], 50_000).is_err());
+        drop(reader);
+        again.read_exact_at(&mut [0; 10], 50_000).unwrap();
+    }
+    up.stop();
+}
+
+#[test]
+fn no_request_waits_for_ever_while_no_process_can_answer() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let mut up = Up::start(&folder.path().join("data"));
+    let mount = InBackground::new(&up.ctl(), folder.path());
+    let _watchdog = mount.mount_with("--timeout 2s");
+    let look = || fs::metadata(mount.mountpoint.join("f")).unwrap_err().raw_os_error();
+    let aborted = Some(Errno::CONNABORTED.raw_os_error());
+    let supervisor = supervisor_of(mount.running());
+    up.process().hold();
+    std::thread::scope(|scope| {
+        let looking = scope.spawn(look);
+        until("a request that waits", TOO_LONG, || mount.here().filter(|(_, waiting)| *waiting > 0));
+        mount.kill();
+        assert_eq!(looking.join().unwrap(), aborted);
+    });
+    // The next process does not reach the cluster.
+    assert_eq!(look(), aborted);
+    up.process().signal(Signal::CONT);
+    until("an answer", TOO_LONG, || fs::write(mount.mountpoint.join("g"), "g").ok());
+
+    // What is unmounted meanwhile stays so.
+    up.process().hold();
+    mount.kill();
+    mount.ctl.ok(&format!("umount --lazy {}", mount.mountpoint.display()));
+    up.process().signal(Signal::CONT);
+    wait_for_end(supervisor);
+    assert!(!is_mounted(&mount.mountpoint));
+    up.stop();
+}
+
+#[test]
+fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
+    if !can_mount() || !has("python3") {
+        return;
+    }
+    let folder = scratch();
+    let mut daemons = Daemons::start(&folder.path().join("cluster"));
+    let ctl = daemons.ctl();
+    ctl.ok("mkdir /d");
+    ctl.run_with(["put", "-", "/d/moved"], b"m").ok();
+    let mount = InBackground::new(&ctl, folder.path());
+    let (_watchdog, directory) = (mount.mount(), mount.mountpoint.join("d"));
+    let _known = File::open(directory.join("moved")).unwrap();
+    ctl.ok("mv /d/moved /moved");
+    let process = mount.running();
+    daemons.process("blockd").hold();
+    // By another program: the children of this one would close the file, and wait as well.
+    let script = "import os, sys, time; os.write(os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY), os.urandom(600000)); \
+                  print('ready', flush=True); time.sleep(1000)";
+    let writer =
+        Process::spawn("writer", Command::new("python3").args(["-c", script]).arg(directory.join("new")));
+    writer.wait_for("its bytes", TOO_LONG, |line| (line == "ready").then_some(()));
+    std::thread::scope(|scope| {
+        // It has the lock of the directory, and waits until the file is stored.
+        let renaming = scope.spawn(|| fs::rename(directory.join("new"), directory.join("renamed")));
+        until("a request that waits", TOO_LONG, || mount.here().filter(|(_, waiting)| *waiting > 0));
+        // The kernel is told to forget the former name.
+        fs::metadata(mount.mountpoint.join("moved")).unwrap();
+        let is_blocked = |task: fs::DirEntry| {
+            let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
+            status.contains("eggs-notices") && status.contains("State:\tD")
+        };
+        until("a notice that waits", TOO_LONG, || {
+            fs::read_dir(format!("/proc/{process}/task")).unwrap().flatten().any(is_blocked).then_some(())
+        });
+        signal(process, Signal::KILL);
+        assert!(renaming.join().unwrap().is_err());
+    });
+}
+
+#[test]
+fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    up.ctl().run_with(["put", "-", "/f"], b"f").ok();
+    let installed = folder.path().join("eggsctl");
+    let install = || {
+        let _ = fs::remove_file(&installed);
+        // By another process: a child of this one could still have the file open when it is run.
+        run(Command::new("cp").arg(binary("eggsctl")).arg(&installed), b"", TOO_LONG).ok();
+    };
+    install();
+    let mut mount = InBackground::new(&up.ctl().with_programs(folder.path()), folder.path());
+    let _watchdog = mount.mount_with("--grace 5s");
+    mount.ctl = up.ctl();
+    let read = || until("an answer", TOO_LONG, || fs::read(mount.mountpoint.join("f")).ok());
+
+    install();
+    signal(mount.running(), Signal::STOP);
+    assert_eq!(read(), b"f");
+    assert_eq!(fs::read_link(format!("/proc/{}/exe", mount.running())).unwrap(), installed);
+    // In the middle of an upgrade there may be no program.
+    fs::remove_file(&installed).unwrap();
+    mount.kill();
+    assert_eq!(read(), b"f");
+    up.stop();
+}
+
+#[test]
+fn umount_leaves_the_copies_of_a_mount() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    let mount = InBackground::new(&ctl, folder.path());
+    let _watchdog = mount.mount();
+    let supervisor = supervisor_of(mount.running());
+    let mut container = Command::new("unshare");
+    let container =
+        Process::spawn("container", container.args(["-m", "sh", "-c", "echo ready; exec sleep 1000"]));
+    container.wait_for("its namespace", TOO_LONG, |line| (line == "ready").then_some(()));
+    let copy = PathBuf::from(format!("/proc/{}/root{}", container.id(), mount.mountpoint.display()));
+
+    mount.kill();
+    super::ends::Server::start(&mount.mountpoint.join("log")).stop();
+    ctl.ok("umount m");
+    assert!(!is_mounted(&mount.mountpoint));
+    assert_eq!(ctl.ok("cat /log").text(), "started\n");
+    fs::write(copy.join("f"), "f").unwrap();
+
+    // The former process leaves the next mount at its place alone, also when it ends.
+    let _watchdog = mount.mount();
+    signal(supervisor, Signal::TERM);
+    wait_for_end(supervisor);
+    assert_eq!(fs::read(mount.mountpoint.join("f")).unwrap(), b"f");
+    ctl.ok("umount m");
+    up.stop();
+}
+
+#[test]
+fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let detached =
+        |path: &Path| until("the mount is detached", TOO_LONG, || (!is_mounted(path)).then_some(()));
+    ctl.run_with(["put", "-", "/f"], b"old").ok();
+    let mut mount = MountedDirectory::start(up.address(), &folder.path().join("foreground"), &[]);
+    let file = File::options().write(true).open(mount.path().join("f")).unwrap();
+    file.write_all_at(b"new", 0).unwrap();
+    mount.process().signal(Signal::TERM);
+    detached(mount.path());
+    mount.process().signal(Signal::INT);
+    assert_eq!(mount.process().wait(TOO_LONG).code(), Some(130));
+    assert!(file.sync_all().is_err());
+    drop(file);
+
+    // At a shutdown, the process and its supervisor get one signal each. Then the supervisor must not send the second one.
+    let mount = InBackground::new(&ctl, folder.path());
+    for is_impatient in [false, true] {
+        let _watchdog = mount.mount();
+        let (process, supervisor) = (mount.running(), supervisor_of(mount.running()));
+        let file = File::options().write(true).open(mount.mountpoint.join("f")).unwrap();
+        signal(process, Signal::TERM);
+        detached(&mount.mountpoint);
+        if is_impatient {
+            signal(process, Signal::TERM);
+            wait_for_end(supervisor);
+            assert!(!is_mounted(&mount.mountpoint) && file.sync_all().is_err(), "it is not replaced");
+            continue;
+        }
+        signal(supervisor, Signal::TERM);
+        let log = || fs::read_to_string(&mount.log).unwrap();
+        until("both have their signals", TOO_LONG, || (log().matches("SIGTERM").count() >= 2).then_some(()));
+        file.write_all_at(b"new", 0).unwrap();
+        file.sync_all().unwrap();
+        drop(file);
+        wait_for_end(supervisor);
+    }
+    assert_eq!(ctl.ok("cat /f").text(), "new");
+    up.stop();
+}
+
+/// What systemd does for the unit: it listens, and passes what it was given to the next process.
+struct Systemd {
+    socket: UnixDatagram,
+    folder: PathBuf,
+    kept: Vec<OwnedFd>,
+}
+
+impl Systemd {
+    fn new(folder: &Path) -> Systemd {
+        let socket = UnixDatagram::bind(folder.join("notify")).unwrap();
+        socket.set_read_timeout(Some(TOO_LONG)).unwrap();
+        Systemd { socket, folder: folder.to_owned(), kept: Vec::new() }
+    }
+
+    fn start(&mut self, up: &Up, directory: &str) -> Process {
+        let passed: Vec<OwnedFd> =
+            self.kept.iter().map(|kept| rustix::io::fcntl_dupfd_cloexec(kept, 10).unwrap()).collect();
+        let moves = passed.iter().zip(3..).map(|(kept, to)| format!(" {to}<&{}-", kept.as_raw_fd()));
+        let mut shell = Command::new("bash");
+        shell.arg("-c").arg(format!(r#"LISTEN_PID=$$ exec "$0" "$@"{}"#, moves.collect::<String>()));
+        shell.arg(binary("eggsctl")).args(["mount", "--foreground", "--cache-dir", "cache", "m", directory]);
+        shell.current_dir(&self.folder).env("EGGS_SHUCKLE", up.address().to_string());
+        shell.env("NOTIFY_SOCKET", self.folder.join("notify")).env("WATCHDOG_USEC", "500000");
+        shell.env("LISTEN_FDS", passed.len().to_string());
+        let pass =
+            move || Ok(passed.iter().try_for_each(|kept| rustix::io::fcntl_setfd(kept, FdFlags::empty()))?);
+        // SAFETY: it only calls fcntl(2).
+        let process = Process::spawn("mount", unsafe { shell.pre_exec(pass) });
+        drop(shell);
+        self.wait_for("READY=1");
+        process
+    }
+
+    fn wait_for(&mut self, wanted: &str) {
+        loop {
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+            let (mut control, mut message) = (RecvAncillaryBuffer::new(&mut space), [0; 256]);
+            let buffers = &mut [IoSliceMut::new(&mut message)];
+            rustix::net::recvmsg(&self.socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC).expect(wanted);
+            if message.starts_with(b"FDSTOREREMOVE=1\n") {
+                self.kept.clear();
+            } else if let Some(RecvAncillaryMessage::ScmRights(descriptors)) = control.drain().next() {
+                assert!(message.starts_with(b"FDSTORE=1\n"));
+                self.kept.extend(descriptors);
+            } else if message.starts_with(wanted.as_bytes()) {
+                return;
+            }
+        }
+    }
+}
+
+#[test]
+fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let mut up = Up::start(&folder.path().join("data"));
+    up.ctl().ok("mkdir /volume");
+    let mount = InBackground::new(&up.ctl(), folder.path());
+    let mut systemd = Systemd::new(folder.path());
+    let mut process = systemd.start(&up, "/");
+    let _watchdog = Watchdog::over(&mount.mountpoint);
+    let volume = Bound::new(&mount.mountpoint.join("volume"), folder.path().join("volume"));
+
+    // Another process would wait for the cluster as well.
+    up.process().hold();
+    std::thread::scope(|scope| {
+        scope.spawn(|| fs::write(volume.0.join("waited"), "").unwrap());
+        until("a request that waits", TOO_LONG, || {
+            systemd.wait_for("WATCHDOG=1");
+            mount.here().filter(|(_, waiting)| *waiting > 0)
+        });
+        // More than the socket holds.
+        (0..20).for_each(|_| systemd.wait_for("WATCHDOG=1"));
+        up.process().signal(Signal::CONT);
+    });
+
+    process.kill();
+    assert!(is_mounted(&mount.mountpoint));
+    let mut process = systemd.start(&up, "/");
+    fs::write(volume.0.join("after a crash"), "").unwrap();
+
+    // `systemctl restart`.
+    let restart = |process: &mut Process, systemd: &mut Systemd, directory| {
+        process.signal(Signal::TERM);
+        systemd.wait_for("STOPPING=1");
+        assert!(process.wait(TOO_LONG).success() && !is_mounted(&mount.mountpoint));
+        *process = systemd.start(&up, directory);
+    };
+    restart(&mut process, &mut systemd, "/");
+    fs::write(volume.0.join("after a restart"), "").unwrap();
+    let all = ["after a crash", "after a restart", "waited"];
+    assert_eq!(names(&mount.mountpoint.join("volume")), all);
+
+    // A volume must not show another directory than it did.
+    restart(&mut process, &mut systemd, "/volume");
+    assert_eq!(names(&mount.mountpoint), all);
+    assert!(fs::read_dir(&volume.0).is_err());
+    up.stop();
+}
+
+#[test]
+fn users_mount_in_a_user_namespace() {
+    if !can_mount() {
+        return;
+    }
+    let Some(user) = OtherUser::new() else { return };
+    let up = Up::start_by(&user);
+    let mut script = Command::new("unshare");
+    script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
+    script
+        .arg(checkout().join("tests/tests/mount/namespace.sh"))
+        .arg(user.home())
+        .arg(up.address().to_string());
+    run(&mut script, b"", TOO_LONG).ok();
+    up.stop();
+}
