@@ -1,6 +1,7 @@
 //! What the kernel is told without having asked. It is told on a thread that holds nothing and that no request waits for (MT-8): the
 //! kernel may take the lock of a directory for it, and the program that has this lock may be waiting for an answer of ours.
 
+use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
@@ -24,7 +25,8 @@ impl Notices {
         let (sender, notices) = channel::<Notice>();
         let waiting = Arc::clone(&self.waiting);
         let tell = move || {
-            // SAFETY: this thread uses no other descriptor, and logs nothing.
+            let kernel = ManuallyDrop::new(kernel);
+            // SAFETY: this thread uses no other descriptor, closes none, and logs nothing.
             unsafe { kernel.isolate_thread() };
             while let Ok(notice) = notices.recv() {
                 waiting.fetch_sub(1, Ordering::Relaxed);

@@ -128,7 +128,7 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
                 let answer = if late.is_empty() {
                     STORED.to_owned()
                 } else {
-                    format!("not stored: {}; its process keeps trying", named(&late))
+                    ServeError::Lost(named(&late)).to_string()
                 };
                 let _ = asker.write_all(answer.as_bytes()).await;
             }
@@ -137,8 +137,10 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
     }
 }
 
-/// Waits for the files that no program has open any more, as long as they make progress. Returns those that are left.
+/// Waits for the files that no program has open any more, as long as they make progress. Returns those that are not stored.
 async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
+    mount.writable.note_losses();
+    let lost_before = mount.writable.lost().len();
     // The kernel tells of the last close of a file in the background.
     let _ = tokio::time::timeout(LOOKED_EVERY * 5, until(|| !connection.has_unread())).await;
     tokio::time::sleep(LOOKED_EVERY).await;
@@ -149,7 +151,8 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
     let waited_for: BTreeSet<NodeId> = closed().collect();
     let left = || closed().filter(|node| waited_for.contains(node));
     while_moving(mount, grace, until(|| left().next().is_none())).await;
-    left().map(|node| mount.path(node)).collect()
+    let lost = mount.writable.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
+    left().map(|node| mount.path(node)).chain(lost).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 async fn until(is_true: impl Fn() -> bool) {

@@ -48,7 +48,8 @@ impl Site {
         let former = Connection::of(std::mem::take(&mut keeper.kept));
         let mut site =
             Site { mountpoint: mountpoint.to_owned(), keeper: Arc::new(keeper), former, record: None };
-        site.mountpoint = full(mountpoint)?;
+        // The directory may have been removed after an unmount.
+        site.mountpoint = full(mountpoint).unwrap_or_else(|_| mountpoint.to_owned());
         match site.former.as_ref().filter(|former| former.is_alive()) {
             Some(former) => site.record = record(&site.mountpoint, former),
             None if site.was_unmounted() => {}

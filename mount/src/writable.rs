@@ -78,6 +78,11 @@ impl WritableFiles {
         self.writing.as_ref().map_or_else(Vec::new, |writing| writing.lost())
     }
 
+    /// From now on, files that are lost are kept for [`WritableFiles::lost`].
+    pub fn note_losses(&self) {
+        self.writing.iter().for_each(|writing| writing.begin_end());
+    }
+
     /// The kernel has let go of the mount. Programs that have not closed a file have lost it.
     pub async fn cut_off(&self) {
         if let Some(writing) = &self.writing {

@@ -139,7 +139,7 @@ impl Teller {
     /// SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
     ///
     /// # Safety
-    /// The thread must do nothing afterwards but [`Teller::tell`]. It must not even log.
+    /// The thread must do nothing afterwards but [`Teller::tell`]. It must not even log, or drop the teller.
     pub unsafe fn isolate_thread(&self) {
         let close = |first: u32, last: u32| {
             // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses none that is closed.

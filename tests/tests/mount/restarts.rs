@@ -189,7 +189,8 @@ fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
     let _known = File::open(directory.join("moved")).unwrap();
     ctl.ok("mv /d/moved /moved");
     let process = mount.running();
-    daemons.process("blockd").hold();
+    daemons.process("blockd-a").hold();
+    daemons.process("blockd-b").hold();
     // By another program: the children of this one would close the file, and wait as well.
     let script = "import os, sys, time; os.write(os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY), os.urandom(600000)); \
                   print('ready', flush=True); time.sleep(1000)";
@@ -216,7 +217,7 @@ fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
 
 #[test]
 fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
-    if !can_mount() {
+    if !can_mount() || !has("python3") {
         return;
     }
     let folder = scratch();
@@ -235,7 +236,12 @@ fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
     let read = || until("an answer", TOO_LONG, || fs::read(mount.mountpoint.join("f")).ok());
 
     install();
-    signal(mount.running(), Signal::STOP);
+    let mut hang = Command::new("python3");
+    let hang = Process::spawn(
+        "hang",
+        hang.arg(checkout().join("tests/tests/mount/hang.py")).arg(mount.running().to_string()),
+    );
+    hang.wait_for("stopped threads", TOO_LONG, |line| (line == "stopped").then_some(()));
     assert_eq!(read(), b"f");
     assert_eq!(fs::read_link(format!("/proc/{}/exe", mount.running())).unwrap(), installed);
     // In the middle of an upgrade there may be no program.
