@@ -136,7 +136,7 @@ pub(crate) struct Teller {
 
 impl Teller {
     /// Leaves the calling thread no descriptor but the device itself. A notice may wait for a request that this process has read, and
-    /// SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
+    /// in older kernels SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
     ///
     /// # Safety
     /// The thread must do nothing afterwards but [`Teller::tell`]. It must not even log, or drop the teller.

@@ -174,6 +174,7 @@ fn no_request_waits_for_ever_while_no_process_can_answer() {
     up.stop();
 }
 
+/// Linux 7.3 ends such a wait by itself, so only older kernels put MT-18 to the test here.
 #[test]
 fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
     if !can_mount() || !has("python3") {
