@@ -50,7 +50,7 @@ use cluster::call;
 use cluster::connection::Shared;
 
 pub use cluster::hops::Hop;
-pub use cluster::mounts::{KnownMount, KnownMounts, MountReport};
+pub use cluster::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use cluster::space::Space;
 pub use contents::explain::Explanation;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;

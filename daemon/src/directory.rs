@@ -13,8 +13,8 @@
 //!
 //! `FORMAT` is replaced as a whole (written under another name, synced, renamed), so it is never incomplete.
 //!
-//! A new directory has version 2, which programs since 0.1.0 read. It gets version 3 once it may have contents that
-//! the older ones of these programs do not understand ([`DataDirectory::close_to_older`]).
+//! A new directory has version 2, which programs since 0.1.0 read. It gets a later version once it may have contents that
+//! the older ones of these programs do not understand ([`DataDirectory::close_below`]).
 //!
 //! A store whose log is damaged is put aside ([`DataDirectory::put_aside`]): its files move to `damaged-<store>/`, and
 //! the directory continues as another store. If there is such a folder for the id that `FORMAT` still has, the move was
@@ -26,6 +26,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use eggs_proto::level::FORMATS;
 use eggs_proto::limits::FORMAT_VERSION;
 use eggs_proto::{ClusterId, StoreId};
 
@@ -126,20 +127,19 @@ impl DataDirectory {
         self.format.store
     }
 
-    /// Whether programs that do not know [`LEVEL_PAST`](eggs_proto::limits::LEVEL_PAST) refuse it.
-    pub fn is_closed_to_older(&self) -> bool {
-        self.format.version >= FORMAT_VERSION
+    /// Programs below this level refuse it; 0 if none does.
+    pub fn closed_below(&self) -> u32 {
+        FORMATS.iter().rfind(|(_, version)| *version <= self.format.version).map_or(0, |(level, _)| *level)
     }
 
-    /// Makes such programs refuse the directory from now on, durably. Does nothing if they do already.
+    /// Makes programs below `level` refuse the directory from now on, durably. Returns false if they do already.
     ///
     /// # Errors
     /// If it cannot be written.
-    pub fn close_to_older(&mut self) -> Result<(), DirectoryError> {
-        if self.is_closed_to_older() {
-            return Ok(());
-        }
-        self.change(Format { version: FORMAT_VERSION, ..self.format.clone() })
+    pub fn close_below(&mut self, level: u32) -> Result<bool, DirectoryError> {
+        let due = FORMATS.iter().rfind(|(of, version)| *of <= level && *version > self.format.version);
+        let Some(&(_, version)) = due else { return Ok(false) };
+        self.change(Format { version, ..self.format.clone() }).map(|()| true)
     }
 
     /// Moves all files of the store into a folder, which is returned, and makes the directory another store of the same
@@ -559,23 +559,25 @@ mod tests {
         }
     }
 
-    /// Programs up to 0.1.0 read version 2 and no later one, as the test above shows for this build.
+    /// 0.1.0 reads no version after 2, and 0.2.0 none after 3, as the test above shows for this build.
     #[test]
     fn a_directory_that_is_closed_to_older_programs_stays_closed() {
         let root = tempfile::tempdir().unwrap();
         let first_line = || std::fs::read_to_string(root.path().join(FORMAT)).unwrap()[..9].to_owned();
         let mut directory = DataDirectory::open(root.path(), "shard").unwrap();
         directory.claim(CLUSTER).unwrap();
-        assert!(!directory.is_closed_to_older() && first_line() == "eggsfs 2\n");
-        directory.close_to_older().unwrap();
-        assert_eq!(first_line(), "eggsfs 3\n");
+        assert!(!directory.close_below(1).unwrap());
+        assert!(directory.closed_below() == 0 && first_line() == "eggsfs 2\n");
+        assert!(directory.close_below(2).unwrap());
+        assert!(directory.closed_below() == 2 && first_line() == "eggsfs 3\n");
+        assert!(directory.close_below(3).unwrap());
         directory.put_aside().unwrap();
         let store = directory.store();
         drop(directory);
         let mut directory = DataDirectory::open(root.path(), "shard").unwrap();
-        assert!(directory.is_closed_to_older() && first_line() == "eggsfs 3\n");
+        assert!(directory.closed_below() == 3 && first_line() == "eggsfs 4\n");
         assert_eq!((directory.cluster(), directory.store()), (Some(CLUSTER), store));
-        directory.close_to_older().unwrap();
+        assert!(!directory.close_below(2).unwrap() && !directory.close_below(3).unwrap());
     }
 
     /// The folders of a store that was stopped while its state was replaced by a copy.

@@ -5,18 +5,20 @@ use std::time::Duration;
 /// Version of the wire protocol; a peer with another major is refused.
 pub const PROTOCOL_VERSION: u32 = 3;
 /// The newest version of data directories that this build reads; a newer one is refused untouched. Directories begin with version
-/// 2, and have version 3 once the cluster can switch to [`LEVEL_PAST`]: programs that do not know that level read version 2 only.
+/// 2, and get the version of a level once the cluster can switch to it ([`crate::level::FORMATS`]).
 /// Disks and snapshot files have versions of their own.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 /// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which is 0. Replicas
 /// that apply a command differently are no copies any more: a command is sent only when the cluster has switched to its level
 /// ([`crate::level`]).
-pub const LEVEL: u32 = LEVEL_PAST;
+pub const LEVEL: u32 = LEVEL_PLACEHOLDERS;
 /// Blocks of files in writing are replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
 /// Names, attributes and directories remember what they were, publication has conditions, the past is collected, and shards change
 /// two of their directories without the coordinator. A shard goes by the level that an entry of its own log has set (`SetLevel`).
 pub const LEVEL_PAST: u32 = 2;
+/// An empty file can hold a name for its writer without becoming part of the past. 0.2.0 does not know this level.
+pub const LEVEL_PLACEHOLDERS: u32 = 3;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
@@ -141,6 +143,8 @@ pub const MOUNT_HEARTBEAT: Duration = Duration::from_secs(10);
 pub const MOUNT_AWAY_AFTER: Duration = Duration::from_secs(35);
 /// Longest text that a mount registers with ([`crate::names::mount_text`]).
 pub const MOUNT_TEXT_BYTES_MAX: usize = 384;
+/// Paths of unfinished files in one report of a mount.
+pub const UNFINISHED_MAX: usize = 8;
 
 const _: () = {
     assert!(SHARDS as u32 == 1 << 8);

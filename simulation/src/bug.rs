@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
-use eggs_proto::limits::LEVEL;
+use eggs_proto::limits::{LEVEL, LEVEL_PAST};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
@@ -19,6 +19,8 @@ use eggs_shard_core::schema::{
     eden_key, file_key, id_key, past_attributes_key, transaction_key,
 };
 use prost::Message;
+
+use crate::check::placeholders;
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $variant:ident = $name:literal, seed $seed:literal;)*) => {
@@ -112,6 +114,8 @@ bugs! {
     EarlyEffects = "early-effects", seed 2;
     /// Old programs open directories that are closed to them.
     OpenDirectories = "open-directories", seed 1;
+    /// A shard makes an ordinary file where a placeholder is asked for.
+    PlaceholderStays = "placeholder-stays", seed 1;
     /// A removal does not say since when the past of its directory is whole.
     WholeSinceStays = "whole-since-stays", seed 1;
     /// Attributes are changed, and what they were is not kept.
@@ -216,11 +220,12 @@ impl Machine for BuggyShard {
         command: &[u8],
     ) -> Result<Outcome<Self::Effect>, TableError> {
         let mut time = time;
-        let mut command = Cow::Borrowed(command);
-        if self.program == 0 {
-            command = as_old_program(tx, &command)?.into();
+        let (logged, mut command) = (command, Cow::Borrowed(command));
+        if self.program < LEVEL {
+            command = as_old_program(tx, &command, self.program)?.into();
         }
         match self.bug {
+            Some(Bug::PlaceholderStays) => command = as_known_at(LEVEL_PAST, &command).into(),
             Some(Bug::NoTransactionCheck) => forget_steps(tx, &command)?,
             Some(Bug::NoSetOwner) => command = without_set_owner(&command).into(),
             Some(bug @ (Bug::HalfExchange | Bug::HalfPath)) => command = by_half(&command, bug).into(),
@@ -234,6 +239,7 @@ impl Machine for BuggyShard {
         let before = self.bug.map_or(Ok(Vec::new()), |bug| named_dead(bug, tx, &command))?;
         let hidden = self.bug.map_or(Ok(Vec::new()), |bug| local::hide(bug, tx, &command))?;
         let mut outcome = self.machine.apply(tx, time, &command)?;
+        placeholders::record(tx, meta(tx)?.map_or(0, |meta| meta.level), logged, &outcome.reply)?;
         if let Some(bug) = self.bug {
             local::show(tx, hidden)?;
             local::spoil(bug, tx, time, &command)?;
@@ -255,17 +261,29 @@ impl Machine for BuggyShard {
     }
 }
 
-/// The program of 0.1.0, which knows no levels: to it `SetLevel` and what came with level 2 are operations without a
-/// meaning. It must never get the state of a group that has the level, for it would do other things with it than the others.
-fn as_old_program<T: Table + ?Sized>(tx: &Tx<'_, T>, command: &[u8]) -> Result<Vec<u8>, TableError> {
-    if meta(tx)?.is_some_and(|meta| meta.level > 0) {
+/// The command as the program of a release reads it. That must never get the state of a group with a higher level than its own, for it
+/// would do other things with it than the others.
+fn as_old_program<T: Table + ?Sized>(
+    tx: &Tx<'_, T>,
+    command: &[u8],
+    level: u32,
+) -> Result<Vec<u8>, TableError> {
+    if meta(tx)?.is_some_and(|meta| meta.level > level) {
         return Err(TableError("an old program has got a shard of a new level".to_owned()));
     }
+    Ok(as_known_at(level, command))
+}
+
+/// Neither release knows placeholders. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning.
+fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
-        op.op.take_if(|op| is_local(op) || matches!(op, Op::SetLevel(_)));
+        op.op.take_if(|op| level < LEVEL_PAST && (is_local(op) || matches!(op, Op::SetLevel(_))));
+        if let Some(Op::PutSmall(put)) = &mut op.op {
+            put.placeholder = false;
+        }
     }
-    Ok(command.encode_to_vec())
+    command.encode_to_vec()
 }
 
 /// What a shard does alone with its directories, once all hosts can.

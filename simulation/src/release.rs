@@ -4,14 +4,14 @@
 //! `bug::as_old_program`. Registries, coordinators, block services and clients always run today's version. The tests in
 //! `tests/tests/upgrade` run the real programs of each release.
 
-use eggs_proto::limits::{LEVEL, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 
-const _: () = assert!(LEVEL == LEVEL_PAST, "`as_old_program` must take out what 0.2.0 does not know");
+const _: () =
+    assert!(LEVEL == LEVEL_PLACEHOLDERS, "`as_old_program` must take out what came with the new level");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {
     V0_1,
-    /// It has today's level and format, so a store can go back to it at any time.
     V0_2,
     Today,
 }

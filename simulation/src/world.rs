@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use eggs_consensus_core::{GroupId, GroupStatus};
-use eggs_proto::limits::LEVEL;
+use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
 use rand::{Rng, RngCore};
 
@@ -255,13 +255,13 @@ impl World {
         Ok(true)
     }
 
-    /// Notes when all shards have the new level: from then on all of them remember what was.
+    /// Notes when all shards have level 2: from then on all of them remember what was.
     fn look_at_levels(&mut self) {
         if self.common.raised_at.get().is_some() || self.kernel.now < self.levels_at {
             return;
         }
         self.levels_at = self.kernel.now + 100 * MILLISECOND;
-        let is_raised = |shard| self.shard_host(shard).is_some_and(|host| host.level(shard) == LEVEL);
+        let is_raised = |shard| self.shard_host(shard).is_some_and(|host| host.level(shard) >= LEVEL_PAST);
         if self.shards().all(is_raised) {
             self.common.raised_at.set(Some(self.kernel.now));
         }

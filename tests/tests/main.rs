@@ -36,6 +36,7 @@ mod mounts;
 mod moves;
 mod partition;
 mod past;
+mod placeholders;
 mod publish;
 mod rebuild;
 mod recover;

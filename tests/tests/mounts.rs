@@ -1,12 +1,35 @@
 //! `eggsctl mounts`: the mounts of all hosts, as their processes report them to the registry.
 
-use eggs_client::MountReport;
+use eggs_client::{MountReport, MountWarnings};
 use eggs_proto::Time;
 use eggs_tests::{MountedDirectory, TOO_LONG, Up, can_mount, json, runtime, scratch, until};
 use serde_json::Value;
 
 fn find(mounts: &Value, field: &str, place: &str) -> Option<Value> {
     mounts.as_array().expect("an array").iter().find(|mount| mount[field] == *place).cloned()
+}
+
+#[test]
+fn warnings_are_listed_with_their_mount() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let report = |host: &str| MountReport {
+        started_at: Time(1),
+        host: host.to_owned(),
+        mountpoint: "/m".to_owned(),
+        ..MountReport::default()
+    };
+    let mut warnings = MountWarnings::default();
+    (warnings.closers_unknown, warnings.unfinished, warnings.unfinished_count) = (true, vec!["/f".into()], 9);
+    runtime().block_on(async {
+        let client = up.client().await;
+        client.report_mount_with(report("b"), warnings.clone(), false).await.expect("a report");
+        client.report_mount(report("a"), false).await.expect("a report");
+        let (known, listed) = client.mounts_with_warnings().await.expect("mounts");
+        assert_eq!(known.mounts[1].report, report("b"));
+        assert_eq!(listed, [MountWarnings::default(), warnings]);
+    });
+    up.stop();
 }
 
 #[test]

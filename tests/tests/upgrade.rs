@@ -9,11 +9,11 @@ mod from_0_2_0;
 mod old_clients;
 mod plain_text;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use eggs_client::Login;
+use eggs_client::{CreateOptions, Login};
 use eggs_proto::limits::SHARDS;
 use eggs_tests::{
     Hosts, Load, LoadOptions, Network, SlowDisk, TOO_LONG, get, old_programs, runtime, scratch, seed, until,
@@ -23,6 +23,8 @@ use tokio::runtime::Runtime;
 use self::old_clients::OldClients;
 
 const HOSTS: usize = 3;
+/// Parts of a host whose data directory is closed to earlier versions.
+const REPLICATED: [&str; 3] = ["shuckle", "shard", "crossdir"];
 const DISK_BYTES: u64 = 8 << 30;
 /// Clients of today's library in this process, and those that run the earlier `eggsctl`.
 const CLIENTS: usize = 4;
@@ -59,6 +61,43 @@ fn install(hosts: &mut Hosts, host: usize, programs: Option<&Path>) {
     hosts.install(host, programs);
     hosts.launch_host(host);
     hosts.wait_until_whole();
+}
+
+/// What the data directories say of their format.
+fn formats(hosts: &Hosts) -> Vec<String> {
+    let parts = (0..HOSTS).flat_map(|host| REPLICATED.map(|part| hosts.data(host, part)));
+    let first_line = |data: PathBuf| {
+        let format = std::fs::read_to_string(data.join("FORMAT")).expect("FORMAT");
+        format.lines().next().unwrap_or_default().to_owned()
+    };
+    parts.map(first_line).collect()
+}
+
+/// The directories of an upgraded host are closed to a release, which says so and changes nothing.
+fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
+    hosts.stop_host(0);
+    hosts.install(0, Some(old));
+    for part in REPLICATED {
+        hosts.run(0, part, &[]).refused(&["has format 4", "newer build"]);
+    }
+    hosts.install(0, None);
+    hosts.launch_host(0);
+    hosts.wait_until_whole();
+}
+
+/// Whether the shard of the root has today's level: a placeholder is not in its past.
+fn placeholders_work(hosts: &Hosts, runtime: &Runtime) -> bool {
+    runtime.block_on(async {
+        let root = hosts.client().await.directory("/").await.unwrap();
+        let made = root.put_placeholder("placeholder", &CreateOptions::default()).await.unwrap();
+        root.unlink("placeholder").await.unwrap();
+        root.at(made.created_at).lookup("placeholder").await.is_err_and(|error| error.is_not_found())
+    })
+}
+
+fn until_placeholders_work(hosts: &Hosts, runtime: &Runtime) {
+    until("the switch to today's level", TOO_LONG, || placeholders_work(hosts, runtime).then_some(()));
+    assert_eq!(formats(hosts), ["eggsfs 4"; 9]);
 }
 
 impl Upgrade {

@@ -8,7 +8,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use eggs_client::{Entry, Listing};
+use eggs_client::{ClientError, Entry, FileReader, Listing, View};
+use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
@@ -17,6 +18,18 @@ use crate::failure::{Failure, Outcome};
 
 /// Directories worked on at the same time.
 const DIRECTORIES_AT_ONCE: usize = 16;
+
+/// Opens a file that was listed at `path`. If that was a placeholder, its inode may be gone by now: then this opens what has replaced
+/// it. `None`: it was removed.
+pub async fn open_listed(view: &View, path: &[u8], file: InodeId) -> Result<Option<FileReader>, ClientError> {
+    match view.open_inode(file).await {
+        Err(error) if error.is_not_found() && view.time().is_unset() => match view.open(path).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            opened => opened.map(Some),
+        },
+        opened => opened.map(Some),
+    }
+}
 
 /// The work on each directory.
 pub trait Visitor: Send + Sync + 'static {

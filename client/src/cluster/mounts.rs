@@ -31,6 +31,19 @@ pub struct MountReport {
     pub last_error: String,
 }
 
+/// What people should know of a mount, beside its [`MountReport`].
+#[non_exhaustive]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MountWarnings {
+    /// The mount cannot tell whether a program that closes a file was killed.
+    pub closers_unknown: bool,
+    /// The paths of the last files whose writers were killed, and whose bytes can be undeleted: at most
+    /// [`eggs_proto::limits::UNFINISHED_MAX`]. A list of very many mounts may lack them.
+    pub unfinished: Vec<String>,
+    /// The number of all such files.
+    pub unfinished_count: u64,
+}
+
 /// A mount that has reported to the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownMount {
@@ -53,12 +66,17 @@ pub struct KnownMounts {
 impl Client {
     /// All mounts that have reported to the registry. A registry of an earlier version refuses this request.
     pub async fn mounts(&self) -> Result<KnownMounts> {
+        Ok(self.mounts_with_warnings().await?.0)
+    }
+
+    /// As [`Client::mounts`], with the warnings of each mount in the same order. A mount or a registry of 0.2.0 has none.
+    pub async fn mounts_with_warnings(&self) -> Result<(KnownMounts, Vec<MountWarnings>)> {
         let op = registry_request::Op::ListMounts(pb::ListMounts {});
         match self.shared.registry(op, self.shared.options.timeout).await? {
-            registry_reply::Result::ListMounts(list) => Ok(KnownMounts {
-                mounts: list.mounts.into_iter().map(KnownMount::from_wire).collect(),
-                now: Time(list.now),
-            }),
+            registry_reply::Result::ListMounts(list) => {
+                let (mounts, warnings) = list.mounts.into_iter().map(KnownMount::from_wire).unzip();
+                Ok((KnownMounts { mounts, now: Time(list.now) }, warnings))
+            }
             _ => Err(ClientError::other_reply("mounts")),
         }
     }
@@ -66,22 +84,33 @@ impl Client {
     /// Reports a mount of this host, or that it has ended. Its texts must be as [`eggs_proto::names::mount_text`] makes
     /// them. To stay in the list, a mount reports every [`eggs_proto::limits::MOUNT_HEARTBEAT`].
     pub async fn report_mount(&self, report: MountReport, has_ended: bool) -> Result<()> {
-        let report = pb::RegisterMount { mount: Some(report.into_wire()), has_ended };
+        self.report_mount_with(report, MountWarnings::default(), has_ended).await
+    }
+
+    /// As [`Client::report_mount`], with warnings. Their paths are texts like the others.
+    pub async fn report_mount_with(
+        &self,
+        report: MountReport,
+        warnings: MountWarnings,
+        has_ended: bool,
+    ) -> Result<()> {
+        let report = pb::RegisterMount { mount: Some(report.into_wire(warnings)), has_ended };
         let op = registry_request::Op::RegisterMount(report);
         self.shared.registry(op, REPORT_TIMEOUT).await.map(drop)
     }
 }
 
 impl KnownMount {
-    fn from_wire(known: pb::MountInfo) -> KnownMount {
-        let report = MountReport::from_wire(known.mount.unwrap_or_default());
-        KnownMount { report, alive: known.alive, last_seen: Time(known.last_seen) }
+    fn from_wire(known: pb::MountInfo) -> (KnownMount, MountWarnings) {
+        let (report, warnings) = MountReport::from_wire(known.mount.unwrap_or_default());
+        (KnownMount { report, alive: known.alive, last_seen: Time(known.last_seen) }, warnings)
     }
 }
 
 impl MountReport {
-    fn from_wire(mount: pb::Mount) -> MountReport {
-        MountReport {
+    fn from_wire(mount: pb::Mount) -> (MountReport, MountWarnings) {
+        let pb::Mount { closers_unknown, unfinished, unfinished_count, .. } = mount;
+        let report = MountReport {
             started_at: Time(mount.started_at),
             host: mount.host,
             mountpoint: mount.mountpoint,
@@ -92,10 +121,11 @@ impl MountReport {
             waiting: mount.waiting,
             errors: mount.errors,
             last_error: mount.last_error,
-        }
+        };
+        (report, MountWarnings { closers_unknown, unfinished, unfinished_count })
     }
 
-    fn into_wire(self) -> pb::Mount {
+    fn into_wire(self, warnings: MountWarnings) -> pb::Mount {
         pb::Mount {
             started_at: self.started_at.0,
             host: self.host,
@@ -107,6 +137,9 @@ impl MountReport {
             waiting: self.waiting,
             errors: self.errors,
             last_error: self.last_error,
+            closers_unknown: warnings.closers_unknown,
+            unfinished: warnings.unfinished,
+            unfinished_count: warnings.unfinished_count,
         }
     }
 }

@@ -261,11 +261,17 @@ impl EdenFile {
         Ok(reply)
     }
 
-    /// Begins the file on the cluster, if it has not begun. From now on it stays there when this is dropped.
-    pub async fn leave(&mut self) -> Result<Unfinished> {
+    /// Begins the file on the cluster if no span has done so, because nothing was written.
+    async fn begin_if_empty(&mut self) -> Result<()> {
         if self.begun.is_none() {
             self.begin(None).await?;
         }
+        Ok(())
+    }
+
+    /// Begins the file on the cluster, if it has not begun. From now on it stays there when this is dropped.
+    pub async fn leave(&mut self) -> Result<Unfinished> {
+        self.begin_if_empty().await?;
         let (file, cookie, begun) = self.begun.as_mut().ok_or_else(without_spans)?;
         begun.leave();
         Ok(Unfinished { file: *file, cookie: *cookie })
@@ -345,6 +351,7 @@ impl EdenFile {
 
     /// The operation that certifies the last span and gives the file its name.
     async fn linking(&mut self, name: &Bytes, replace: Replace, expected: u64) -> Result<write_op::Op> {
+        self.begin_if_empty().await?;
         self.settle_last().await?;
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         Ok(write_op::Op::LinkEden(pb::LinkEden {
@@ -441,6 +448,7 @@ impl EdenFile {
     /// Certifies the last span and replaces the contents of a published file by all of them. Returns the
     /// number of bytes.
     pub async fn replace(mut self, published: InodeId) -> Result<u64> {
+        self.begin_if_empty().await?;
         let certify = self.settle(&mut Spare::default()).await?;
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };

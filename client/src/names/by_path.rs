@@ -397,9 +397,15 @@ impl Client {
     }
 
     pub async fn set_attributes(&self, path: impl AsRef<[u8]>, changes: AttributeChanges) -> Result<()> {
-        let inode = self.resolve(path.as_ref()).await?;
-        let what = String::from_utf8_lossy(path.as_ref()).into_owned();
-        self.set_attributes_inode(inode, changes).await.map_err(|error| error.on(what))
+        let path = path.as_ref();
+        let set = match self.set_attributes_inode(self.resolve(path).await?, changes.clone()).await {
+            // It was a placeholder, and its writer has replaced it since.
+            Err(error) if error.is_not_found() => {
+                self.set_attributes_inode(self.resolve(path).await?, changes).await
+            }
+            set => set,
+        };
+        set.map_err(|error| error.on(String::from_utf8_lossy(path).into_owned()))
     }
 
     pub async fn set_attributes_inode(&self, inode: InodeId, changes: AttributeChanges) -> Result<()> {

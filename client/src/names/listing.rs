@@ -197,6 +197,8 @@ impl Listing {
                     false if self.only_settled => Some(pb::Entry { attributes: None, ..entry }),
                     false => self.settled(entry, &mut moves).await?,
                 };
+                // A listing of the past has a placeholder only to ask whether its name was exchanged.
+                let entry = entry.filter(|entry| !entry.placeholder || self.options.at.is_unset());
                 page.extend(entry.map(listed).transpose()?);
             }
             if self.options.attributes && !self.only_near {
@@ -244,7 +246,13 @@ impl Listing {
             }
         };
         let attributes = entry.attributes.filter(|attributes| attributes.inode == target.0);
-        Ok(Some(pb::Entry { target: target.0, created_at: created_at.0, attributes, ..entry }))
+        Ok(Some(pb::Entry {
+            target: target.0,
+            created_at: created_at.0,
+            attributes,
+            placeholder: false,
+            ..entry
+        }))
     }
 
     /// Attributes the page came without: of inodes of other shards, and of what was exchanged.

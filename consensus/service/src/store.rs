@@ -11,7 +11,7 @@ use eggs_daemon::server::Routes;
 use eggs_daemon::space::Space;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret};
 use eggs_machine::Machine;
-use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL, LEVEL_PAST};
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, level, pb};
 use tokio::sync::Notify;
@@ -225,9 +225,7 @@ impl Store {
     /// The directory belongs to another cluster, or cannot be written.
     pub fn claim(&self, cluster: ClusterId, level: u32) -> Result<(), StartError> {
         self.directory().claim(cluster)?;
-        if level >= LEVEL_PAST {
-            self.directory().close_to_older()?;
-        }
+        self.directory().close_below(level)?;
         let _ = self.cluster.set(cluster);
         self.handle.join(cluster, self.secret.clone());
         Ok(())
@@ -293,12 +291,10 @@ impl Store {
     /// Closes the directory to older programs when the whole cluster has the new version. The groups do nothing new before all
     /// stores have said that they have done this, so a store that goes back until then finds nothing that it does not know.
     fn close_to_older(&self, map: &pb::ClusterMapReply) {
-        if level::of_cluster(map) < LEVEL_PAST || self.directory().is_closed_to_older() {
-            return;
-        }
-        let closed = self.directory().close_to_older();
+        let closed = self.directory().close_below(level::of_cluster(map));
         match closed {
-            Ok(()) => self.news.notify_one(),
+            Ok(false) => {}
+            Ok(true) => self.news.notify_one(),
             Err(error) => tracing::warn!(%error, "the cluster cannot use what is new in this version yet"),
         }
     }
@@ -346,7 +342,7 @@ impl Store {
             clock_lead: u64::try_from(self.handle.clock_lead().as_nanos()).unwrap_or(u64::MAX),
             level: LEVEL,
             full,
-            closed_below: if self.directory().is_closed_to_older() { LEVEL_PAST } else { 0 },
+            closed_below: self.directory().closed_below(),
         })
     }
 

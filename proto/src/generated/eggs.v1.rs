@@ -611,6 +611,10 @@ pub struct Entry {
     pub came_from: ::core::option::Option<OtherName>,
     #[prost(message, optional, tag = "9")]
     pub went_to: ::core::option::Option<OtherName>,
+    /// Living map only: as in PutSmall. A listing of an instant has one only with `locked_by`: the name was there only if that
+    /// transaction had exchanged it by then.
+    #[prost(bool, tag = "10")]
+    pub placeholder: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListReply {
@@ -1308,6 +1312,10 @@ pub struct PutSmall {
     /// Of a device: its number (`eggs_proto::Device`).
     #[prost(uint32, tag = "10")]
     pub device: u32,
+    /// An empty file that holds a free name until its writer has contents. The past never has it under this name. It is an ordinary
+    /// file below level 3, and if it replaces an ordinary file.
+    #[prost(bool, tag = "11")]
+    pub placeholder: bool,
 }
 /// Within one directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3946,6 +3954,15 @@ pub struct Mount {
     pub errors: u64,
     #[prost(string, tag = "10")]
     pub last_error: ::prost::alloc::string::String,
+    /// It cannot tell whether a program that closes a file was killed.
+    #[prost(bool, tag = "11")]
+    pub closers_unknown: bool,
+    /// Files whose writers were killed, and whose bytes can be undeleted: the paths of the last few, and the number of all. A list
+    /// of very many mounts may lack the paths.
+    #[prost(string, repeated, tag = "12")]
+    pub unfinished: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "13")]
+    pub unfinished_count: u64,
 }
 /// Answers registered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5926,6 +5943,9 @@ pub struct EdgeRow {
     /// An earlier version of the name was collected, though the directory is whole otherwise.
     #[prost(bool, tag = "5")]
     pub thinned: bool,
+    /// As in PutSmall. Its target is an empty file of this shard, and it is never `thinned`.
+    #[prost(bool, tag = "6")]
+    pub placeholder: bool,
 }
 /// X
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

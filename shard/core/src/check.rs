@@ -1,4 +1,4 @@
-//! fsck of a shard: the invariants SH-1 to SH-10, SH-19, SH-20 and SH-22, row by row.
+//! fsck of a shard: the invariants SH-1 to SH-10, SH-19, SH-20, SH-22 and SH-23, row by row.
 //!
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
@@ -268,6 +268,15 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
         }
+        if row.placeholder && row.transaction == 0 {
+            let file = self.look::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
+            if row.thinned || file.is_none_or(|file| file.size > 0) {
+                self.find(
+                    23,
+                    format_args!("{what} is a placeholder, but thinned or without an empty file here"),
+                );
+            }
+        }
         let (transaction, name) = (row.transaction, Bytes::copy_from_slice(name));
         let lock = pb::HeldLock { transaction, directory: directory.0, name, died_at: 0 };
         self.lock(lock, &[Step::LockEdge], &what)
@@ -298,7 +307,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             died_at: died_at.0,
         };
         self.lock(lock, &[Step::LockDeadEdge], &what)?;
-        if row.created_at >= died_at.0 {
+        if row.created_at > died_at.0 {
             self.find(5, format_args!("{what}, was created at {}", row.created_at));
         }
         // What had the name next must not have come before this one went.

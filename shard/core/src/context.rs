@@ -1,7 +1,7 @@
 //! What an operation has in hand while it is applied.
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::LEVEL_PAST;
+use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{
     BlockId, InodeId, InodeType, Message, ServiceError, ShardError, ShardId, Time, TransactionId, names, pb,
 };
@@ -45,6 +45,8 @@ pub(crate) fn done() -> Answer {
 pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub shard: ShardId,
     pub time: Time,
+    /// The instant of the command's first operation.
+    began: Time,
     pub tx: &'c mut Tx<'t, T>,
     /// The M row, read once per command and written back once.
     meta: pb::ShardMetaRow,
@@ -61,7 +63,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t, T>) -> Result<Self, TableError> {
         let meta = read_meta(&*tx)?;
         level::known(meta.level)?;
-        Ok(Context { shard, time, tx, meta, meta_has_changed: false, has_buried: false })
+        Ok(Context { shard, time, began: time, tx, meta, meta_has_changed: false, has_buried: false })
     }
 
     pub fn meta(&self) -> &pb::ShardMetaRow {
@@ -84,6 +86,11 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     /// Whether the group remembers what names, attributes and directories were.
     pub fn has_past(&self) -> bool {
         self.meta.level >= LEVEL_PAST
+    }
+
+    /// Whether the past can do without an edge that dies now: this very command has published its file, so no reader has seen it.
+    pub fn is_unseen(&self, edge: &pb::EdgeRow) -> bool {
+        self.meta.level >= LEVEL_PLACEHOLDERS && edge.created_at >= self.began.0 && edge.came_from.is_none()
     }
 
     /// For rows that say when they changed last.

@@ -1,10 +1,13 @@
 //! Living and dead edges: with [`crate::dead_edges`] and [`crate::removal`] the only code that changes the L and X tables.
+//!
+//! A placeholder is a living edge that the past never has (SH-23): no instant shows it, and it leaves no dead edge.
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Context, Stop, check_name};
+use crate::ops::purge_file;
 use crate::schema::{self, Key};
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
@@ -61,31 +64,33 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         old: Option<&pb::EdgeRow>,
         came_from: Option<pb::OtherName>,
     ) -> Result<pb::write_result::Result, TableError> {
-        if let Some(old) = old {
-            self.bury(directory, name, old, true, self.time, None)?;
-        }
-        self.give(directory, name, target, self.time, came_from)?;
-        Ok(pb::write_result::Result::Link(pb::LinkReply {
-            inode: target.0,
-            replaced: old.map_or(0, |old| old.target),
-            created_at: self.time.0,
-        }))
+        let new = pb::EdgeRow { target: target.0, came_from, ..Default::default() };
+        self.link_as(directory, name, new, old)
     }
 
-    /// The name leads to `target` as of an instant.
-    fn give(
+    /// As [`Context::link`], with the row of the new edge, which gets the present instant.
+    pub fn link_as(
         &mut self,
         directory: InodeId,
         name: &[u8],
-        target: InodeId,
-        created_at: Time,
-        came_from: Option<pb::OtherName>,
-    ) -> Result<(), TableError> {
-        if came_from.is_some() {
-            self.renamed(target)?;
+        new: pb::EdgeRow,
+        old: Option<&pb::EdgeRow>,
+    ) -> Result<pb::write_result::Result, TableError> {
+        if let Some(old) = old {
+            self.bury(directory, name, old, true, self.time, None)?;
         }
-        let row = pb::EdgeRow { target: target.0, created_at: created_at.0, came_from, ..Default::default() };
-        self.put(schema::living_key(directory, name), &row)
+        let (inode, created_at) = (new.target, self.time.0);
+        self.give(directory, name, &pb::EdgeRow { created_at, ..new })?;
+        let replaced = old.map_or(0, |old| old.target);
+        Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
+    }
+
+    /// Writes a new living edge.
+    fn give(&mut self, directory: InodeId, name: &[u8], row: &pb::EdgeRow) -> Result<(), TableError> {
+        if row.came_from.is_some() {
+            self.renamed(InodeId(row.target))?;
+        }
+        self.put(schema::living_key(directory, name), row)
     }
 
     /// An inode that is moved has changed. One of another shard does not learn of it.
@@ -124,7 +129,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         other: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
         self.bury(directory, name, old, false, at, other.clone())?;
-        self.give(directory, name, target, at, other)
+        let row = pb::EdgeRow { target: target.0, created_at: at.0, came_from: other, ..Default::default() };
+        self.give(directory, name, &row)
     }
 
     /// Records the death of `old`. The caller removes or overwrites the living edge.
@@ -137,6 +143,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         died_at: Time,
         went_to: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
+        if old.placeholder {
+            // No dead edge will own its file, so that goes now, unless it lives on under another name.
+            return if owned { purge_file::purge(self, InodeId(old.target)) } else { Ok(()) };
+        }
         let row = pb::DeadEdgeRow {
             target: old.target,
             created_at: old.created_at,
@@ -195,6 +205,8 @@ pub(crate) struct Seen {
     pub died_at: Time,
     /// Not 0: a move that may have taken it away by that instant.
     pub locked_by: u64,
+    /// It is a placeholder, and the instant is of the past: it counts only if the transaction that locks it has exchanged it.
+    pub is_hidden: bool,
 }
 
 /// The living or dead edge of a name that was visible at an instant (`at` 0: now).
@@ -216,6 +228,7 @@ pub(crate) fn resolve<T: Table + ?Sized>(
                 created_at: edge.created_at,
                 died_at: Time::ZERO,
                 locked_by: edge.transaction,
+                is_hidden: edge.placeholder && !at.is_unset(),
             })
         }));
     }
@@ -231,6 +244,7 @@ pub(crate) fn resolve<T: Table + ?Sized>(
         return Err(TableError("a key of the dead map is not one".to_owned()));
     };
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
-    let seen = Seen { target: InodeId(edge.target), created_at: edge.created_at, died_at, locked_by: 0 };
-    Ok(if edge.created_at <= at.0 { Found::Edge(seen) } else { missing(edge.thinned) })
+    let (target, created_at) = (InodeId(edge.target), edge.created_at);
+    let seen = Seen { target, created_at, died_at, locked_by: 0, is_hidden: false };
+    Ok(if created_at <= at.0 { Found::Edge(seen) } else { missing(edge.thinned) })
 }

@@ -2,13 +2,13 @@
 //!
 //! Hosts are upgraded one by one, and replicas that apply a command differently are no copies any more. So each group has a level
 //! in its M row, and only an entry of its log raises it ([`due`]), once the cluster has switched to that level
-//! ([`eggs_proto::level`]). Below [`LEVEL_PAST`] a command has the effects and the rows that it had in 0.1.0: the fields that it
-//! did not know are taken out first (`as_before`), and new effects ask `Context::has_past`.
+//! ([`eggs_proto::level`]). Below a level, a command has the effects and the rows that it had in the release before that level: the
+//! fields that came with it are taken out first (`as_at`), and new effects of old commands ask the `Context`.
 
 use std::mem::take;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
 
@@ -41,24 +41,31 @@ pub(crate) fn known(level: u32) -> Result<(), TableError> {
     )))
 }
 
-/// The operation as 0.1.0 knew it; `None`: it did not.
-pub(crate) fn as_before(mut op: Op) -> Option<Op> {
-    match take_news(&mut op) {
-        News::Parts(_) => Some(op),
-        News::All(_) => None,
-    }
+/// The operation as a group of `level` knows it; `None`: it does not.
+pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
+    let is_known = above(level).all(|take| matches!(take(&mut op), News::Parts(_)));
+    is_known.then_some(op)
 }
 
-/// What of an operation must not be ignored, though [`as_before`] would.
-pub(crate) fn missing(op: &Op) -> Option<&'static str> {
-    // Only leaders of groups below level 2 ask, so the copy costs little.
-    match take_news(&mut op.clone()) {
+/// What of an operation must not be ignored, though [`as_at`] would.
+pub(crate) fn missing(level: u32, op: &Op) -> Option<&'static str> {
+    // A group that has today's level makes no copy.
+    above(level).find_map(|take| match take(&mut op.clone()) {
         News::Parts(what) => what,
         News::All(what) => Some(what),
-    }
+    })
 }
 
-/// What 0.1.0 did not know of an operation.
+/// Takes out of an operation what came with one level.
+type Take = fn(&mut Op) -> News;
+
+/// The steps for the levels that a group of `level` does not have yet.
+fn above(level: u32) -> impl Iterator<Item = Take> {
+    const STEPS: [(u32, Take); 2] = [(LEVEL_PAST, take_level_2), (LEVEL_PLACEHOLDERS, take_level_3)];
+    STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
+}
+
+/// What came with a level of an operation.
 enum News {
     /// Some fields, if any. It has a name if it must not be ignored.
     Parts(Option<&'static str>),
@@ -66,8 +73,16 @@ enum News {
     All(&'static str),
 }
 
-/// Takes out of an operation the fields that 0.1.0 did not know.
-fn take_news(op: &mut Op) -> News {
+/// Takes out of an operation the fields that 0.2.0 did not know.
+fn take_level_3(op: &mut Op) -> News {
+    if let Op::PutSmall(op) = op {
+        op.placeholder = false;
+    }
+    News::Parts(None)
+}
+
+/// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
+fn take_level_2(op: &mut Op) -> News {
     News::Parts(match op {
         Op::StartEden(op) => take_xattrs(&mut op.more),
         Op::CreateDirectory(op) => take_xattrs(&mut op.more),

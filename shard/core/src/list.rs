@@ -151,7 +151,9 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
                 let edge: pb::EdgeRow = schema::decode(value)?;
                 name = key.slice_ref(living_name(&key)?);
                 thinned = edge.thinned;
-                entry = (edge.created_at <= at.0).then(|| living_entry(name.clone(), edge));
+                // The name of a locked placeholder may have been exchanged by then. The asker finds that out.
+                let is_hidden = edge.placeholder && edge.transaction == 0;
+                entry = (edge.created_at <= at.0 && !is_hidden).then(|| living_entry(name.clone(), edge));
             }
             if order.is_ge()
                 && let Some(first) = dead.next()?
@@ -279,8 +281,8 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
 }
 
 fn living_entry(name: Bytes, edge: pb::EdgeRow) -> pb::Entry {
-    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, thinned: _ } = edge;
-    pb::Entry { name, target, created_at, locked_by, came_from, ..Default::default() }
+    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, placeholder, thinned: _ } = edge;
+    pb::Entry { name, target, created_at, locked_by, came_from, placeholder, ..Default::default() }
 }
 
 fn living_name(key: &[u8]) -> Result<&[u8], TableError> {

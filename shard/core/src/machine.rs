@@ -81,8 +81,7 @@ fn apply_one<T: Table + ?Sized>(
 ) -> Result<pb::WriteResult, TableError> {
     let pb::ChosenOp { op, cookie, block_services, refused, proven_blocks, under_spread } = chosen;
     let choices = Choices { cookie, block_services, proven_blocks, under_spread };
-    let op = op.and_then(|op| op.op);
-    let op = if context.has_past() { op } else { op.and_then(level::as_before) };
+    let op = op.and_then(|op| level::as_at(context.meta().level, op.op?));
     match (refused, op) {
         (Some(error), _) => settle(context.time, Err(Stop::Refused(error))),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),

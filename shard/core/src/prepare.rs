@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PAST, MESSAGE_BYTES_MAX};
+use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::layout_name;
 use eggs_proto::{
@@ -56,8 +56,8 @@ pub fn prepare<T: Table + ?Sized>(
     if made > BATCH_OPS_MAX {
         return Err(ShardError::TooLarge.with(format_args!("{made} directories to make at once")));
     }
-    let has_past = read_meta(view).map_err(|error| ShardError::Internal.with(error))?.level >= LEVEL_PAST;
-    let mut preparation = Preparation { shard, view, now, entropy, cluster, has_past };
+    let level = read_meta(view).map_err(|error| ShardError::Internal.with(error))?.level;
+    let mut preparation = Preparation { shard, view, now, entropy, cluster, level };
     let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<_, TableError>>();
     match ops {
         Ok(ops) => Ok(pb::ShardCommand { ops }),
@@ -94,14 +94,14 @@ struct Preparation<'a, T: ?Sized> {
     now: Time,
     entropy: &'a mut dyn FnMut() -> u64,
     cluster: &'a Cluster,
-    /// Whether the group can do what level 2 does.
-    has_past: bool,
+    /// Of the group.
+    level: u32,
 }
 
 impl<T: Table + ?Sized> Preparation<'_, T> {
     fn choose(&mut self, mut op: pb::WriteOp) -> Result<pb::ChosenOp, TableError> {
         let mut chosen = pb::ChosenOp::default();
-        if let Some(missing) = op.op.as_ref().filter(|_| !self.has_past).and_then(level::missing) {
+        if let Some(missing) = op.op.as_ref().and_then(|op| level::missing(self.level, op)) {
             let what = format_args!("{missing} must wait until all hosts have the new version");
             chosen.refused = Some(ShardError::UnsupportedVersion.with(what));
             return Ok(chosen);

@@ -75,6 +75,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if !self.has_past() {
             return Ok(());
         }
+        // No instant had it. If it tells of older versions that were collected, the next version does so from now on.
+        if row.created_at == death.died_at.0 && (!row.thinned || self.thin(death)?) {
+            return Ok(());
+        }
         let is_version = removal.pins_read_at != 0 && death.died_at.0 > removal.kept_since;
         let ends_past = !is_version || !self.thin(death)?;
         self.note_missing(death, row.created_at, removal, ends_past)
@@ -91,7 +95,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(true);
         }
         let key = schema::living_key(death.directory, death.name);
-        let Some(next) = schema::get::<pb::EdgeRow, _>(&*self.tx, &key)? else { return Ok(false) };
+        // A placeholder is not a version: it would take the mark with it when it goes.
+        let next: Option<pb::EdgeRow> = schema::get(&*self.tx, &key)?;
+        let Some(next) = next.filter(|next| !next.placeholder) else { return Ok(false) };
         if !next.thinned {
             self.put(key, &pb::EdgeRow { thinned: true, ..next })?;
         }

@@ -140,10 +140,14 @@ fn next<T: Table + ?Sized>(
             if target.is_null() || target.kind().is_none() {
                 return Ok(Err(ShardError::Malformed.with(format_args!("exchanged with {target}"))));
             }
-            *seen = Seen { target, created_at: known.exchanged_at, died_at: Time::ZERO, locked_by: 0 };
+            let created_at = known.exchanged_at;
+            *seen = Seen { target, created_at, died_at: Time::ZERO, locked_by: 0, is_hidden: false };
         }
     }
-    let edge = edge.filter(|seen| seen.locked_by == 0 || !walk.moved.contains(&seen.locked_by));
+    let edge = edge.filter(|seen| match seen.locked_by {
+        0 => !seen.is_hidden,
+        transaction => !walk.moved.contains(&transaction),
+    });
     if let Some(edge) = edge {
         return Ok(Ok(edge));
     }

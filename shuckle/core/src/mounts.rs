@@ -18,9 +18,13 @@ pub const MOUNTS_MAX: usize = 4096;
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// What the numbers of a mount take in a message, at most.
 const NUMBERS_BYTES_MAX: usize = 128;
-// One answer has all mounts: a host's name and four texts of each.
+/// The most paths of unfinished files in one answer. Mounts beyond them are listed with the number of their files only.
+const PATHS_MAX: usize = 1024;
+// One answer has all mounts: a host's name and four texts of each, and the paths, each with three bytes before it.
 const _: () = assert!(
-    MOUNTS_MAX * (HOST_BYTES_MAX + 4 * MOUNT_TEXT_BYTES_MAX + NUMBERS_BYTES_MAX) <= MESSAGE_BYTES_MAX
+    MOUNTS_MAX * (HOST_BYTES_MAX + 4 * MOUNT_TEXT_BYTES_MAX + NUMBERS_BYTES_MAX)
+        + PATHS_MAX * (MOUNT_TEXT_BYTES_MAX + 3)
+        <= MESSAGE_BYTES_MAX
 );
 
 /// The last report of each mount, by host and mountpoint.
@@ -88,10 +92,12 @@ impl Mounts {
 
     fn list(&mut self, now: Time) -> pb::ListMountsReply {
         self.0.retain(|_, heard| heard.is_remembered(now));
-        let info = |heard: &Heard| pb::MountInfo {
-            mount: Some(heard.mount.clone()),
-            alive: heard.is_recent(now),
-            last_seen: heard.last_seen.0,
+        let mut room = PATHS_MAX;
+        let info = |heard: &Heard| {
+            let mut mount = heard.mount.clone();
+            mount.unfinished.truncate(room);
+            room -= mount.unfinished.len();
+            pb::MountInfo { mount: Some(mount), alive: heard.is_recent(now), last_seen: heard.last_seen.0 }
         };
         let mounts = self.0.values().filter(|heard| !heard.has_ended).map(info).collect();
         pb::ListMountsReply { mounts, now: now.0 }
@@ -113,6 +119,7 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use eggs_machine::MemoryTable;
+    use eggs_proto::limits::UNFINISHED_MAX;
     use pb::registry_reply::Result as Reply;
     use pb::registry_request::Op;
 
@@ -239,6 +246,20 @@ mod tests {
     }
 
     #[test]
+    fn a_list_has_all_mounts_and_a_bounded_number_of_paths() {
+        let mut mounts = Mounts::default();
+        for n in 0..PATHS_MAX {
+            let unfinished = vec!["/f".to_owned(); UNFINISHED_MAX];
+            mounts
+                .report(&pb::Mount { unfinished, ..mount("a", &format!("/{n}"), 1) }, false, Time(1))
+                .unwrap();
+        }
+        let listed = mounts.list(Time(1)).mounts;
+        assert_eq!(listed.len(), PATHS_MAX);
+        assert_eq!(listed.into_iter().flat_map(|info| info.mount.unwrap().unfinished).count(), PATHS_MAX);
+    }
+
+    #[test]
     fn reports_that_make_no_sense_are_refused() {
         let mut registry = Registry::new();
         let long = "x".repeat(MOUNT_TEXT_BYTES_MAX + 1);
@@ -251,6 +272,8 @@ mod tests {
             pb::Mount { mountpoint: long.clone(), ..good() },
             pb::Mount { source: "h:1:/\n".to_owned(), ..good() },
             pb::Mount { version: long.clone(), ..good() },
+            pb::Mount { unfinished: vec![long.clone()], ..good() },
+            pb::Mount { unfinished: vec!["/f".to_owned(); UNFINISHED_MAX + 1], ..good() },
             pb::Mount { last_error: long, ..good() },
         ] {
             let reply = registry.report(wrong.clone(), false);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use eggs_proto::limits::{
     CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX, MEMBERS_MAX, MOUNT_TEXT_BYTES_MAX, PATH_BYTES_MAX, SHARDS,
-    SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX,
+    SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX, UNFINISHED_MAX,
 };
 use eggs_proto::{GroupId, InodeId, RegistryError, ServiceError, flags, names, pb};
 
@@ -291,6 +291,12 @@ pub fn register_mount(op: &pb::RegisterMount) -> Result<&pb::Mount, pb::Error> {
         ("error of a mount", &mount.last_error),
     ] {
         text(what, said, MOUNT_TEXT_BYTES_MAX)?;
+    }
+    if mount.unfinished.len() > UNFINISHED_MAX {
+        return Err(malformed(format_args!("more than {UNFINISHED_MAX} paths of unfinished files")));
+    }
+    for path in &mount.unfinished {
+        text("path of an unfinished file", path, MOUNT_TEXT_BYTES_MAX)?;
     }
     Ok(mount)
 }

@@ -448,6 +448,10 @@ impl Sight<'_> {
                 self.facts.at(edge, *at).is_some_and(|inode| self.facts.is_gone(inode))
             }
             Claim::NotKept { directory, at } => past::is_not_kept(self.facts, *directory, *at),
+            // An instant that its client had not seen yet is that of a refused write, which meets placeholders too.
+            Claim::Saw { edge, expect, at: Some(at) } if *at > self.operation.seen => {
+                expect.holds(self.facts.then(edge, *at))
+            }
             // The past is not promised of all that was purged.
             Claim::Saw { edge, expect, at: Some(at) } if self.facts.may_be_missing(edge, *at) => {
                 expect.holds(self.facts.at(edge, *at)) || expect.holds(None)

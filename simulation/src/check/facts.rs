@@ -7,6 +7,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_shard_core::schema::Key;
 use prost::Message;
 
+use super::placeholders;
 use crate::history::{Claim, Edge, History, Outcome};
 use crate::nodes::shards::group_of;
 use crate::world::World;
@@ -27,12 +28,14 @@ pub(crate) struct Version {
     /// Whether the collector, people or both asked to remove it.
     pub by_collector: bool,
     pub by_people: bool,
+    /// The past never has it.
+    pub placeholder: bool,
 }
 
 impl Version {
-    fn new(target: InodeId, created_at: Time, died: Option<(Time, bool)>) -> Version {
-        let (purged, noted, by_collector, by_people) = (false, false, false, false);
-        Version { target, created_at, died, undeleted: false, purged, noted, by_collector, by_people }
+    pub fn new(target: InodeId, created_at: Time, died: Option<(Time, bool)>) -> Version {
+        let [undeleted, purged, noted, by_collector, by_people, placeholder] = [false; 6];
+        Version { target, created_at, died, undeleted, purged, noted, by_collector, by_people, placeholder }
     }
 
     /// The collector took it, for sure.
@@ -40,8 +43,13 @@ impl Version {
         self.by_collector && !self.by_people
     }
 
-    /// Whether the edge led to it at an instant.
+    /// Whether the past has it at an instant.
     pub fn was_there(&self, at: Time) -> bool {
+        !self.placeholder && self.had_name(at)
+    }
+
+    /// Whether the edge led to it when an instant was the present.
+    fn had_name(&self, at: Time) -> bool {
         self.created_at <= at && self.died.is_none_or(|(died_at, _)| at < died_at)
     }
 }
@@ -83,14 +91,16 @@ pub(crate) struct Facts {
 
 impl Facts {
     pub fn read(world: &World) -> Result<Facts, String> {
-        let mut facts = Facts::default();
+        let (mut facts, mut recorded) = (Facts::default(), Vec::new());
         for shard in world.shards() {
             let Some(host) = world.shard_host(shard) else { return Err(format!("shard {shard} is not led")) };
             for (key, value) in host.store.rows(group_of(shard)) {
+                recorded.extend(placeholders::recorded(&key, &value));
                 facts.row(shard, &key, value).map_err(|error| format!("shard {shard}: {error}"))?;
             }
         }
         facts.put_back_purged(&world.common.history.borrow())?;
+        placeholders::put_back(&mut facts, recorded)?;
         for versions in facts.versions.values_mut() {
             versions.sort_by_key(|version| version.created_at);
         }
@@ -245,7 +255,12 @@ impl Facts {
         !self.directories.contains_key(&inode) && !self.files.contains_key(&inode)
     }
 
-    /// What the edge led to at an instant.
+    /// What the edge led to when an instant was the present.
+    pub fn then(&self, edge: &Edge, at: Time) -> Option<InodeId> {
+        self.versions.get(edge)?.iter().find(|version| version.had_name(at)).map(|version| version.target)
+    }
+
+    /// What the past says that the edge led to at an instant.
     pub fn at(&self, edge: &Edge, at: Time) -> Option<InodeId> {
         self.versions.get(edge)?.iter().find(|version| version.was_there(at)).map(|version| version.target)
     }

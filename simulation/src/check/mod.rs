@@ -25,6 +25,7 @@ pub(crate) mod kept;
 pub(crate) mod linear;
 pub(crate) mod looks;
 pub(crate) mod past;
+pub(crate) mod placeholders;
 pub(crate) mod registers;
 pub(crate) mod repaired;
 pub(crate) mod replicas;

@@ -524,7 +524,7 @@ impl Calls {
         }
         let instant = (at != 0).then_some(Time(at));
         let target = match self.fate(entry.locked_by, instant, until).await? {
-            Some(Fate::There) => return Ok(Some(entry)),
+            Some(Fate::There) => return Ok((at == 0 || !entry.placeholder).then_some(entry)),
             Some(Fate::Gone) => return Ok(None),
             Some(Fate::Leads(known)) => known.target,
             None => {

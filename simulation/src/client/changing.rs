@@ -23,7 +23,9 @@ impl Workload {
     pub(super) fn small(&self, id: u32, edge: &Edge, replace: pb::Replace) -> Op {
         // Some are pipes, once all shards can make them.
         let is_pipe = id.is_multiple_of(8) && self.common.raised_at.get().is_some();
-        let size = if is_pipe { 0 } else { self.port().below(SMALL_BYTES_MAX + 1) };
+        // Others are placeholders, also before that: a shard below their level makes empty files.
+        let placeholder = !is_pipe && id.is_multiple_of(3);
+        let size = if is_pipe || placeholder { 0 } else { self.port().below(SMALL_BYTES_MAX + 1) };
         self.set_size(id, size);
         Op::PutSmall(pb::PutSmall {
             directory: edge.directory.0,
@@ -33,6 +35,7 @@ impl Workload {
             attributes: Some(Self::attributes(id)),
             replace: replace.into(),
             special_file: if is_pipe { SpecialFile::Fifo as u32 } else { 0 },
+            placeholder,
             ..pb::PutSmall::default()
         })
     }

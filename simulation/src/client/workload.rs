@@ -281,7 +281,10 @@ impl Workload {
             Claim::Died { edge, at, .. } if self.is_own(edge) => (edge, None, at),
             Claim::Saw { edge, expect, at } if self.is_own(edge) => {
                 let Some(Own::Known { target, since }) = own.get(edge) else { return };
-                if at.is_none_or(|at| at >= *since) && !expect.holds(*target) {
+                // It may be a placeholder, which the past does not have. The checkers know which.
+                let may_be_hidden =
+                    *expect == Expect::Absent && at.is_some() && outcome == Outcome::Acknowledged;
+                if at.is_none_or(|at| at >= *since) && !expect.holds(*target) && !may_be_hidden {
                     let model = target.map_or("nothing".to_owned(), |target| target.to_string());
                     drop(own);
                     self.fail(id, &format!("saw {expect:?} at {edge:?}, where {model} should be"));

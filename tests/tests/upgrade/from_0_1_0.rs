@@ -1,16 +1,17 @@
 //! The upgrade from 0.1.0, which changes the level of the cluster and the format of its data directories.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use eggs_client::CreateOptions;
+use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{Device, SpecialFile};
-use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, until_upgraded};
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, TOO_LONG, old_programs, runtime, until, until_upgraded};
 
-use super::{HOSTS, Upgrade, closed, install, with_release};
-
-/// Parts of a host whose data directory is closed to earlier versions.
-const REPLICATED: [&str; 3] = ["shuckle", "shard", "crossdir"];
+use super::{
+    HOSTS, Upgrade, an_earlier_version_is_refused, closed, formats, install, until_placeholders_work,
+    with_release,
+};
 
 fn start(folder: &Path, network: &Arc<Network>, old: &Path) -> Hosts {
     let (programs, network) = (Some(old.to_owned()), Some(Arc::clone(network)));
@@ -27,7 +28,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 2"; 9], "until here every host can go back");
         upgrade.install(2, None);
         upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
-        assert_eq!(formats(&upgrade.hosts), ["eggsfs 3"; 9]);
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 4"; 9]);
         upgrade.goes_on();
         upgrade.compare_replicas();
         upgrade.finish();
@@ -49,6 +50,23 @@ fn a_host_goes_back_under_load() {
 }
 
 #[test]
+fn hosts_of_0_2_0_and_of_today_get_the_level_that_all_know() {
+    let Some(between) = old_programs("0.2.0") else { return };
+    with_release("0.1.0", |network, old, folder| {
+        let (runtime, mut hosts) = (runtime(), start(folder, network, old));
+        install(&mut hosts, 0, None);
+        install(&mut hosts, 1, Some(&between));
+        install(&mut hosts, 2, None);
+        let level = || runtime.block_on(async { hosts.client().await.cluster_map().await.unwrap().level });
+        until("the level of 0.2.0", TOO_LONG, || (level() == LEVEL_PAST).then_some(()));
+        assert_eq!(formats(&hosts), ["eggsfs 3"; 9]);
+        install(&mut hosts, 1, None);
+        until_placeholders_work(&hosts, &runtime);
+        hosts.ctl().assert_clean();
+    });
+}
+
+#[test]
 fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
     with_release("0.1.0", |network, old, folder| {
         let runtime = runtime();
@@ -59,6 +77,7 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
         runtime.block_on(async { until_upgraded(&hosts.client().await).await });
 
         the_new_level_works(&ctl);
+        until_placeholders_work(&hosts, &runtime);
         old_ctl.run_with(["put", "-", "/new/from-old"], b"still").ok();
         assert_eq!(old_ctl.ok("cat /new/from-old").text(), "still");
         // To 0.1.0, a pipe is an empty file.
@@ -78,16 +97,6 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
     });
 }
 
-/// What the data directories say of their format.
-fn formats(hosts: &Hosts) -> Vec<String> {
-    let parts = (0..HOSTS).flat_map(|host| REPLICATED.map(|part| hosts.data(host, part)));
-    let first_line = |data: PathBuf| {
-        let format = std::fs::read_to_string(data.join("FORMAT")).expect("FORMAT");
-        format.lines().next().unwrap_or_default().to_owned()
-    };
-    parts.map(first_line).collect()
-}
-
 /// Uses what waits until all hosts are upgraded.
 fn the_new_level_works(ctl: &Ctl) {
     ctl.ok("mkdir /new");
@@ -101,16 +110,4 @@ fn the_new_level_works(ctl: &Ctl) {
     assert!(log.contains("moved to /new/b/g"), "{log}");
     assert_eq!(ctl.ok(&format!("cat --at {at} /new/a/f")).text(), "then");
     ctl.ok("policy set /new keep=30d");
-}
-
-/// The directories of an upgraded host are closed to 0.1.0, which says so and changes nothing.
-fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
-    hosts.stop_host(0);
-    hosts.install(0, Some(old));
-    for part in REPLICATED {
-        hosts.run(0, part, &[]).refused(&["has format 3", "newer build"]);
-    }
-    hosts.install(0, None);
-    hosts.launch_host(0);
-    hosts.wait_until_whole();
 }

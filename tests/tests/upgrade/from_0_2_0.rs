@@ -4,11 +4,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use eggs_client::Login;
+use eggs_client::{CreateOptions, Login};
 use eggs_daemon::VERSION;
-use eggs_tests::{Ctl, Hosts, HostsConfig, Network, write_private};
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, write_private};
 
-use super::{HOSTS, Upgrade, with_release};
+use super::{
+    HOSTS, Upgrade, an_earlier_version_is_refused, formats, placeholders_work, until_placeholders_work,
+    with_release,
+};
 
 /// Founds a closed cluster with the programs in `old` alone. Returns it, and the login of its admin.
 fn found(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, Login) {
@@ -42,11 +45,20 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         upgrade.install(0, None);
         let said = ctl.run(["doctor"]).code(1).text();
         assert!(said.contains("versions: 0.2.0 at ") && said.contains(&format!("; {VERSION} at ")), "{said}");
+        assert!(
+            said.contains("hosts that run an earlier version") && said.contains("empty version"),
+            "{said}"
+        );
         ctl.run_with(["put", "-", "/site/index"], b"now").ok();
         upgrade.install(1, None);
+        assert!(!placeholders_work(&upgrade.hosts, &upgrade.runtime));
         upgrade.compare_replicas();
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 3"; 9], "until here every host can go back");
         upgrade.install(2, None);
-        let hosts = upgrade.finish();
+        until_placeholders_work(&upgrade.hosts, &upgrade.runtime);
+        upgrade.goes_on();
+        let mut hosts = upgrade.finish();
+        an_earlier_version_is_refused(&mut hosts, old);
 
         for ctl in [ctl, old_ctl] {
             assert_eq!(ctl.ok("cat /site/index").text(), "now");
@@ -54,6 +66,30 @@ fn hosts_are_upgraded_one_by_one_under_load() {
             assert_eq!(ctl.ok("snapshot ls --json").json()[0]["at_ns"], at);
         }
         Ctl::new(hosts.shuckles().join(",")).refused("ls /", &["eggsctl login"]);
+    });
+}
+
+#[test]
+fn its_block_services_and_clients_work_after_the_switch() {
+    with_release("0.2.0", |network, old, folder| {
+        let (runtime, (mut hosts, _)) = (runtime(), found(folder, network, old));
+        for host in 0..HOSTS {
+            hosts.stop_host(host);
+            hosts.launch(host, "blockd");
+            hosts.install(host, None);
+            hosts.spawn_host(host);
+            hosts.wait_until_whole();
+        }
+        until_placeholders_work(&hosts, &runtime);
+        let (old_ctl, contents) = (hosts.ctl().with_programs(old), "0.2.0".repeat(100_000));
+        runtime.block_on(async {
+            let root = hosts.client().await.directory("/").await.unwrap();
+            root.put_placeholder("f", &CreateOptions::default()).await.unwrap();
+        });
+        assert_eq!(old_ctl.ok("cat /f").text(), "");
+        old_ctl.run_with(["put", "-", "/f"], contents.as_bytes()).ok();
+        assert_eq!(hosts.ctl().ok("cat /f").text(), contents);
+        old_ctl.assert_clean();
     });
 }
 

@@ -323,7 +323,8 @@ impl CopyTree {
         } else {
             let _room = self.budget.room(size).await?;
             self.progress.expect_bytes(size);
-            let file = self.view.open_inode(entry.target).await.map_err(|error| failure(&from, error))?;
+            let opened = tree::open_listed(&self.view, &from.to_bytes(), entry.target).await;
+            let Some(file) = opened.map_err(|error| failure(&from, error))? else { return Ok(()) };
             self.put(into, &entry.name, &file, options, &from, &to).await?;
         }
         self.progress.copied(if entry.target.is_symlink() { 0 } else { size });

@@ -257,8 +257,13 @@ impl GetTree {
         }
         let size = entry.metadata.as_ref().map_or(0, |found| found.size);
         let _room = self.budget.room(size).await?;
-        let file = self.view.open_inode(entry.target).await.map_err(|error| failure(&path, error))?;
-        self.fetch(&path, file, local).await
+        self.fetch_listed(&path, entry.target, local).await
+    }
+
+    async fn fetch_listed(&self, path: &ClusterPath, file: InodeId, local: PathBuf) -> Outcome {
+        let opened = tree::open_listed(&self.view, path.as_bytes(), file).await;
+        let Some(file) = opened.map_err(|error| failure(path, error))? else { return Ok(()) };
+        self.fetch(path, file, local).await
     }
 
     /// Returns false, and says why, if it is a device that this user may not make.
@@ -299,8 +304,9 @@ impl GetTree {
                 Ok(ReadFile { file, contents: None }) => {
                     operands.note(self.fetch(&path, file, local).await)?;
                 }
-                // It was removed since it was listed.
-                Err(error) if error.is_not_found() && self.view.time().is_unset() => {}
+                Err(error) if error.is_not_found() && self.view.time().is_unset() => {
+                    operands.note(self.fetch_listed(&path, entry.target, local).await)?;
+                }
                 Err(error) => {
                     let failure = contents_failure(self.view.client(), entry.target, &path, error).await;
                     operands.note(Err(failure))?;

@@ -1,4 +1,5 @@
-//! Conditional publication, for writers that continue if the condition does not hold, and publication under a name that is deleted at once.
+//! Conditional publication, for writers that continue if the condition does not hold, placeholders that hold a name until then, and
+//! publication under a name that is deleted at once.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use futures_util::future::BoxFuture;
 use super::{FileWriter, published, put_small};
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, done};
-use crate::types::{Death, Published, Replace};
+use crate::types::{CreateOptions, Death, Published, Replace};
 use crate::{Client, Directory};
 
 /// How long a fresh cluster map is waited for.
@@ -52,7 +53,7 @@ impl FileWriter {
     }
 
     /// Makes everything durable under a name that is deleted in the same instant. No reader sees it there, but it can be read by
-    /// its inode, undeleted and purged.
+    /// its inode, undeleted and purged. Once no host runs 0.2.0 or earlier, that purge leaves the past of the directory whole.
     ///
     /// # Errors
     /// `Exists`: the name is taken. You can call this again unless [`FileWriter::has_failed`].
@@ -120,6 +121,25 @@ impl FileWriter {
 }
 
 impl Directory {
+    /// Makes an empty file that holds a name until [`FileWriter::publish`] replaces it. In the present it is an ordinary file. The past
+    /// and snapshots never have it, and when it is replaced or deleted nothing is left of it, not even its inode. If it is moved, it is
+    /// an ordinary file from then on.
+    ///
+    /// It is an ordinary file from the start if it replaces one, or while a host runs 0.2.0 or earlier.
+    pub async fn put_placeholder(
+        &self,
+        name: impl AsRef<[u8]>,
+        options: &CreateOptions,
+    ) -> Result<Published> {
+        let what = self.what(name.as_ref());
+        let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
+        let mut op = put_small(self.inode, name, Bytes::new(), options, None);
+        if let write_op::Op::PutSmall(put) = &mut op {
+            put.placeholder = true;
+        }
+        published(self.client.write_one(self.inode, op).await?, 0, crc32fast::hash(&[]), &what)
+    }
+
     /// As [`Directory::unlink`], if the name leads to `expected`.
     ///
     /// # Errors

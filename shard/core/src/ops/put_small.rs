@@ -1,4 +1,4 @@
-//! PutSmall: creates, fills and links a small file or a symlink in one step, or makes a pipe, socket or device.
+//! PutSmall: creates, fills and links a small file or a symlink in one step, or makes a pipe, socket, device or placeholder.
 
 use eggs_machine::Table;
 use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
@@ -31,12 +31,18 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     if !op.bytes.is_empty() {
         context.put_new(schema::span_key(file, row.size - 1), &span::inline(op.bytes, crc));
     }
-    let reply = context.link(directory, &op.name, file, old.as_ref(), None)?;
+    // A name that goes from one file to the next must not be missing from the past in between.
+    let placeholder = op.placeholder && old.as_ref().is_none_or(|old| old.placeholder);
+    let edge = pb::EdgeRow { target: file.0, placeholder, ..Default::default() };
+    let reply = context.link_as(directory, &op.name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &row, old.as_ref())?;
     Ok(reply)
 }
 
 fn check_contents(op: &pb::PutSmall) -> Result<InodeType, pb::Error> {
+    if op.placeholder && (op.special_file != 0 || !op.bytes.is_empty()) {
+        return Err(ShardError::Malformed.with("a placeholder that is not an empty file"));
+    }
     if op.special_file != 0 {
         let is_known = SpecialFile::from_number(op.special_file).is_some();
         return match is_known && !op.symlink && op.bytes.is_empty() {

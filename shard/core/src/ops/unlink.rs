@@ -8,12 +8,16 @@ use crate::edges::quoted;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Unlink) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
-    let edge = context.free_edge(directory, &op.name, TransactionId(0))?;
+    let mut edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     if op.expected != 0 && op.expected != edge.target {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }
     if InodeId(edge.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
+    }
+    if context.is_unseen(&edge) {
+        // Its interval is empty, so no instant misses it when it is purged (SH-5).
+        edge.created_at = context.time.0;
     }
     context.unlink(directory, &op.name, &edge, true, context.time, None)?;
     context.touch(directory, row)?;

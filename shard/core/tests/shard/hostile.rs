@@ -153,6 +153,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
         (ids(), names(), names(), any::<bool>(), attributes(), 0i32..3, more(), special_files()).prop_map(
             |(directory, name, bytes, symlink, attributes, replace, more, special_file)| {
                 Op::PutSmall(pb::PutSmall {
+                    placeholder: bytes.is_empty(),
                     directory,
                     name,
                     bytes,

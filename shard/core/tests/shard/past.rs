@@ -5,6 +5,7 @@ mod levels;
 mod listings;
 mod names;
 mod numbers;
+mod placeholders;
 mod publication;
 
 use eggs_proto::pb;

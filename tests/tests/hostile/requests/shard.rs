@@ -117,6 +117,7 @@ impl Requests {
                 more: self.more(),
                 special_file: if self.rng.random_bool(0.9) { 0 } else { self.rng.random_range(0..16) },
                 device: self.u32(),
+                placeholder: self.rng.random_bool(0.1),
             }),
             6 => WriteOp::Rename(pb::Rename { directory, old_name: name, new_name: self.name(), replace }),
             7 => WriteOp::Unlink(pb::Unlink { directory, name, expected: self.u64() }),

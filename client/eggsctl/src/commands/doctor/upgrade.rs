@@ -1,42 +1,43 @@
-//! Finds hosts that keep the cluster below today's level: those that run 0.1.0. A host of 0.2.0 holds nothing back, and is named
-//! among the services of several versions.
+//! Finds hosts that keep the cluster below today's level: those that run 0.1.0, and those with a store of 0.2.0.
 
 use std::collections::BTreeSet;
 
 use eggs_proto::address::host;
-use eggs_proto::limits::{LEVEL, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::{ClusterMapReply, StoreInfo};
 
 use super::findings::{Finding, named, note, problem};
 use super::probe::Probed;
 
-const ADVICE: &str = "upgrade them first (docs/operating.md, \"Upgrade\"): until then the cluster does only what that version can, and \
-                      cannot be closed";
+/// Each level, and what the cluster lacks below it.
+const LEVELS: [(u32, &str); 2] = [
+    (LEVEL_PAST, "the cluster does only what that version can, and cannot be closed"),
+    (LEVEL_PLACEHOLDERS, "each file that is made through a mount leaves an empty version in the past"),
+];
 
-/// A problem if other services are upgraded already. Before an upgrade begins, it is a note.
+/// Names the hosts of the oldest version. A problem if other services are upgraded already. Before an upgrade begins, it is a note.
 pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
-    let earlier = earlier_hosts(map, probed);
-    if earlier.is_empty() {
-        return None;
-    }
-    let has_begun = map.stores.iter().any(|store| store.alive && !is_earlier(map, probed, store));
+    let mut levels = LEVELS.into_iter().map(|(level, lack)| (level, lack, earlier_hosts(map, probed, level)));
+    let (level, lack, earlier) = levels.find(|(.., earlier)| !earlier.is_empty())?;
+    let has_begun = map.stores.iter().any(|store| store.alive && !is_earlier(map, probed, store, level));
     let what = format!("hosts that run an earlier version: {}", named(earlier.iter().map(String::as_str)));
-    Some(if has_begun { problem("versions", what, ADVICE) } else { note("versions", what, ADVICE) })
+    let advice = format!("upgrade them first (docs/operating.md, \"Upgrade\"): until then {lack}");
+    Some(if has_begun { problem("versions", what, advice) } else { note("versions", what, advice) })
 }
 
-/// Whether all hosts are upgraded. Until then, the registry refuses to close the cluster.
+/// Whether all hosts have left 0.1.0. Until then, the registry refuses to close the cluster.
 pub fn is_finished(map: &ClusterMapReply, probed: &Probed) -> bool {
-    map.level >= LEVEL_PAST && earlier_hosts(map, probed).is_empty()
+    map.level >= LEVEL_PAST && earlier_hosts(map, probed, LEVEL_PAST).is_empty()
 }
 
 /// Stores report their level, but a registry of 0.1.0 does not pass it on. Then their answers show it.
-fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo) -> bool {
+fn is_earlier(map: &ClusterMapReply, probed: &Probed, store: &StoreInfo, level: u32) -> bool {
     let has_level = map.access.is_some() && store.last_seen != 0;
-    has_level && store.level < LEVEL || probed.earlier.contains(&store.address)
+    has_level && store.level < level || probed.earlier.contains(&store.address)
 }
 
-fn earlier_hosts(map: &ClusterMapReply, probed: &Probed) -> BTreeSet<String> {
-    let stores = map.stores.iter().filter(|store| store.alive && is_earlier(map, probed, store));
+fn earlier_hosts(map: &ClusterMapReply, probed: &Probed, level: u32) -> BTreeSet<String> {
+    let stores = map.stores.iter().filter(|store| store.alive && is_earlier(map, probed, store, level));
     let stores = stores.map(|store| store.host.clone());
     // The map has no level of block services.
     let disks = map.block_services.iter().filter(|disk| probed.earlier.contains(&disk.address));
@@ -55,6 +56,7 @@ fn host_at(map: &ClusterMapReply, address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use eggs_proto::limits::LEVEL;
     use eggs_proto::pb::{Access, BlockServiceInfo};
 
     use super::*;
@@ -97,6 +99,17 @@ mod tests {
         (map.level, map.stores[0].level) = (0, 0);
         let found = find(&map, &probed(&[])).unwrap();
         assert!(found.what.ends_with(": a") && !found.is_note, "{}", found.what);
+    }
+
+    #[test]
+    fn hosts_of_0_2_0_are_named_and_do_not_keep_the_cluster_open() {
+        let mut map = upgraded();
+        (map.level, map.stores[0].level) = (LEVEL_PAST, LEVEL_PAST);
+        let found = find(&map, &probed(&[])).unwrap();
+        assert!(found.what.ends_with(": a") && !found.is_note, "{}", found.what);
+        assert!(is_finished(&map, &probed(&[])));
+        map.stores[1].level = LEVEL_PAST;
+        assert!(find(&map, &probed(&[])).unwrap().is_note, "no host is upgraded");
     }
 
     #[test]

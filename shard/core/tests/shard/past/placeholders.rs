@@ -1,0 +1,194 @@
+//! SH-23: a placeholder is an empty file in the present, and nothing in the past.
+
+use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::{InodeId, InodeType, ShardError, ShardId};
+use eggs_shard_core::level;
+
+use super::*;
+
+fn at_level(level: u32) -> Shard {
+    let mut shard = Shard::default();
+    let raise = level::due(&shard.table, &switched_to(level)).unwrap().unwrap();
+    shard.apply(&raise);
+    shard
+}
+
+fn placeholder(name: &str) -> Op {
+    put(name, |put| (put.bytes, put.placeholder) = ("".into(), true))
+}
+
+fn dead(shard: &Shard) -> Vec<pb::Entry> {
+    shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() })
+}
+
+fn list_at(shard: &Shard, at: u64) -> Vec<pb::Entry> {
+    shard.list(pb::List { directory: ROOT, at, goes_on: true, ..Default::default() })
+}
+
+fn walk_to_f(at: u64) -> pb::Walk {
+    pb::Walk { start: ROOT, components: vec!["f".into()], at, ..Default::default() }
+}
+
+/// What "f" leads to at an instant, by a look-up and by a listing.
+fn f_at(shard: &Shard, at: u64) -> Option<u64> {
+    let walked = shard.walk(&walk_to_f(at)).unwrap();
+    assert!(walked.stopped.iter().all(|error| code(error) == ShardError::NotFound), "{walked:?}");
+    let found = walked.stopped.is_none().then_some(walked.inode);
+    assert_eq!(list_at(shard, at).iter().find(|entry| entry.name == "f").map(|entry| entry.target), found);
+    found
+}
+
+#[test]
+fn what_takes_its_name_leaves_nothing_of_it() {
+    let elsewhere = InodeId::new(InodeType::File, ShardId(9), 1).0;
+    let moved_here = pb::LinkEdge {
+        transaction: 1,
+        directory: ROOT,
+        name: "f".into(),
+        target: elsewhere,
+        replace: pb::Replace::File.into(),
+        came_from: None,
+    };
+    let renamed_here = rename(ROOT, "g", "f", pb::Replace::File);
+    for op in [put("f", |_| {}), placeholder("f"), unlink(ROOT, "f"), renamed_here, Op::LinkEdge(moved_here)]
+    {
+        let mut shard = Shard::raised();
+        shard.put(ROOT, "g", b"1");
+        let made = link(shard.ok(placeholder("f")));
+        shard.ok(set(made.inode, 0o600));
+        let then = shard.now;
+        assert_eq!((f_at(&shard, 0), f_at(&shard, then)), (Some(made.inode), None));
+        assert_eq!(shard.refused(put_small(ROOT, "f", b"", pb::Replace::Refuse)), ShardError::Exists);
+        shard.verify();
+
+        shard.ok(op.clone());
+        assert_eq!((f_at(&shard, then), shard.stat(made.inode)), (None, None), "{op:?}");
+        assert!(dead(&shard).iter().all(|entry| entry.name == "g"), "{op:?}");
+        shard.verify();
+    }
+}
+
+#[test]
+fn its_successor_continues_it() {
+    let mut shard = Shard::raised();
+    let made = link(shard.ok(placeholder("f")));
+    let next = link(shard.ok(put("f", |put| put.expected = made.inode)));
+    let attributes = shard.stat(next.inode).unwrap();
+    assert_eq!(
+        (next.replaced, attributes.identity, attributes.born_at),
+        (made.inode, made.inode, made.created_at)
+    );
+    assert_eq!(f_at(&shard, shard.now), Some(next.inode));
+}
+
+#[test]
+fn under_another_name_it_is_an_ordinary_file() {
+    let (name, other_name) = ("p".into(), "f".into());
+    let exchange = Op::Exchange(pb::Exchange { directory: ROOT, name, other_name, ..Default::default() });
+    for op in [rename(ROOT, "p", "f", pb::Replace::File), exchange] {
+        let mut shard = Shard::raised();
+        shard.put(ROOT, "f", b"1");
+        let made = link(shard.ok(placeholder("p")));
+        shard.ok(op);
+        assert_eq!(f_at(&shard, shard.now), Some(made.inode));
+        assert!(list_at(&shard, made.created_at).iter().all(|entry| entry.name == "f"));
+        assert!(dead(&shard).iter().all(|entry| entry.name == "f"));
+        shard.verify();
+    }
+}
+
+#[test]
+fn while_it_is_locked_only_an_exchange_shows_its_name() {
+    let mut shard = Shard::raised();
+    let target = link(shard.ok(placeholder("f"))).inode;
+    shard.ok(Op::LockEdge(pb::LockEdge { transaction: 7, directory: ROOT, name: "f".into(), target }));
+    let (at, other) = (shard.now, InodeId::new(InodeType::File, ShardId(9), 1).0);
+    assert!(matches!(&list_at(&shard, at)[..], [entry] if entry.placeholder && entry.locked_by == 7));
+    assert_eq!(shard.walk(&walk_to_f(at)).unwrap().locked_by, 7);
+    assert!(shard.walk(&pb::Walk { not_moved: vec![7], ..walk_to_f(at) }).unwrap().stopped.is_some());
+    let exchanged = vec![pb::Exchanged { transaction: 7, target: other, exchanged_at: at }];
+    assert_eq!(shard.walk(&pb::Walk { exchanged, ..walk_to_f(at) }).unwrap().inode, other);
+
+    let (name, new_target) = ("f".into(), other);
+    let settle = pb::SettleEdge {
+        transaction: 7,
+        directory: ROOT,
+        name,
+        target,
+        new_target,
+        exchanged_at: at,
+        other: None,
+    };
+    shard.ok(Op::SettleEdge(settle));
+    assert_eq!((f_at(&shard, at - 1), f_at(&shard, at)), (None, Some(other)));
+    assert!(dead(&shard).is_empty() && shard.stat(target).is_some());
+    shard.verify();
+}
+
+/// GC-3
+#[test]
+fn a_version_that_is_collected_before_it_is_still_missed_after_it() {
+    let mut shard = Shard::raised();
+    let target = shard.put(ROOT, "f", b"1");
+    let then = shard.now;
+    let died_at = shard.one(unlink(ROOT, "f")).0.0;
+    shard.ok(placeholder("f"));
+    shard.now += 7200 * SECOND;
+    let removal = Some(pb::Removal { pins_read_at: shard.now, ..Default::default() });
+    let deaths = vec![pb::CollectedDeath { name: "f".into(), died_at, target }];
+    shard.ok(Op::Collect(pb::Collect { directory: ROOT, removal, deaths }));
+    shard.verify();
+    shard.ok(unlink(ROOT, "f"));
+    assert_eq!(code(&shard.walk(&walk_to_f(then)).unwrap().stopped.unwrap()), ShardError::Collected);
+}
+
+#[test]
+fn in_the_place_of_a_file_it_is_a_version() {
+    let mut shard = Shard::raised();
+    shard.put(ROOT, "f", b"1");
+    let made = link(shard.ok(placeholder("f")));
+    assert_eq!(f_at(&shard, shard.now), Some(made.inode));
+}
+
+#[test]
+fn it_has_no_contents() {
+    let mut shard = Shard::raised();
+    assert_eq!(shard.refused(put("f", |put| put.placeholder = true)), ShardError::Malformed);
+    let pipe = put("f", |put| (put.bytes, put.special_file, put.placeholder) = ("".into(), 1, true));
+    assert_eq!(shard.refused(pipe), ShardError::Malformed);
+}
+
+/// SH-5
+#[test]
+fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
+    for (level, is_one_command) in
+        [(LEVEL_PLACEHOLDERS, true), (LEVEL_PLACEHOLDERS, false), (LEVEL_PAST, true)]
+    {
+        let mut shard = at_level(level);
+        let (before, ops) = (shard.now, vec![put("f", |_| {}), unlink(ROOT, "f")]);
+        for ops in ops.chunks(if is_one_command { 2 } else { 1 }) {
+            shard.batch(ops.to_vec());
+        }
+        let is_unseen = level == LEVEL_PLACEHOLDERS && is_one_command;
+        assert_eq!(f_at(&shard, before + SECOND).is_none(), is_unseen);
+        shard.verify();
+        let pb::Entry { name, died_at, target, .. } = dead(&shard).remove(0);
+        shard.ok(Op::Purge(pb::Purge { directory: ROOT, name, died_at, target, ..Default::default() }));
+        let stopped = shard.walk(&walk_to_f(before)).unwrap().stopped.unwrap();
+        assert_eq!(code(&stopped), if is_unseen { ShardError::NotFound } else { ShardError::Collected });
+    }
+}
+
+/// SH-21
+#[test]
+fn below_its_level_the_flag_is_ignored() {
+    let (mut new, mut old) = (at_level(LEVEL_PAST), at_level(LEVEL_PAST));
+    for bytes in ["", "1"] {
+        new.ok(put("f", |put| (put.bytes, put.placeholder) = (bytes.into(), true)));
+        old.ok(put("f", |put| put.bytes = bytes.into()));
+        assert_eq!(new.rows(), old.rows());
+    }
+    new.raise();
+    new.ok(placeholder("g"));
+    assert_eq!(list_at(&new, new.now).len(), 1);
+}
