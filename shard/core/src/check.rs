@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError, group};
-use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, PAST_ATTRIBUTES_MAX};
+use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, LEVEL_PLACEHOLDERS, PAST_ATTRIBUTES_MAX};
 use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId, names, pb};
 
 use crate::context::{next_inode, read_meta};
@@ -307,7 +307,8 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             died_at: died_at.0,
         };
         self.lock(lock, &[Step::LockDeadEdge], &what)?;
-        if row.created_at > died_at.0 {
+        let may_be_empty = self.meta.level >= LEVEL_PLACEHOLDERS;
+        if row.created_at > died_at.0 || row.created_at == died_at.0 && !may_be_empty {
             self.find(5, format_args!("{what}, was created at {}", row.created_at));
         }
         // What had the name next must not have come before this one went.

@@ -1,6 +1,7 @@
 //! Golden bytes of stored rows: what a table holds must stay readable by every later version.
 
 use crate::support::*;
+use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
 
@@ -43,7 +44,7 @@ fn sample() -> Shard {
 
 /// What is kept of the past, in a group that has the level for it.
 fn sample_of_the_past() -> Shard {
-    let mut shard = Shard::raised();
+    let mut shard = Shard::at_level(LEVEL_PAST);
     let directory = shard.mkdir(3, ROOT, "d");
     let more = || pb::MoreAttributes {
         atime: Some(1),
@@ -113,6 +114,12 @@ fn rows_of_the_collector() {
     assert_eq!(hex(&prost::Message::encode_to_vec(&living)), "2801");
     let dead = pb::DeadEdgeRow { thinned: true, ..Default::default() };
     assert_eq!(hex(&prost::Message::encode_to_vec(&dead)), "3001");
+}
+
+#[test]
+fn the_row_of_a_placeholder() {
+    let living = pb::EdgeRow { placeholder: true, ..Default::default() };
+    assert_eq!(hex(&prost::Message::encode_to_vec(&living)), "3001");
 }
 
 const GOLDEN: &str = include_str!("golden.txt");

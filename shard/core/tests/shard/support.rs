@@ -79,14 +79,22 @@ impl Shard {
 
     /// One whose group has the level of this program.
     pub fn raised() -> Shard {
+        Shard::at_level(LEVEL)
+    }
+
+    pub fn at_level(level: u32) -> Shard {
         let mut shard = Shard::default();
-        shard.raise();
+        shard.raise_to(level);
         shard
     }
 
     /// As the leader does when the cluster has switched to the level.
     pub fn raise(&mut self) {
-        let command = level::due(&self.table, &switched_to(LEVEL)).unwrap().expect("a level to raise to");
+        self.raise_to(LEVEL);
+    }
+
+    fn raise_to(&mut self, level: u32) {
+        let command = level::due(&self.table, &switched_to(level)).unwrap().expect("a level to raise to");
         answer(&self.apply(&command)[0]).unwrap();
     }
 

@@ -1,17 +1,11 @@
 //! SH-23: a placeholder is an empty file in the present, and nothing in the past.
 
+use eggs_machine::Batch;
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, InodeType, ShardError, ShardId};
-use eggs_shard_core::level;
+use eggs_shard_core::schema;
 
 use super::*;
-
-fn at_level(level: u32) -> Shard {
-    let mut shard = Shard::default();
-    let raise = level::due(&shard.table, &switched_to(level)).unwrap().unwrap();
-    shard.apply(&raise);
-    shard
-}
 
 fn placeholder(name: &str) -> Op {
     put(name, |put| (put.bytes, put.placeholder) = ("".into(), true))
@@ -151,6 +145,15 @@ fn in_the_place_of_a_file_it_is_a_version() {
 }
 
 #[test]
+fn fsck_finds_one_with_contents() {
+    let mut shard = Shard::raised();
+    let row = pb::EdgeRow { target: shard.put(ROOT, "f", b"1"), placeholder: true, ..Default::default() };
+    let (key, row) = (schema::living_key(InodeId::ROOT, b"f"), prost::Message::encode_to_vec(&row));
+    shard.table.apply(Batch { changes: vec![(key.into(), Some(row.into()))] });
+    assert!(matches!(&shard.findings()[..], [finding] if finding.starts_with("SH-23")));
+}
+
+#[test]
 fn it_has_no_contents() {
     let mut shard = Shard::raised();
     assert_eq!(shard.refused(put("f", |put| put.placeholder = true)), ShardError::Malformed);
@@ -164,7 +167,7 @@ fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
     for (level, is_one_command) in
         [(LEVEL_PLACEHOLDERS, true), (LEVEL_PLACEHOLDERS, false), (LEVEL_PAST, true)]
     {
-        let mut shard = at_level(level);
+        let mut shard = Shard::at_level(level);
         let (before, ops) = (shard.now, vec![put("f", |_| {}), unlink(ROOT, "f")]);
         for ops in ops.chunks(if is_one_command { 2 } else { 1 }) {
             shard.batch(ops.to_vec());
@@ -182,7 +185,7 @@ fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
 /// SH-21
 #[test]
 fn below_its_level_the_flag_is_ignored() {
-    let (mut new, mut old) = (at_level(LEVEL_PAST), at_level(LEVEL_PAST));
+    let (mut new, mut old) = (Shard::at_level(LEVEL_PAST), Shard::at_level(LEVEL_PAST));
     for bytes in ["", "1"] {
         new.ok(put("f", |put| (put.bytes, put.placeholder) = (bytes.into(), true)));
         old.ok(put("f", |put| put.bytes = bytes.into()));
