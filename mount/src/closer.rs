@@ -7,17 +7,17 @@
 //!
 //! The task that asks reads `statm` itself, which answers most closes. Everything else is read on threads of its own, and no close waits for
 //! them longer than a second. If nothing is found out, the answer is [`Closer::Unknown`]. If that is because /proc hides the process, the
-//! mount says so ([`Closers::are_hidden`]).
+//! mount's warnings say so.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
+use eggs_client::MountWarnings;
 use eggs_mount_core::file::handles::{Closer, Look};
 use rustix::process::{Pid, test_kill_process};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 const PROC: &str = "/proc";
@@ -58,19 +58,7 @@ pub(crate) struct Closers {
     threads: Arc<Semaphore>,
     /// /proc numbers processes as the kernel does in its requests. It does not if it was mounted for another pid namespace.
     is_proc_ours: bool,
-    are_hidden: AtomicBool,
-}
-
-impl Default for Closers {
-    fn default() -> Closers {
-        let own = fs::read_link(Path::new(PROC).join("self"));
-        Closers {
-            idle: Arc::default(),
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
-            is_proc_ours: own.is_ok_and(|own| own == Path::new(&std::process::id().to_string())),
-            are_hidden: AtomicBool::new(false),
-        }
-    }
+    warnings: watch::Sender<MountWarnings>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,6 +66,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Closers {
+    pub fn new(warnings: watch::Sender<MountWarnings>) -> Closers {
+        let own = fs::read_link(Path::new(PROC).join("self"));
+        let is_proc_ours = own.is_ok_and(|own| own == Path::new(&std::process::id().to_string()));
+        Closers {
+            idle: Arc::default(),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            is_proc_ours,
+            warnings,
+        }
+    }
+
     pub async fn look(&self, question: Question) -> Closer {
         if question.look == Look::Process && self.lives(question.thread) {
             return Closer::DONE;
@@ -88,16 +87,13 @@ impl Closers {
         };
         if let Some(Err(error)) = &seen
             && !has_ended(question.thread)
-            && !self.are_hidden.swap(true, Ordering::Relaxed)
+            && self
+                .warnings
+                .send_if_modified(|warnings| !std::mem::replace(&mut warnings.closers_unknown, true))
         {
-            tracing::warn!(%error, "/proc does not tell who closes files, so killed writers may replace older contents");
+            tracing::warn!(%error, "this mount cannot tell who closes files, so killed writers may replace older contents");
         }
         seen.and_then(Result::ok).unwrap_or(Closer::Unknown)
-    }
-
-    /// Whether /proc has hidden a process that closed a file.
-    pub fn are_hidden(&self) -> bool {
-        self.are_hidden.load(Ordering::Relaxed)
     }
 
     /// Whether the thread that closes is seen, and its process is neither exiting nor in `exec`.
@@ -315,14 +311,14 @@ mod tests {
 
     #[tokio::test]
     async fn threads_that_look_are_used_again() {
-        let closers = Closers::default();
+        let closers = Closers::new(watch::Sender::default());
         let question =
             Question { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };
         for _ in 0..50 {
             assert_eq!(closers.look(question).await, Closer::DONE);
             // That takes no thread.
             let living = Question { look: Look::Process, ..question };
-            assert_eq!(Closers::default().look(living).await, Closer::DONE);
+            assert_eq!(Closers::new(watch::Sender::default()).look(living).await, Closer::DONE);
         }
         assert_eq!(lock(&closers.idle).len(), 1);
     }

@@ -9,7 +9,7 @@ use eggs_client::{
 };
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::request::{Listed, New, Owner, Page, Place, Renaming, When};
-use eggs_mount_core::{Answer, Attributes, Call, Errno, Found, Question, View};
+use eggs_mount_core::{Answer, Attributes, Call, Errno, Found, Question, Request, View};
 use eggs_proto::{InodeId, Time};
 
 use crate::dead;
@@ -119,7 +119,14 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
-    async fn make(&self, place: &Place, what: &New, mode: u32, owner: Owner) -> Result<Made, Failure> {
+    /// `is_written`: a file is made by an open for writing, so a version will follow.
+    async fn make(
+        &self,
+        place: &Place,
+        what: &New,
+        (mode, owner): (u32, Owner),
+        is_written: bool,
+    ) -> Result<Made, Failure> {
         let directory = self.directory(place.directory)?;
         let attributes = Some(NewAttributes { mode, uid: owner.uid, gid: owner.gid, mtime: None });
         let options = CreateOptions { attributes, replace: Replace::Refuse, size_hint: None };
@@ -128,7 +135,10 @@ impl Cluster {
                 directory.make_directory(&place.name, attributes, MoreAttributes::default()).await?
             }
             New::File => {
-                let published = directory.put_bytes(&place.name, Bytes::new(), &options).await?;
+                let published = match is_written {
+                    true => directory.put_placeholder(&place.name, &options).await?,
+                    false => directory.put_bytes(&place.name, Bytes::new(), &options).await?,
+                };
                 Made { inode: published.inode, at: Some(published.created_at) }
             }
             New::Link(target) => directory.make_link(&place.name, target, &options).await?,
@@ -231,7 +241,8 @@ impl Mount {
                 return Ok(Answer::Page(cluster.nearby(*directory, after).await?));
             }
             Call::Make { place, what, mode, owner } => {
-                let Made { inode, at } = cluster.make(place, what, *mode, *owner).await?;
+                let is_written = matches!(request, Request::Create { how, .. } if how.changes());
+                let Made { inode, at } = cluster.make(place, what, (*mode, *owner), is_written).await?;
                 if *what == New::Directory {
                     self.writable.have_made(inode, place.directory);
                 }

@@ -32,6 +32,7 @@ pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) 
 pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: CancellationToken) {
     tokio::select! {
         () = at_intervals(&mount, &first) => {}
+        () = record_warnings(&mount) => {}
         () = unmounted.cancelled() => {}
     }
     if let Err(error) = mount.cluster.client.report_mount(first, true).await {
@@ -39,9 +40,25 @@ pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: 
     }
 }
 
+/// Keeps the warnings where they can be read without the registry. Never returns.
+async fn record_warnings(mount: &Mount) {
+    let mut changes = mount.writable.warnings();
+    changes.mark_changed();
+    while let Some(record) = mount.record.get()
+        && changes.changed().await.is_ok()
+    {
+        let warnings = changes.borrow_and_update().clone();
+        if let Err(error) = record.warn(&warnings) {
+            tracing::debug!(%error, "the warnings of the mount are not written");
+        }
+    }
+    std::future::pending().await
+}
+
 async fn at_intervals(mount: &Mount, first: &MountReport) {
-    let mut is_listed = true;
+    let (mut is_listed, mut changes) = (true, mount.writable.warnings());
     loop {
+        let warnings = changes.borrow_and_update().clone();
         let (errors, last_error) = mount.trouble.so_far();
         let report = MountReport {
             waiting: mount.waiting.len() as u64,
@@ -49,11 +66,14 @@ async fn at_intervals(mount: &Mount, first: &MountReport) {
             last_error: mount_text(last_error.unwrap_or_default().as_bytes()),
             ..first.clone()
         };
-        let reported = mount.cluster.client.report_mount(report, false).await;
+        let reported = mount.cluster.client.report_mount_with(report, warnings, false).await;
         if let (true, Err(error)) = (is_listed, &reported) {
             tracing::info!(%error, "the registry does not list this mount");
         }
         is_listed = reported.is_ok();
-        tokio::time::sleep(MOUNT_HEARTBEAT).await;
+        tokio::select! {
+            () = tokio::time::sleep(MOUNT_HEARTBEAT) => {}
+            Ok(()) = changes.changed() => {}
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The keeper of a mount process: systemd, or [`supervise`](crate::supervise). It holds the connection with the kernel while one process
+//! The keeper of a mount process: systemd, or [`keep_running`](crate::keep_running). It holds the connection with the kernel while one process
 //! follows another, and it replaces a process that has stopped reporting.
 //!
 //! Both get the messages of sd_notify(3). They differ in how they hand the connection back: systemd as in sd_listen_fds(3), and the
@@ -42,8 +42,9 @@ pub(crate) fn hung_after(grace: Duration) -> Duration {
 /// The way from a mount process to its keeper. If it has none, nothing is sent.
 #[derive(Debug)]
 pub struct Keeper {
-    /// `None`: systemd's is found through the environment.
     supervisor: Option<UnixDatagram>,
+    /// Its socket is found through the environment.
+    is_systemd: bool,
     pub(crate) hung_after: Option<Duration>,
     /// What it has kept of the former process.
     pub(crate) kept: Vec<OwnedFd>,
@@ -67,17 +68,27 @@ impl Keeper {
             descriptor
         });
         let hung_after = from_systemd("WATCHDOG_USEC", "WATCHDOG_PID").filter(|micros| *micros > 0);
-        Keeper { supervisor: None, hung_after: hung_after.map(Duration::from_micros), kept: kept.collect() }
+        let hung_after = hung_after.map(Duration::from_micros);
+        Keeper { supervisor: None, is_systemd: true, hung_after, kept: kept.collect() }
     }
 
-    /// Of a process that [`supervise`](crate::supervise) has started with the same `grace`.
+    /// Of a process that [`keep_running`](crate::keep_running) has started with the same `grace`.
     pub fn supervisor(grace: Duration) -> Keeper {
         let greeted = io::stdin().as_fd().try_clone_to_owned().map(UnixDatagram::from).and_then(|socket| {
             let (_, kept) = receive(socket.as_fd())?;
-            Ok(Keeper { supervisor: Some(socket), hung_after: Some(hung_after(grace)), kept })
+            Ok(Keeper {
+                supervisor: Some(socket),
+                is_systemd: false,
+                hung_after: Some(hung_after(grace)),
+                kept,
+            })
         });
         // The supervisor of an earlier version has no socket.
-        greeted.unwrap_or(Keeper { supervisor: None, hung_after: None, kept: Vec::new() })
+        greeted.unwrap_or(Keeper::none())
+    }
+
+    pub(crate) fn none() -> Keeper {
+        Keeper { supervisor: None, is_systemd: false, hung_after: None, kept: Vec::new() }
     }
 
     pub(crate) fn is_supervisor(&self) -> bool {
@@ -88,7 +99,8 @@ impl Keeper {
     pub(crate) fn tell(&self, message: &str, descriptors: &[BorrowedFd<'_>]) {
         let sent = match &self.supervisor {
             Some(socket) => send(socket.as_fd(), message, descriptors),
-            None => tell_systemd(message, descriptors),
+            None if self.is_systemd => tell_systemd(message, descriptors),
+            None => Ok(()),
         };
         if let Err(error) = sent {
             tracing::debug!(%error, message, "the keeper of this process does not listen");

@@ -41,8 +41,14 @@ pub struct Options {
     pub grace: Duration,
     /// Not used if nothing can be changed through the mount.
     pub stage: Stage,
-    /// A killed writer leaves no part of a new file.
-    pub whole_files: bool,
     /// For `.eggs/at/TIME`.
     pub read_time: ReadTime,
+}
+
+/// Options that came after 0.2.0. Programs build [`Options`] field by field, so that cannot grow.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct MoreOptions {
+    /// A killed writer leaves no part of a new file.
+    pub whole_files: bool,
 }

@@ -4,7 +4,7 @@
 //! nothing, since it may have been removed; then the kernel is asked ([`is_dead`](crate::is_dead)).
 //!
 //! The file is named `PID-DEVICE`, since copies of a mount have its device number, but other paths. Beside it is a socket, at which
-//! `umount` asks a process that goes on for such copies.
+//! `umount` asks a process that goes on for such copies, and a file with the mount's warnings.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -13,6 +13,7 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use eggs_client::MountWarnings;
 use eggs_mount_point::Mounted;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
@@ -27,6 +28,8 @@ pub(crate) const STORING: &str = "storing";
 pub(crate) const STORED: &str = "stored";
 /// The extension of the socket.
 const SOCKET: &str = "socket";
+/// That of the warnings. Its lines: whether closers are unknown, the number of unfinished files, and their paths.
+const WARNINGS: &str = "warnings";
 
 /// The record of this process. It goes when it is dropped.
 #[derive(Debug)]
@@ -120,6 +123,14 @@ impl Record {
         }
     }
 
+    pub fn warn(&self, warnings: &MountWarnings) -> io::Result<()> {
+        let mut text = format!("{}\n{}\n", warnings.closers_unknown, warnings.unfinished_count);
+        text.extend(warnings.unfinished.iter().map(|path| path.replace(char::is_control, " ") + "\n"));
+        let new = self.path.with_extension("new");
+        std::fs::write(&new, text)?;
+        std::fs::rename(new, self.path.with_extension(WARNINGS))
+    }
+
     fn write(&self, waiting: usize, errors: u64, last_error: Option<&str>, end: &str) -> io::Result<()> {
         let (pid, version) = (std::process::id(), env!("CARGO_PKG_VERSION"));
         let [last_error, end] =
@@ -145,6 +156,7 @@ impl Drop for Record {
 
 fn remove(record: &Path) {
     let _ = std::fs::remove_file(record.with_extension(SOCKET));
+    let _ = std::fs::remove_file(record.with_extension(WARNINGS));
     let _ = std::fs::remove_file(record);
 }
 
@@ -169,8 +181,18 @@ impl Running {
     }
 
     /// The live process that has a mount.
-    pub fn of(mounted: &Mounted) -> Option<Running> {
-        Running::all().into_iter().find(|running| running.serves(mounted))
+    pub fn of(mountpoint: &Path) -> Option<Running> {
+        Running::all().into_iter().find(|running| running.mountpoint == mountpoint)
+    }
+
+    /// What people should know of the mount.
+    pub fn warnings(&self) -> MountWarnings {
+        let text = std::fs::read_to_string(self.path.with_extension(WARNINGS)).unwrap_or_default();
+        let (mut lines, mut warnings) = (text.lines(), MountWarnings::default());
+        warnings.closers_unknown = lines.next() == Some("true");
+        warnings.unfinished_count = lines.next().and_then(|count| count.parse().ok()).unwrap_or(0);
+        warnings.unfinished = lines.map(str::to_owned).collect();
+        warnings
     }
 
     /// Whether it has made this mount, or the one of which this is a copy.
@@ -261,8 +283,7 @@ mod tests {
             return;
         };
         record.note(3, 1, Some("stat of /a:\nno answer"), "");
-        let find = || Running::all().into_iter().find(|running| running.mountpoint == mountpoint);
-        let running = find().unwrap();
+        let running = Running::of(mountpoint).unwrap();
         assert_eq!((running.pid, running.waiting, running.errors), (std::process::id(), 3, 1));
         assert_eq!(running.last_error.as_deref(), Some("stat of /a: no answer"));
         assert_eq!(running.progress().unwrap(), Progress::Mounted);
@@ -271,7 +292,7 @@ mod tests {
         // Who waits for the end learns what was said last, although the record is gone.
         record.note(0, 1, None, "not stored: /a\n");
         drop(record);
-        assert!(find().is_none());
+        assert!(Running::of(mountpoint).is_none());
         assert_eq!(running.progress().unwrap(), Progress::Lost("not stored: /a ".to_owned()));
     }
 }

@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, found};
 use crate::heartbeat::{first_report, heartbeat};
 use crate::kernel::{Connection, Session};
 use crate::life::{is_left_behind, prepare_stage};
-use crate::options::Options;
+use crate::options::{MoreOptions, Options};
 use crate::record::{STORED, STORING};
 use crate::site::Site;
 use crate::staging::Staging;
@@ -57,22 +57,36 @@ pub enum ServeError {
     Lost(String),
 }
 
+/// As [`serve_at`], at a place that was [prepared](crate::prepare), and without a [`Keeper`](crate::Keeper).
+///
+/// # Errors
+/// See [`ServeError`].
+pub fn serve<'a>(
+    client: Client,
+    mountpoint: &'a Path,
+    options: &'a Options,
+    stop: &'a CancellationToken,
+    ready: &'a dyn Fn(),
+) -> LocalBoxFuture<'a, Result<(), ServeError>> {
+    serve_at(client, Site::without_keeper(mountpoint), (options, MoreOptions::default()), stop, ready)
+}
+
 /// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and all its copies are
 /// unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do so for another `options.grace`. `ready` is
 /// called once it is mounted.
 ///
 /// # Errors
 /// See [`ServeError`]. After `ready` was called, only the last two come.
-pub fn serve<'a>(
+pub fn serve_at<'a>(
     client: Client,
     site: Site,
-    options: &'a Options,
+    (options, more): (&'a Options, MoreOptions),
     stop: &'a CancellationToken,
     ready: &'a dyn Fn(),
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
         let (mountpoint, keeper) = (&site.mountpoint().to_owned(), Arc::clone(&site.keeper));
-        let mount = Arc::new(find(client, mountpoint, options).await?);
+        let mount = Arc::new(find(client, mountpoint, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
         let session = blocking(move || site.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
         let Some(session) = session else { return Ok(()) };
@@ -182,7 +196,12 @@ fn named(files: &[String]) -> String {
 }
 
 /// Finds what is to be mounted.
-async fn find(client: Client, mountpoint: &Path, options: &Options) -> Result<Mount, ServeError> {
+async fn find(
+    client: Client,
+    mountpoint: &Path,
+    options: &Options,
+    more: MoreOptions,
+) -> Result<Mount, ServeError> {
     let view = if options.at.is_unset() { View::Now } else { View::At(options.at) };
     let tree = client.at(options.at);
     let root = tree.directory(&options.path).await?.inode();
@@ -196,20 +215,25 @@ async fn find(client: Client, mountpoint: &Path, options: &Options) -> Result<Mo
     };
     let writing = match options.read_only || view != View::Now {
         true => None,
-        false => Some(begin_writing(&client, mountpoint, options).await.map_err(ServeError::Stage)?),
+        false => Some(begin_writing(&client, mountpoint, options, more).await.map_err(ServeError::Stage)?),
     };
     let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
     let names = Names::new(settings, root, Duration::ZERO);
     Ok(Mount::new(cluster, names, WritableFiles::new(writing), options.grace))
 }
 
-async fn begin_writing(client: &Client, mountpoint: &Path, options: &Options) -> io::Result<Arc<Writing>> {
+async fn begin_writing(
+    client: &Client,
+    mountpoint: &Path,
+    options: &Options,
+    more: MoreOptions,
+) -> io::Result<Arc<Writing>> {
     let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
     let limit = options.stage.limit;
     let staging = blocking(move || Staging::new(prepare_stage(&directory, &place)?, limit));
     let staging =
         tokio::time::timeout(options.grace, staging).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    let rules = Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: options.whole_files };
+    let rules = Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files };
     let options = WriteOptions { rules, grace: options.grace, logs_every: LOGS_EVERY };
     Ok(Writing::new(client.clone(), staging, options))
 }

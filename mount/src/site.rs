@@ -65,6 +65,15 @@ impl Site {
         Ok(site)
     }
 
+    pub(crate) fn without_keeper(mountpoint: &Path) -> Site {
+        Site {
+            mountpoint: mountpoint.to_owned(),
+            keeper: Arc::new(Keeper::none()),
+            former: None,
+            record: None,
+        }
+    }
+
     /// The full path.
     pub fn mountpoint(&self) -> &Path {
         &self.mountpoint

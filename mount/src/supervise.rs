@@ -33,13 +33,25 @@ const REFUSED_EVERY: Duration = Duration::from_millis(100);
 /// This program, even if its file was removed or replaced.
 const RUNNING: &str = "/proc/self/exe";
 
+/// As [`keep_running`], for a process that calls [`serve`](crate::serve), and does not report to its keeper.
+///
+/// # Errors
+/// The first process cannot be started.
+pub async fn supervise(
+    command: impl Fn() -> io::Result<std::process::Command>,
+    stop: &CancellationToken,
+    ready: impl FnOnce(&[u8]) -> io::Result<()>,
+) -> io::Result<ExitStatus> {
+    keep_running(|_| command(), PERIOD, stop, ready).await
+}
+
 /// Runs a mount process until it ends by itself or `stop` is cancelled, and begins another one whenever it ends otherwise, or does not
 /// answer for about the `grace` time. `command` gets the path of the program. `ready` gets what the first process says once it has
 /// mounted; then that closes its standard output.
 ///
 /// # Errors
 /// The first process cannot be started.
-pub async fn supervise(
+pub async fn keep_running(
     command: impl Fn(&Path) -> io::Result<std::process::Command>,
     grace: Duration,
     stop: &CancellationToken,
@@ -97,7 +109,10 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
             let kept: Vec<_> = self.connection.iter().flat_map(Connection::descriptors).collect();
             keeper::send(socket.as_fd(), KEEP, &kept)?;
             let (socket, mut command) = (keeper::listen(socket)?, (self.command)(program)?);
-            command.arg0(&self.program).stdin(OwnedFd::from(theirs)).stdout(stdout());
+            if program == Path::new(RUNNING) {
+                command.arg0(&self.program);
+            }
+            command.stdin(OwnedFd::from(theirs)).stdout(stdout());
             Ok(Process {
                 child: Command::from(command).spawn()?,
                 socket,
@@ -137,7 +152,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                 }
                 () = self.stop.cancelled(), if !process.is_stopping => {
                     process.is_stopping = true;
-                    if keeper::send(process.socket.as_fd(), STOPPING, &[]).is_err() {
+                    if !process.has_reported || keeper::send(process.socket.as_fd(), STOPPING, &[]).is_err() {
                         terminate(&process.child);
                     }
                 }
@@ -211,7 +226,7 @@ mod tests {
                 said = bytes.to_vec();
                 Ok(())
             };
-            let status = supervise(|_| shell(&script), PERIOD, &stop, ready).await.unwrap();
+            let status = supervise(|| shell(&script), &stop, ready).await.unwrap();
             assert!(status.code() == Some(code) && said == b"ready\n");
             assert_eq!(std::fs::read_to_string(&file).unwrap(), "x\nx\n");
             std::fs::remove_file(&file).unwrap();
@@ -229,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn a_process_that_does_not_mount_is_not_started_again() {
         let stop = CancellationToken::new();
-        let status = supervise(|_| shell("exit 3"), PERIOD, &stop, |_| Ok(())).await.unwrap();
+        let status = supervise(|| shell("exit 3"), &stop, |_| Ok(())).await.unwrap();
         assert_eq!(status.code(), Some(3));
     }
 }

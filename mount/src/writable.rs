@@ -6,17 +6,18 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use eggs_client::{AttributeChanges, Policies};
+use eggs_client::{AttributeChanges, MountWarnings, Policies};
 use eggs_mount_core::attributes::without_setid;
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{Opening, Place, Renaming, Writable};
 use eggs_mount_core::{Errno, Event, Found, HandleId, NodeId};
 use eggs_proto::{InodeId, Time};
+use tokio::sync::watch;
 
 use crate::errors::Failure;
 use crate::open_file::{Pause, SetAttributes, State, WritableFile};
 use crate::turn::Mount;
-use crate::writing::{Warnings, Writing};
+use crate::writing::Writing;
 
 /// The tasks of files that are open for writing.
 #[derive(Debug)]
@@ -64,8 +65,9 @@ impl WritableFiles {
         }
     }
 
-    pub fn warnings(&self) -> Warnings {
-        self.writing.as_ref().map(|writing| writing.warnings()).unwrap_or_default()
+    pub fn warnings(&self) -> watch::Receiver<MountWarnings> {
+        let none = || watch::Sender::default().subscribe();
+        self.writing.as_ref().map_or_else(none, |writing| writing.warnings.subscribe())
     }
 
     /// How often bytes have moved towards the cluster.

@@ -4,14 +4,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, ClientError, Directory, Policies, UserRole};
+use eggs_client::{Client, ClientError, Directory, MountWarnings, Policies, UserRole};
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
 use eggs_mount_core::request::Place;
+use eggs_proto::limits::UNFINISHED_MAX;
+use eggs_proto::names::mount_text;
 use eggs_proto::policy::Inherited;
 use eggs_proto::{InodeId, Time};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -56,17 +58,9 @@ pub(crate) struct Writing {
     pub tasks: TaskTracker,
     /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no program hears of them any more.
     lost: Mutex<Option<Vec<Place>>>,
-    /// The last of the paths under which unpublished changes can be undeleted, and how many there were.
-    unfinished: Mutex<(Vec<String>, u64)>,
+    /// What `eggsctl mounts` shows.
+    pub warnings: watch::Sender<MountWarnings>,
 }
-
-#[derive(Debug, Default)]
-pub(crate) struct Warnings {
-    pub closers_unknown: bool,
-    pub unfinished: Vec<String>,
-    pub unfinished_count: u64,
-}
-const UNFINISHED_MAX: usize = 8;
 
 /// Rises while bytes of one file are on their way to the cluster.
 #[derive(Debug, Clone, Default)]
@@ -92,10 +86,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Writing {
     pub fn new(client: Client, staging: Arc<Staging>, options: WriteOptions) -> Arc<Writing> {
+        let warnings = watch::Sender::default();
         Arc::new(Writing {
             client,
             staging,
-            closers: Closers::default(),
+            closers: Closers::new(warnings.clone()),
             options,
             policies: Mutex::default(),
             started: Instant::now(),
@@ -105,7 +100,7 @@ impl Writing {
             moved: Arc::default(),
             tasks: TaskTracker::new(),
             lost: Mutex::default(),
-            unfinished: Mutex::default(),
+            warnings,
         })
     }
 
@@ -132,23 +127,17 @@ impl Writing {
     }
 
     /// Changes of a file can be undeleted at `path`.
-    pub fn keep(&self, file: &Place, path: String) {
+    pub fn keep(&self, file: &Place, path: &str) {
         if let Some(lost) = &mut *lock(&self.lost) {
             lost.retain(|lost| lost != file);
         }
-        let (paths, count) = &mut *lock(&self.unfinished);
-        paths.retain(|known| *known != path);
-        paths.push(path);
-        paths.drain(..paths.len().saturating_sub(UNFINISHED_MAX));
-        *count += 1;
-    }
-
-    /// What `eggsctl mounts` should show.
-    pub fn warnings(&self) -> Warnings {
-        let mut warnings = Warnings::default();
-        warnings.closers_unknown = self.closers.are_hidden();
-        (warnings.unfinished, warnings.unfinished_count) = lock(&self.unfinished).clone();
-        warnings
+        self.warnings.send_modify(|warnings| {
+            let (paths, path) = (&mut warnings.unfinished, mount_text(path.as_bytes()));
+            paths.retain(|known| *known != path);
+            paths.push(path);
+            paths.drain(..paths.len().saturating_sub(UNFINISHED_MAX));
+            warnings.unfinished_count += 1;
+        });
     }
 
     pub fn lost(&self) -> Vec<Place> {

@@ -295,7 +295,7 @@ impl Upload {
             Ok(death) => {
                 let path = format!("{directory}{}", String::from_utf8_lossy(&death.name));
                 tracing::warn!(file = %self.name(), path, "not published; what was written can be undeleted");
-                self.writing.keep(&self.place, path);
+                self.writing.keep(&self.place, &path);
             }
             Err(error) => {
                 tracing::info!(file = %self.name(), %error, "not published; what was written is gone");

@@ -1,14 +1,17 @@
 //! What is left of a file when its writer is stopped or killed, also where the mount cannot see that.
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, can_mount, scratch, until};
+use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, Watchdog, binary, can_mount, scratch, until};
 
 use super::writing::script;
 use super::{has, two_mounts};
+
+const BLIND: &str = "cannot tell who closes files";
 
 /// Runs `closers.py`, and `then` with what it has left.
 fn end_writers(options: &[&str], then: impl FnOnce(&Up)) {
@@ -39,7 +42,12 @@ fn assert_undeleted(up: &Up, path: &str) {
 
 #[test]
 fn killed_writers_keep_what_they_wrote_and_destroy_nothing() {
-    end_writers(&[], |up| assert_undeleted(up, "/kill-old.unfinished"));
+    end_writers(&[], |up| {
+        assert_undeleted(up, "/kill-old.unfinished");
+        let (listed, command) =
+            (up.ctl().ok("mounts").text(), "eggsctl undelete /many-open-kill-old.unfinished");
+        assert!(listed.contains(command) && !up.ctl().run(["doctor"]).text().contains(BLIND), "{listed}");
+    });
 }
 
 #[test]
@@ -77,6 +85,86 @@ os.kill(os.getpid(), int(sys.argv[4]))";
         }
         assert_eq!(String::from_utf8_lossy(&python(COUNT, &other).stdout), "100\n", "{name}");
     }
+    other.stop();
+    one.stop();
+    up.stop();
+}
+
+#[test]
+fn a_mount_that_cannot_see_its_programs_empties_no_file_and_says_so() {
+    if !can_mount() || !has("unshare") || !has("setpriv") {
+        return;
+    }
+    if !rustix::process::geteuid().is_root() {
+        return eggs_testkit::skip("namespaces and capabilities need root");
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    for wrapper in [["unshare", "--pid", "--kill-child"], ["setpriv", "--bounding-set", "-sys_ptrace"]] {
+        let mountpoint = folder.path().canonicalize().unwrap().join(wrapper[0]);
+        fs::create_dir(&mountpoint).unwrap();
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(binary("eggsctl")).args(["mount", "--foreground", "--shuckle"]);
+        command.arg(up.address().to_string()).arg("--cache-dir").arg(mountpoint.with_extension("cache"));
+        let mut mount = Process::spawn("mount", command.arg(&mountpoint));
+        mount.wait_for("mounted", TOO_LONG, |line| line.starts_with("mounted ").then_some(()));
+        let _watchdog = Watchdog::over(&mountpoint);
+
+        let file = mountpoint.join("f");
+        fs::write(&file, "old").unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"exec > "$0"; : > "$1"; cat"#]).arg(&file).arg(mountpoint.with_extension("runs"));
+        let mut shell = shell.stdin(Stdio::piped()).spawn().unwrap();
+        until("the redirection", TOO_LONG, || mountpoint.with_extension("runs").exists().then_some(()));
+        assert_eq!(ctl.ok("cat /f").text(), "old");
+        shell.stdin.take().unwrap().write_all(b"new").unwrap();
+        assert!(shell.wait().unwrap().success());
+        assert_eq!(ctl.ok("cat /f").text(), "new");
+
+        for command in [&["mounts"][..], &["mounts", "--here"], &["doctor"]] {
+            let place = mountpoint.to_str().unwrap();
+            let says = |line: &str| line.contains(place) && line.contains(BLIND);
+            until("a warning", TOO_LONG, || ctl.run(command).text().lines().any(says).then_some(()));
+        }
+        rustix::mount::unmount(&mountpoint, rustix::mount::UnmountFlags::DETACH).unwrap();
+        assert!(mount.wait(TOO_LONG).success());
+        assert_eq!(mount.said().matches(BLIND).count(), 1, "{}", mount.said());
+    }
+    up.stop();
+}
+
+#[test]
+fn a_new_file_has_no_empty_version_in_the_past() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let [one, other] = two_mounts(up.address(), folder.path(), &["--meta-ttl", "0"]);
+    // As `install` does.
+    let (here, there) = (one.path().join("f"), other.path().join("f"));
+    fs::write(&here, "first").unwrap();
+    fs::remove_file(&here).unwrap();
+    let mut file = fs::File::create_new(&here).unwrap();
+    let reader = fs::File::open(&there).unwrap();
+    assert!(fs::File::create_new(&there).is_err());
+    drop(fs::File::create(one.path().join("empty")).unwrap());
+    ctl.ok("snapshot create meanwhile /");
+    file.write_all(b"second").unwrap();
+    drop(file);
+
+    assert_eq!(reader.metadata().unwrap().len(), 0, "what is open stays as it is");
+    assert_eq!(fs::read(&there).unwrap(), b"second");
+    assert_eq!(fs::read(other.path().join(".eggs/dead/f")).unwrap(), b"first");
+    assert_eq!(ctl.ok("ls --dead /").text().lines().count(), 1);
+    assert_eq!(ctl.ok("ls --at meanwhile /").text(), "empty\n");
+    fs::remove_file(&here).unwrap();
+    ctl.ok("undelete /f");
+    assert_eq!(ctl.ok("cat /f").text(), "second");
+    drop(reader);
+    ctl.assert_clean();
     other.stop();
     one.stop();
     up.stop();

@@ -17,10 +17,12 @@ use eggs_proto::policy::defaults;
 use serde::Serialize;
 
 use super::close::is_closed;
+use super::mounts::{CLOSERS_ADVICE, CLOSERS_UNKNOWN};
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::members::heard_map;
+use crate::paths::escape;
 use crate::{times, unfinished};
 use findings::{Finding, find, note, problem};
 
@@ -84,6 +86,7 @@ impl Doctor {
         }));
         let begun = unfinished::named(begun, UNFINISHED_BYTES_MIN, times::now());
         found.extend(begun.map(|what| note("space", what, unfinished::ADVICE)));
+        found.extend(mounts(client).await);
         let (problems, notes): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| !finding.is_note);
         let mut out = context.out();
         let (closed, well) = (is_closed(&map), problems.is_empty());
@@ -118,6 +121,22 @@ fn with_advice(failure: Failure) -> Failure {
         }
         failure => failure,
     }
+}
+
+/// Notes on mounts. A registry that does not list them is named by other findings.
+async fn mounts(client: &Client) -> Vec<Finding> {
+    let Ok(Ok((known, warnings))) = tokio::time::timeout(ANSWER_MAX, client.mounts_with_warnings()).await
+    else {
+        return Vec::new();
+    };
+    let blind =
+        known.mounts.iter().zip(warnings).filter(|(mount, warnings)| mount.alive && warnings.closers_unknown);
+    let places = blind.map(|(mount, _)| format!("{}:{}", mount.report.host, mount.report.mountpoint));
+    places
+        .map(|place| {
+            note("mounts", format!("{} {CLOSERS_UNKNOWN}", escape(place.as_bytes())), CLOSERS_ADVICE)
+        })
+        .collect()
 }
 
 /// The policies of `/`, or why they cannot be read: the registry may hear a shard that this machine does not reach.

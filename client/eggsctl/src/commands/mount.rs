@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use eggs_client::{Client, ClientError};
 use eggs_daemon::CancellationToken;
-use eggs_mount::{Keeper, Options, ServeError, Site, Stage, Unfit};
+use eggs_mount::{Keeper, MoreOptions, Options, ServeError, Site, Stage, Unfit};
 use eggs_proto::Time;
 use tokio::io::AsyncReadExt as _;
 
@@ -247,7 +247,7 @@ impl Mount {
             leave_terminal(&log)
         };
         let child = |program: &Path| self.command(program, context, Process::Child, self.at.typed());
-        let status = eggs_mount::supervise(child, self.grace, stop, ready).await;
+        let status = eggs_mount::keep_running(child, self.grace, stop, ready).await;
         ended(status.map_err(|error| self.refused(&error))?.code())
     }
 
@@ -309,7 +309,6 @@ impl Mount {
             believed: self.meta_ttl,
             grace: self.grace,
             stage: Stage { directory: cache_dir.join("staging"), limit: self.staging_size },
-            whole_files: self.whole_files,
             read_time,
         };
         let ready = || {
@@ -318,7 +317,9 @@ impl Mount {
             }
             eggs_daemon::systemd::ready();
         };
-        let served = eggs_mount::serve(client, site, &options, stop, &ready).await;
+        let mut more = MoreOptions::default();
+        more.whole_files = self.whole_files;
+        let served = eggs_mount::serve_at(client, site, (&options, more), stop, &ready).await;
         eggs_daemon::systemd::stopping();
         served.map_err(|error| match error {
             ServeError::Cluster(error) => failure(&self.path, error),

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use eggs_client::{Client, ClientError, KnownMount, KnownMounts, Options, Refusal};
+use eggs_client::{Client, ClientError, KnownMount, KnownMounts, MountWarnings, Options, Refusal};
 use eggs_daemon::args::HostArgs;
 use eggs_mount::{Mounted, Running};
 use eggs_proto::Time;
@@ -18,7 +18,7 @@ use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::mount_helper;
 use crate::output::{JsonPath, complain, json_time, table, table_text};
-use crate::paths::escape;
+use crate::paths::{escape, quoted};
 use crate::times;
 
 /// How long the registry is asked at most: people also look at their mounts when the cluster is away.
@@ -26,6 +26,10 @@ const ASK_MAX: Duration = Duration::from_secs(3);
 const ALIVE: &str = "alive";
 const AWAY: &str = "away";
 const UNKNOWN: &str = "unknown";
+/// What [`MountWarnings::closers_unknown`] means, and what helps.
+pub(super) const CLOSERS_UNKNOWN: &str =
+    "cannot tell who closes files, so a killed program may replace older contents with half a file";
+pub(super) const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/mount.md, \"In containers\")";
 
 /// List what is mounted on all hosts
 ///
@@ -59,6 +63,10 @@ struct JsonMount {
     /// When the mount last reported to the registry.
     last_seen_ns: u64,
     last_seen: Option<String>,
+    closers_unknown: bool,
+    /// The last paths under which what was written and not published can be undeleted.
+    unfinished: Vec<String>,
+    unfinished_count: u64,
 }
 
 impl JsonMount {
@@ -70,6 +78,7 @@ impl JsonMount {
             // Its process is not known.
             None => ALIVE,
         };
+        let warnings = running.map(Running::warnings).unwrap_or_default();
         JsonMount {
             host: host.to_owned(),
             mountpoint: JsonPath::of(mounted.mountpoint.as_os_str().as_bytes()),
@@ -83,10 +92,13 @@ impl JsonMount {
             last_error: running.and_then(|running| running.last_error.clone()),
             last_seen_ns: 0,
             last_seen: None,
+            closers_unknown: warnings.closers_unknown,
+            unfinished: warnings.unfinished,
+            unfinished_count: warnings.unfinished_count,
         }
     }
 
-    fn heard(KnownMount { report, alive, last_seen }: KnownMount) -> JsonMount {
+    fn heard((KnownMount { report, alive, last_seen }, warnings): (KnownMount, MountWarnings)) -> JsonMount {
         JsonMount {
             host: report.host,
             mountpoint: JsonPath::of(report.mountpoint.as_bytes()),
@@ -100,7 +112,23 @@ impl JsonMount {
             last_error: Some(report.last_error).filter(|error| !error.is_empty()),
             last_seen_ns: last_seen.0,
             last_seen: json_time(last_seen),
+            closers_unknown: warnings.closers_unknown,
+            unfinished: warnings.unfinished,
+            unfinished_count: warnings.unfinished_count,
         }
+    }
+
+    /// What is said below the table.
+    fn remarks(&self) -> impl Iterator<Item = String> {
+        let undelete = |path: &String| format!("\n  eggsctl undelete {}", quoted(path.as_bytes()));
+        let unfinished = (self.unfinished_count > 0).then(|| {
+            let (count, commands) =
+                (self.unfinished_count, self.unfinished.iter().map(undelete).collect::<String>());
+            format!("files that were not published: {count}; to get the last of them back:{commands}")
+        });
+        let error = self.last_error.as_ref().map(|error| escape(error.as_bytes()));
+        let closers = self.closers_unknown.then(|| format!("{CLOSERS_UNKNOWN}; {CLOSERS_ADVICE}"));
+        [error, closers, unfinished].into_iter().flatten()
     }
 
     /// Whether `heard`, a mount that the registry lists, is this mount.
@@ -137,13 +165,16 @@ fn registry(context: &Context, here: &[JsonMount]) -> Vec<String> {
     }
 }
 
-async fn ask(shuckle: Vec<String>, timeout: Duration) -> Result<KnownMounts, ClientError> {
+async fn ask(
+    shuckle: Vec<String>,
+    timeout: Duration,
+) -> Result<(KnownMounts, Vec<MountWarnings>), ClientError> {
     let options = Options { shuckle, timeout: timeout.min(ASK_MAX), ..Options::default() };
-    Client::connect(options).await?.mounts().await
+    Client::connect(options).await?.mounts_with_warnings().await
 }
 
 /// Adds what the registry has heard. More is known here of the mounts of this host, but for those of other users.
-fn add(mounts: &mut Vec<JsonMount>, heard: Vec<KnownMount>) {
+fn add(mounts: &mut Vec<JsonMount>, heard: Vec<(KnownMount, MountWarnings)>) {
     for heard in heard.into_iter().map(JsonMount::heard) {
         let Some(at) = mounts.iter().position(|known| known.is(&heard)) else {
             mounts.push(heard);
@@ -164,9 +195,9 @@ impl Mounts {
         let (mut now, mut outcome) = (Time::ZERO, Ok(()));
         if !self.here {
             match ask(registry(context, &mounts), context.global.timeout()).await {
-                Ok(list) => {
+                Ok((list, warnings)) => {
                     now = list.now;
-                    add(&mut mounts, list.mounts);
+                    add(&mut mounts, list.mounts.into_iter().zip(warnings).collect());
                 }
                 Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                     outcome = Err(failure("", error));
@@ -212,11 +243,8 @@ fn text(mounts: &[JsonMount], now: Time) -> String {
     }
     let mut text = table_text(&table);
     for mount in mounts {
-        if let Some(error) = &mount.last_error {
-            let [host, mountpoint, error] =
-                [&mount.host, &mount.mountpoint.path, error].map(|text| escape(text.as_bytes()));
-            text.push_str(&format!("\n{host}:{mountpoint}: {error}"));
-        }
+        let [host, mountpoint] = [&mount.host, &mount.mountpoint.path].map(|text| escape(text.as_bytes()));
+        text.extend(mount.remarks().map(|remark| format!("\n{host}:{mountpoint}: {remark}")));
     }
     text
 }
@@ -229,7 +257,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn heard(host: &str, mountpoint: &str, alive: bool) -> KnownMount {
+    fn heard(host: &str, mountpoint: &str, alive: bool) -> (KnownMount, MountWarnings) {
         let report = MountReport {
             host: host.to_owned(),
             mountpoint: mountpoint.to_owned(),
@@ -238,7 +266,7 @@ mod tests {
             process: 8,
             ..MountReport::default()
         };
-        KnownMount { report, alive, last_seen: Time(1000 * SECOND) }
+        (KnownMount { report, alive, last_seen: Time(1000 * SECOND) }, MountWarnings::default())
     }
 
     #[test]
@@ -256,6 +284,9 @@ mod tests {
             last_error: Some("stat of /a: no answer".to_owned()),
             last_seen_ns: 0,
             last_seen: None,
+            closers_unknown: false,
+            unfinished: vec!["/a b.unfinished".to_owned()],
+            unfinished_count: 3,
         };
         let mut mounts = vec![mount];
         add(&mut mounts, vec![heard("a", "/mnt", true), heard("b", "/m\x1b", false)]);
@@ -264,7 +295,8 @@ mod tests {
             "HOST  MOUNTPOINT  SOURCE            STATE                    VERSION  PROCESS  WAITING  ERRORS\n\
              a     /mnt        127.0.0.1:5000:/  alive                    -              7        0       1\n\
              b     /m\\x1b      a:5000:/          away, last seen 60s ago  0.1.0          8        0       0\n\
-             a:/mnt: stat of /a: no answer"
+             a:/mnt: stat of /a: no answer\n\
+             a:/mnt: files that were not published: 3; to get the last of them back:\n  eggsctl undelete '/a b.unfinished'"
         );
     }
 

@@ -42,7 +42,7 @@ impl Umount {
         let Some(mounted) = Mounted::at(&mountpoint).map_err(refused)?.filter(Mounted::is_ours) else {
             return Err(Failure::refused(typed.display(), "no directory of a cluster is mounted there"));
         };
-        let running = Running::of(&mounted);
+        let running = Running::all().into_iter().find(|running| running.serves(&mounted));
         let is_busy = |error: &io::Error| error.kind() == io::ErrorKind::ResourceBusy;
         // Nobody can use one whose process is dead.
         let is_dead = || running.is_none() && mounted.is_of_this_user() && eggs_mount::is_dead(&mountpoint);

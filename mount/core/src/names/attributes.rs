@@ -36,7 +36,12 @@ impl Names {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // It was purged. The kernel looks the path up again.
+            // It was purged, or it was a placeholder. An open file stays as it is, and for others the kernel looks the path up again.
+            Err(Errno::NOENT)
+                if self.nodes.get(id).is_some_and(|node| node.handles > 0 && node.attributes.is_file()) =>
+            {
+                return Ok(false);
+            }
             Err(Errno::NOENT) => return Err(Errno::STALE),
             Err(errno) => return Err(errno),
         };
@@ -94,10 +99,12 @@ impl Names {
         let Call::SetAttributes { inode, changes } = &question.call else {
             return self.have_attributes(id, question, answer, now);
         };
-        let done_at = match answer? {
-            Answer::Done(done_at) => done_at,
-            _ => return Err(Errno::IO),
-        };
+        // Another host has replaced its placeholder. The kernel looks the path up again.
+        let done_at =
+            match answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })? {
+                Answer::Done(done_at) => done_at,
+                _ => return Err(Errno::IO),
+            };
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
