@@ -1,6 +1,7 @@
 //! The reports to shuckle, with every heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -49,7 +50,11 @@ impl Service {
             };
             let registered = || tracing::info!(address, "registered");
             let answered = |refusal: Option<&pb::Error>| self.answered(&lock(&told), refusal);
-            registry.heartbeat_with_answers(report, registered, answered, stop).await
+            let mut heartbeat = pin!(registry.heartbeat_with_answers(report, registered, answered, stop));
+            tokio::select! {
+                ended = &mut heartbeat => ended,
+                () = registry.until_upgraded() => heartbeat.await,
+            }
         })
     }
 

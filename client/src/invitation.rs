@@ -59,7 +59,7 @@ impl Invitation {
 
     /// Exchanges the invitation for the cluster secret. This works once: if the answer is lost, the host needs another invitation.
     ///
-    /// The number is only sent to a host that has shown that it belongs to the cluster, or to this one. The secret is checked too.
+    /// The number is only sent to a host that has shown that it belongs to the cluster. The secret is checked too.
     ///
     /// # Errors
     /// [`Refusal::PermissionDenied`](crate::Refusal::PermissionDenied) if the invitation was used or is too old.

@@ -156,6 +156,7 @@ impl Host {
             tokio::task::spawn_blocking(|| eggs_crossdir::Service::open(crossdir)).await.unwrap().unwrap();
         let routes = Routes::from(shard.router().merge(crossdir.router()))
             .with(peer_streams(vec![shard.peers(), crossdir.peers()]));
+        let routes = shard.encrypted(routes, &address);
         let stop = CancellationToken::new();
         let (stopped, advertised) = (stop.clone(), address.clone());
         let life = tokio::spawn(async move {

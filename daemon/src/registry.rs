@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::limits::PROTOCOL_VERSION;
+use eggs_proto::limits::{HEARTBEAT_INTERVAL, LEVEL_PAST, PROTOCOL_VERSION};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
@@ -78,6 +78,18 @@ impl Registry {
     /// If the secret is not that of the cluster, or is missing.
     pub fn check_secret<'a>(&'a self, stop: &'a CancellationToken) -> BoxFuture<'a, Result<(), JoinError>> {
         Box::pin(async move { self.replicas.wait_for(|| self.map(true), stop).await.map(drop) })
+    }
+
+    /// Asks for the level until the cluster was upgraded. A daemon that watches no map must do this, because only from then on does it
+    /// keep the secret from ports that seem to be of 0.1.0 (WI-14).
+    pub async fn until_upgraded(&self) {
+        let mut level = self.level;
+        while level < LEVEL_PAST {
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+            if let Ok(Answer::Hello(hello)) = self.round(&Op::Hello(pb::Hello {})).await {
+                level = hello.level;
+            }
+        }
     }
 
     /// The cluster this daemon is part of.

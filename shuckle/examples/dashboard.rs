@@ -44,7 +44,7 @@ async fn main() -> anyhow::Result<()> {
     let stop = eggs_daemon::signal::shutdown()?;
     let router = service.router();
     let router = router.merge(metrics::router(service.health()));
-    let routes = Routes::from(router).with(peer_streams(vec![service.peers()]));
+    let routes = service.encrypted(Routes::from(router).with(peer_streams(vec![service.peers()])));
     let served = tokio::spawn(server::serve(listener, routes, stop.clone()));
     println!("http://{address}/");
     let pretended = async {

@@ -18,7 +18,7 @@ use tonic::transport::Endpoint;
 use tower::{ServiceExt as _, service_fn};
 
 use crate::channel::Channel;
-use crate::trust::{Trust, is_local, open};
+use crate::trust::{Trust, open};
 
 /// Connecting within a cluster takes one round trip. If it takes longer than this, packets were lost, and a new attempt
 /// succeeds sooner than the kernel's repetitions, which come ever more slowly.
@@ -55,7 +55,7 @@ pub struct Purpose {
 }
 
 /// A channel to `address` ("host:port"). It connects at the first request, and again when the connection breaks. While it
-/// cannot connect, requests fail within a second or two. With a `trust`, connections to other hosts are encrypted.
+/// cannot connect, requests fail within a second or two. With a `trust`, connections are encrypted.
 ///
 /// # Errors
 /// Only if `address` is invalid. Must be called within a tokio runtime.
@@ -81,14 +81,11 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
         async move {
             let began = silence.begin()?;
             let connect = || async {
-                let stream = tcp.clone().oneshot(uri.clone()).await.inspect_err(|_| silence.note(began));
-                stream.map(TokioIo::into_inner).map_err(io::Error::other)
+                tcp.clone().oneshot(uri.clone()).await.map(TokioIo::into_inner).map_err(io::Error::other)
             };
-            let socket = open(trust.as_ref(), HTTP2, connect).await?;
+            let socket = open(trust.as_ref(), HTTP2, connect).await.inspect_err(|_| silence.note(began))?;
             Ok::<_, io::Error>(TokioIo::new(match (socket, trust) {
-                (Either::Left(stream), Some(trust)) if !is_local(&stream) => {
-                    Either::Right(until_closed(stream, trust))
-                }
+                (Either::Left(stream), Some(trust)) => Either::Right(until_closed(stream, trust)),
                 (socket, _) => Either::Left(socket),
             }))
         }
@@ -132,7 +129,7 @@ fn tcp_connector(purpose: &Purpose) -> HttpConnector {
     tcp
 }
 
-/// A connection in plain text to another host, which ends when the cluster is closed (WI-11).
+/// A connection in plain text, which ends when the cluster is closed (WI-11).
 struct UntilClosed {
     stream: TcpStream,
     trust: Trust,
@@ -210,7 +207,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn plain_text_to_other_hosts_ends_when_the_cluster_is_closed() {
+    async fn plain_text_ends_when_the_cluster_is_closed() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut other, _) = listener.accept().await.unwrap();

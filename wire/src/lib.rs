@@ -1,8 +1,8 @@
 //! How the parts of a cluster ask each other: [`connect`] makes the connections, and an [`Asker`] lends
 //! [`ask`](eggs_wire_core::ask::ask) the clock of this machine.
 //!
-//! Between hosts, connections are encrypted ([`Trust`], [`Identity`]). On one host they are not. In a closed cluster every request
-//! shows a pass ([`Channel`]).
+//! A process with the cluster secret or a login encrypts its connections, also within a host ([`Trust`], [`Identity`]). In a closed
+//! cluster every request shows a pass ([`Channel`]).
 //!
 //! Invariants, each with a test that shows it. The missing numbers are for frames, which do not exist yet.
 //!
@@ -16,17 +16,21 @@
 //!   (`a_closed_cluster_asks_for_a_role_and_an_open_one_for_the_secret`).
 //! - **WI-10** No credential expires because of a wrong clock or an absent registry (`no_clock_makes_a_certificate_invalid`,
 //!   `programs_go_on_while_the_registry_is_away`).
-//! - **WI-11** A closed cluster sends no secret or pass unencrypted to another host, and no message reopens it
+//! - **WI-11** A closed cluster sends no secret or pass unencrypted, and no message reopens it
 //!   (`only_invited_hosts_get_in_and_only_encrypted`, `a_copy_of_the_secret_says_that_the_cluster_is_closed`).
 //! - **WI-12** A cluster that was not closed answers the programs of 0.1.0 as 0.1.0 did
 //!   (`other_hosts_may_speak_plain_text_until_the_cluster_is_closed`, `hosts_are_upgraded_one_by_one_under_load`).
 //! - **WI-13** A caller that shows a pass has the role in it, or no role if the pass is invalid, even if it is the local user who
 //!   runs the cluster (`an_invalid_pass_never_makes_its_sender_the_local_user`).
+//! - **WI-14** No secret, pass, login or invitation is sent before the other end has proved that it belongs to the cluster, also within a
+//!   host. Only a process that does not know its cluster to be closed or upgraded sends the secret to a port of 0.1.0, and never to one that
+//!   another person of its host runs (`a_program_on_the_port_of_a_service_learns_nothing`, `the_port_of_another_user_gets_no_secret`).
 
 mod asker;
 mod channel;
 mod connection;
 mod identity;
+mod owner;
 mod trust;
 
 pub use asker::{Asker, entropy, has_other_secret, reason};

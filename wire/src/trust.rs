@@ -1,14 +1,18 @@
-//! Encrypted connections to other hosts, and by what those are recognised.
+//! Encrypted connections, and by what the ports of a cluster are recognised.
 //!
-//! Which ports speak TLS is found out by greeting them in TLS. A port of 0.1.0 answers that in plain text at once, and then
-//! gets a second connection without TLS. No list is asked for it, since a list is older than the program that has just been
-//! started there, and the first connections of a host, which show its secret already, are made before it has any.
+//! A process that has a secret to show greets every port in TLS, also on its own host: any user can listen there while a service is down,
+//! and a local port may be forwarded to anywhere (WI-14).
+//!
+//! A port of 0.1.0 answers that greeting in plain text at once, and can prove nothing. It gets a second connection without TLS only while
+//! the cluster may have such programs. No list is asked for which ports these are, since a list is older than the program that has just
+//! been started there, and the first connections of a host, which show its secret already, are made before it has any.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::address::is_loopback;
+use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::pass::{self, Pass};
 use http::HeaderValue;
 use tokio::net::TcpStream;
@@ -27,6 +31,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use crate::identity::{Authority, key_hash, provider};
+use crate::owner;
 
 /// A handshake takes one round trip, and a busy host its time. One that does not answer for this long is away.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,16 +48,20 @@ pub type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 pub(crate) struct OtherSecret;
 
 /// What a process knows of its cluster before it connects: the key that the certificates of all hosts are signed with, whether
-/// the cluster is closed, and the pass that requests show there. Clones share the last two.
+/// the cluster is closed or upgraded, and the pass that requests show there. Clones share what they learn.
 #[derive(Debug, Clone)]
 pub struct Trust {
     authority: [u8; 32],
     known: watch::Sender<Known>,
+    /// Whether it is used for block services only.
+    is_for_blocks: bool,
 }
 
 #[derive(Debug)]
 struct Known {
     is_closed: bool,
+    /// No store of 0.1.0 is left, or can return.
+    is_upgraded: bool,
     /// As a header. It is marked as sensitive, so debug output does not have it.
     pass: Option<HeaderValue>,
 }
@@ -74,7 +83,25 @@ impl Trust {
     }
 
     fn new(authority: [u8; 32], is_closed: bool) -> Trust {
-        Trust { authority, known: watch::Sender::new(Known { is_closed, pass: None }) }
+        let known = watch::Sender::new(Known { is_closed, is_upgraded: false, pass: None });
+        Trust { authority, known, is_for_blocks: false }
+    }
+
+    /// The same for connections to block services. An upgraded cluster may still have some of 0.1.0, and while it is open they are sent
+    /// no secret.
+    #[must_use]
+    pub fn for_blocks(&self) -> Trust {
+        Trust { is_for_blocks: true, ..self.clone() }
+    }
+
+    /// Takes in the level that the cluster has switched to. After the first switch all stores speak TLS for good, so a port that does
+    /// not is none of them.
+    pub fn learn_level(&self, level: u32) {
+        self.known.send_if_modified(|known| {
+            known.is_upgraded |= level >= LEVEL_PAST;
+            // Nothing waits for this.
+            false
+        });
     }
 
     /// The hash by which hosts are recognised, for a login.
@@ -99,7 +126,7 @@ impl Trust {
         if known.is_closed { known.pass.clone() } else { None }
     }
 
-    /// From now on, nothing is sent to other hosts or accepted from them in plain text (WI-11). There is no way back.
+    /// From now on, nothing is sent in plain text, or accepted that way from other hosts (WI-11). There is no way back.
     pub fn close(&self) {
         self.known.send_if_modified(|known| !std::mem::replace(&mut known.is_closed, true));
     }
@@ -144,32 +171,40 @@ impl Trust {
         Ok(config)
     }
 
-    /// Encrypts a connection to another host. If the port there turns out to be one of 0.1.0, the result is a new connection
-    /// in plain text, unless the cluster is closed.
-    async fn protect<F>(
-        &self,
-        stream: TcpStream,
-        protocol: &[u8],
-        connect: impl Fn() -> F,
-    ) -> io::Result<Socket>
+    /// Opens an encrypted connection. If the port turns out to be one of 0.1.0, the result is a new connection in plain text, if the
+    /// cluster may still have such a port.
+    async fn protect<F>(&self, protocol: &[u8], connect: impl Fn() -> F) -> io::Result<Socket>
     where
         F: Future<Output = io::Result<TcpStream>>,
     {
-        let error = match self.encrypt(stream, protocol).await {
+        let error = match self.encrypt(connect().await?, protocol).await {
             Ok(stream) => return Ok(Either::Right(stream)),
             Err(error) => error,
         };
         match tls_error(&error) {
-            Some(Error::InvalidMessage(_)) if self.is_closed() => Err(io::Error::new(
-                io::ErrorKind::PermissionDenied,
-                "the program there does not encrypt, and the cluster is closed",
-            )),
-            Some(Error::InvalidMessage(_)) => Ok(Either::Left(connect().await?)),
+            Some(Error::InvalidMessage(_)) => {
+                self.allows_plain()?;
+                let stream = connect().await?;
+                if is_local(&stream) {
+                    owner::check(&stream).await?;
+                }
+                Ok(Either::Left(stream))
+            }
             Some(Error::InvalidCertificate(_)) => {
                 Err(io::Error::new(io::ErrorKind::PermissionDenied, OtherSecret))
             }
             _ => Err(error),
         }
+    }
+
+    fn allows_plain(&self) -> io::Result<()> {
+        let cluster = match *self.known.borrow() {
+            Known { is_closed: true, .. } => "is closed",
+            Known { is_upgraded: true, .. } if !self.is_for_blocks => "was upgraded",
+            _ => return Ok(()),
+        };
+        let why = format!("the program there does not encrypt, and the cluster {cluster}");
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 }
 
@@ -178,8 +213,7 @@ fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Opens a connection with `connect`, on which `protocol` should be spoken. It is encrypted if there is a `trust` and the other
-/// end is on another host.
+/// Opens a connection with `connect`, on which `protocol` should be spoken. It is encrypted if there is a `trust`.
 ///
 /// # Errors
 /// Those of `connect`, and if the host there does not belong to the cluster.
@@ -187,14 +221,13 @@ pub async fn open<F>(trust: Option<&Trust>, protocol: &[u8], connect: impl Fn() 
 where
     F: Future<Output = io::Result<TcpStream>>,
 {
-    let stream = connect().await?;
     match trust {
-        Some(trust) if !is_local(&stream) => trust.protect(stream, protocol, connect).await,
-        _ => Ok(Either::Left(stream)),
+        Some(trust) => trust.protect(protocol, connect).await,
+        None => Ok(Either::Left(connect().await?)),
     }
 }
 
-/// Whether both ends of a connection are on this host. Then it is in plain text, because no other host can read it.
+/// Whether both ends of a connection are on this host, so that no other host can read it.
 pub fn is_local(stream: &TcpStream) -> bool {
     let (Ok(own), Ok(other)) = (stream.local_addr(), stream.peer_addr()) else { return false };
     is_loopback(other.ip()) || own.ip() == other.ip()
@@ -299,15 +332,14 @@ mod tests {
         address
     }
 
-    /// Connects as to another host. Returns whether the connection is encrypted, and how many were opened.
+    /// Returns whether the connection is encrypted, and how many were opened.
     async fn exchange(trust: &Trust, address: SocketAddr) -> (io::Result<bool>, usize) {
         let opened = AtomicUsize::new(0);
         let connect = || async {
             opened.fetch_add(1, Ordering::Relaxed);
             TcpStream::connect(address).await
         };
-        let stream = connect().await.unwrap();
-        let result = match trust.protect(stream, PROTOCOL, connect).await {
+        let result = match open(Some(trust), PROTOCOL, connect).await {
             Ok(mut socket) => {
                 let mut answer = [0; 5];
                 socket.write_all(b"hello").await.unwrap();
@@ -358,12 +390,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_within_a_host_stay_in_plain_text() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+    async fn an_upgraded_cluster_speaks_plain_text_to_block_services_only() {
+        let address = echo(None).await;
         let trust = Trust::of_secret(&SECRET);
-        let socket = open(Some(&trust), PROTOCOL, || TcpStream::connect(address)).await.unwrap();
-        assert!(matches!(socket, Either::Left(_)));
+        trust.learn_level(LEVEL_PAST - 1);
+        assert!(!exchange(&trust, address).await.0.unwrap());
+        // A replica that is behind takes nothing back.
+        trust.learn_level(LEVEL_PAST);
+        trust.learn_level(0);
+        let (refused, opened) = exchange(&trust, address).await;
+        assert!(refused.unwrap_err().to_string().contains("the cluster was upgraded"));
+        assert_eq!(opened, 1);
+        assert!(!exchange(&trust.for_blocks(), address).await.0.unwrap());
+        trust.close();
+        assert!(exchange(&trust.for_blocks(), address).await.0.is_err());
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Client {
         self.cluster_map().await?;
         let asks = stream::iter(self.shared.map().block_peers()).map(|peer| async move {
             let address = peer.address.to_string();
-            let mut client = BlockServiceClient::new(peer.meta);
+            let mut client = BlockServiceClient::new(peer.bulk);
             let request = pb::BlockStatsRequest { header: Some(self.shared.header()) };
             let patience = self.shared.options.block_timeout;
             let unreachable = |words: String| ClientError::Unreachable {

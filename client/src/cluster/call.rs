@@ -317,6 +317,9 @@ pub(crate) fn join(
         }
         shared.log_in(left()).await?;
         let map = shared.fetch_map(left()).await?;
+        if has_login {
+            shared.keep_way_in(&map)?;
+        }
         shared.learn(&map);
         Ok(shared)
     })

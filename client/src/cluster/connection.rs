@@ -227,13 +227,22 @@ impl Shared {
         Ok(peer)
     }
 
+    /// If the whole cluster has one port, as that of `eggsctl up`, then the address that has answered leads there. It is used instead of
+    /// the address in the map, which may mean nothing here if the port is forwarded.
+    pub fn keep_way_in(&self, map: &pb::ClusterMapReply) -> Result<()> {
+        let ports: BTreeSet<&str> = addresses(map).filter(|address| !address.is_empty()).collect();
+        if let ([typed], Some(&port), 1) = (&self.options.shuckle[..], ports.first(), ports.len()) {
+            let peer = Peer { address: port.into(), ..self.peer(typed)? };
+            lock(&self.peers).insert(port.to_owned(), peer);
+        }
+        Ok(())
+    }
+
     /// Drops the connections to addresses that neither the map nor the settings name, such as those of hosts that were replaced. A request
     /// in flight holds its connection until it ends.
     fn forget_peers(&self, map: &pb::ClusterMapReply) {
-        let stores = map.stores.iter().map(|store| store.address.as_str());
-        let services = map.block_services.iter().map(|service| service.address.as_str());
         let settings = self.options.shuckle.iter().map(String::as_str);
-        let known: BTreeSet<&str> = stores.chain(services).chain(settings).collect();
+        let known: BTreeSet<&str> = addresses(map).chain(settings).collect();
         lock(&self.peers).retain(|address, _| known.contains(address.as_str()));
     }
 
@@ -302,6 +311,9 @@ impl Shared {
     /// Takes in a map.
     pub fn learn(&self, reply: &pb::ClusterMapReply) {
         self.learn_access(reply.access.as_ref());
+        if let Some(trust) = &self.trust {
+            trust.learn_level(reply.level);
+        }
         self.keep_addresses(reply);
         self.asker.leaders(|leaders| leaders.follow(reply, self.elapsed()));
         self.forget_peers(reply);
@@ -310,11 +322,18 @@ impl Shared {
     }
 }
 
+/// The addresses of all stores and block services.
+fn addresses(map: &pb::ClusterMapReply) -> impl Iterator<Item = &str> {
+    let stores = map.stores.iter().map(|store| store.address.as_str());
+    stores.chain(map.block_services.iter().map(|service| service.address.as_str()))
+}
+
 fn connect(address: &str, trust: Option<&Trust>) -> Result<Peer> {
-    let channel = |purpose: &Purpose| {
+    let channel = |purpose: &Purpose, trust: Option<&Trust>| {
         eggs_wire::connect(address, purpose, trust).map_err(|error| ClientError::Invalid(error.to_string()))
     };
-    Ok(Peer { address: address.into(), meta: channel(&CALLS)?, bulk: channel(&BLOCKS)? })
+    let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
+    Ok(Peer { address: address.into(), meta: channel(&CALLS, trust)?, bulk })
 }
 
 #[cfg(test)]

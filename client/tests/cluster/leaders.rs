@@ -14,8 +14,11 @@ use eggs_proto::pb::{registry_reply, registry_request, shard_reply, shard_reques
 use eggs_proto::{
     GroupId, InodeId, InodeType, RegistryError, ServiceError as _, ShardError, ShardId, StoreId, Time, pb,
 };
-use tokio::net::TcpListener;
+use eggs_wire::{Identity, Trust};
+use tokio::io::{DuplexStream, copy_bidirectional, duplex};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
@@ -208,9 +211,9 @@ impl RegistryService for FakeHost {
                 }
             }
             _ if !is_known => return Err(Status::unauthenticated("a stranger")),
-            Some(registry_request::Op::AddUser(_)) => {
-                registry_reply::Result::Authority(pb::Authority { key_hash: vec![5; 32].into() })
-            }
+            Some(registry_request::Op::AddUser(_)) => registry_reply::Result::Authority(pb::Authority {
+                key_hash: Trust::of_secret(&SECRET).authority().to_vec().into(),
+            }),
             Some(registry_request::Op::Map(_)) => {
                 registry_reply::Result::Map(self.world.map.lock().unwrap().clone())
             }
@@ -244,10 +247,28 @@ impl Server {
                 .add_service(ShardServiceServer::new(host.clone()))
                 .add_service(RegistryServiceServer::new(host));
             let listener = TcpListener::from_std(listener).unwrap();
-            server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap();
+            let incoming = TcpListenerStream::new(listener).map(|stream| stream.map(decrypted));
+            server.serve_with_incoming(incoming).await.unwrap();
         });
         Server(Some(runtime))
     }
+}
+
+/// What a connection says inside TLS, or without it.
+fn decrypted(mut stream: TcpStream) -> DuplexStream {
+    const TLS: u8 = 0x16;
+    let (inner, mut outer) = duplex(1 << 16);
+    tokio::spawn(async move {
+        let mut first = [0];
+        stream.set_nodelay(true)?;
+        stream.peek(&mut first).await?;
+        if first != [TLS] {
+            return copy_bidirectional(&mut stream, &mut outer).await;
+        }
+        let mut stream = Identity::new(&SECRET, None, "localhost:1", &[b"h2"])?.accept(stream).await?;
+        copy_bidirectional(&mut stream, &mut outer).await
+    });
+    inner
 }
 
 impl Drop for Server {

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use eggs_consensus_core::PeerBatch;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::{StoreId, pb};
-use eggs_wire::{is_local, open};
+use eggs_wire::open;
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -131,7 +131,7 @@ impl Sender {
             Ok(socket) => socket,
             Err(error) => return format!("cannot connect: {error}"),
         };
-        let is_exposed = matches!(&socket, Either::Left(stream) if !is_local(stream));
+        let is_plain = matches!(socket, Either::Left(_));
         let greeting = pb::PeerGreeting {
             version: PROTOCOL_VERSION,
             cluster_id: joined.cluster.0.to_vec().into(),
@@ -153,7 +153,7 @@ impl Sender {
         let error = tokio::select! {
             biased;
             // This comes first, so that the secret is not written to a peer that may no longer see it (WI-11).
-            () = joined.secret.trust().closed(), if is_exposed => {
+            () = joined.secret.trust().closed(), if is_plain => {
                 return "the peer does not encrypt, and the cluster is closed".to_owned();
             }
             words = &mut words => return match words {

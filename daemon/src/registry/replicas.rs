@@ -131,6 +131,9 @@ impl Replicas {
                 return Outcome::Hopeless(Ok((address.to_string(), answer)), "of another cluster".to_owned());
             }
             Ok(answer) => {
+                if let Some(secret) = &self.secret {
+                    secret.trust().learn_level(level_in(&answer));
+                }
                 // A registry of another cluster, at an address that was mistyped, must not close this one.
                 let is_ours = self.expected.is_some() || needs_secret;
                 if let (Some(secret), Some(access), true) = (&self.secret, access_in(&answer), is_ours) {
@@ -247,7 +250,7 @@ async fn call(
         .map_err(|_| unreachable(format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())))?
         .map_err(|status| match status.code() {
             tonic::Code::Unimplemented => nonsense(address, "it is not a shuckle"),
-            // Within a host the secret is sent, and shuckle itself refuses it: in a closed cluster with this status.
+            // The first is how a closed cluster refuses a process that shows no pass.
             code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
                 let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };
                 RegistryCallError::Refused { address: address.to_owned(), error }
@@ -258,6 +261,15 @@ async fn call(
         Some(Answer::Error(error)) => Err(RegistryCallError::Refused { address: address.to_owned(), error }),
         Some(answer) => Ok(answer),
         None => Err(nonsense(address, "an empty answer")),
+    }
+}
+
+/// The level that the cluster has switched to, or 0 if the answer does not say it.
+fn level_in(answer: &Answer) -> u32 {
+    match answer {
+        Answer::Hello(hello) => hello.level,
+        Answer::Map(map) => map.level,
+        _ => 0,
     }
 }
 

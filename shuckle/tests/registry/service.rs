@@ -89,17 +89,18 @@ async fn what_is_not_allowed_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let shuckle = Shuckle::start(directory.path()).await;
     let registry = shuckle.join(Some(SECRET)).await;
-    for secret in [None, Some([6; 32])] {
-        let stranger = shuckle.join(secret).await;
-        assert_eq!(refused(&stranger, shards(0..1)).await, RegistryError::Unauthorized);
-        let drain = Op::DrainHost(pb::DrainHost { host: "solo".to_owned(), undo: false });
-        assert_eq!(refused(&stranger, drain).await, RegistryError::Unauthorized);
-        assert_eq!(refused(&stranger, disks(vec![disk(1, 1)])).await, RegistryError::Unauthorized);
-        assert_eq!(
-            refused(&stranger, Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 })).await,
-            RegistryError::Unauthorized
-        );
-    }
+    let (address, other) = ([shuckle.address.to_string()], Secret::from_bytes([6; 32]));
+    let error = Registry::join(&address, Some(other), None, &Default::default()).await.unwrap_err();
+    assert!(error.to_string().contains("secret"), "{error}");
+    let stranger = shuckle.join(None).await;
+    assert_eq!(refused(&stranger, shards(0..1)).await, RegistryError::Unauthorized);
+    let drain = Op::DrainHost(pb::DrainHost { host: "solo".to_owned(), undo: false });
+    assert_eq!(refused(&stranger, drain).await, RegistryError::Unauthorized);
+    assert_eq!(refused(&stranger, disks(vec![disk(1, 1)])).await, RegistryError::Unauthorized);
+    assert_eq!(
+        refused(&stranger, Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 })).await,
+        RegistryError::Unauthorized
+    );
     register(&registry, disks(vec![disk(1, 1)])).await;
     assert_eq!(refused(&registry, disks(vec![disk(1, 9)])).await, RegistryError::Conflict);
     register(&registry, shards(0..0)).await;

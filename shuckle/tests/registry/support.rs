@@ -65,7 +65,7 @@ impl Shuckle {
         let (stop, close) = (CancellationToken::new(), CancellationToken::new());
         let router = service.router();
         let router = router.merge(metrics::router(service.health()));
-        let routes = Routes::from(router).with(peer_streams(vec![service.peers()]));
+        let routes = service.encrypted(Routes::from(router).with(peer_streams(vec![service.peers()])));
         let served = tokio::spawn(server::serve(listener, routes, close.clone()));
         let (runs, told) = (Arc::clone(&service), stop.clone());
         let ran = tokio::spawn(async move { runs.run(told).await });

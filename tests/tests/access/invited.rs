@@ -4,12 +4,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use eggs_daemon::Secret;
 use eggs_proto::pass::{self, Pass};
@@ -21,6 +19,7 @@ use eggs_tests::{
 use tonic::Code;
 
 use super::NOT_LET_IN;
+use super::forger::Forger;
 use super::plain::Plain;
 
 const HOSTS: usize = 3;
@@ -119,48 +118,11 @@ fn plain_text_is_refused(network: &Arc<Network>, hosts: &Hosts) {
     }
 }
 
-/// A port that answers TLS as programs of 0.1.0 do, to which it is a malformed request. In an open cluster these are then asked in
-/// plain text.
-struct Forger {
-    address: SocketAddr,
-    /// What each connection began with.
-    heard: Arc<Mutex<Vec<Vec<u8>>>>,
-}
-
-impl Forger {
-    /// It runs until the process of the test ends.
-    fn start(network: &Network) -> Forger {
-        let listener =
-            network.on_client(|| TcpListener::bind((network.client_address(), 0))).expect("a port");
-        let (address, heard) = (listener.local_addr().expect("an address"), Arc::<Mutex<Vec<_>>>::default());
-        let notes = Arc::clone(&heard);
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let _ = stream.set_read_timeout(Some(Duration::from_secs(1)));
-                let mut first = vec![0; 16 << 10];
-                let length = stream.read(&mut first).unwrap_or(0);
-                first.truncate(length);
-                notes.lock().unwrap_or_else(PoisonError::into_inner).push(first);
-                let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n");
-            }
-        });
-        Forger { address, heard }
-    }
-
-    /// How many have connected. All of them have spoken TLS.
-    fn count(&self) -> usize {
-        const TLS: u8 = 0x16;
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        for first in heard.iter() {
-            assert!(first.first().is_none_or(|byte| *byte == TLS), "{}", String::from_utf8_lossy(first));
-        }
-        heard.len()
-    }
-}
-
 /// Those who know that the cluster is closed believe nobody who seems to be of an earlier version.
 fn nobody_is_led_to_plain_text(network: &Network, hosts: &mut Hosts) {
-    let forger = Forger::start(network);
+    let forger = Forger::start(
+        network.on_client(|| TcpListener::bind((network.client_address(), 0))).expect("a port"),
+    );
     let ctl = Ctl::new(forger.address).with_login(hosts.login());
     let outcome = network.on_host(0, || ctl.run(["ls", "/", "--timeout", "2s"]));
     assert_ne!(outcome.code, Some(0), "{outcome:?}");

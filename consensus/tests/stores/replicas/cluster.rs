@@ -110,6 +110,7 @@ impl Store {
         self.address = listener.local_addr().unwrap().to_string();
         let stop = CancellationToken::new();
         let routes = Routes::from(axum::Router::new()).with(peer_streams(vec![running.handle.peers()]));
+        let routes = routes.encrypted(&Secret::from_bytes(SECRET), &Default::default(), &self.address);
         let serving = tokio::spawn(server::serve(listener, routes, stop.clone()));
         running.server = Some((stop, serving));
     }

@@ -1,0 +1,43 @@
+//! A program that is not of the cluster, and listens where a service is expected.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+const TLS: u8 = 0x16;
+
+/// A port that answers TLS as programs of 0.1.0 do, to which it is a malformed request.
+pub struct Forger {
+    pub address: SocketAddr,
+    /// What each connection began with.
+    heard: Arc<Mutex<Vec<Vec<u8>>>>,
+}
+
+impl Forger {
+    /// It runs until the process of the test ends.
+    pub fn start(listener: TcpListener) -> Forger {
+        let (address, heard) = (listener.local_addr().expect("an address"), Arc::<Mutex<Vec<_>>>::default());
+        let notes = Arc::clone(&heard);
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let _ = stream.set_read_timeout(Some(Duration::from_secs(1)));
+                let mut first = vec![0; 16 << 10];
+                let length = stream.read(&mut first).unwrap_or(0);
+                first.truncate(length);
+                notes.lock().unwrap_or_else(PoisonError::into_inner).push(first);
+                let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n");
+            }
+        });
+        Forger { address, heard }
+    }
+
+    /// How many have connected. All of them have spoken TLS.
+    pub fn count(&self) -> usize {
+        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        for first in heard.iter() {
+            assert!(first.first().is_none_or(|byte| *byte == TLS), "{}", String::from_utf8_lossy(first));
+        }
+        heard.len()
+    }
+}

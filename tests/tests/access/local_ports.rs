@@ -1,0 +1,202 @@
+//! A port of this host proves nothing: another program may have it, or forward it.
+
+use std::io::copy;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+
+use eggs_proto::limits::HEARTBEAT_INTERVAL;
+use eggs_tests::{
+    Ctl, Daemons, Hosts, HostsConfig, Network, OtherUser, Process, TOO_LONG, Up, bytes, old_programs,
+    program, runtime, scratch, until, until_upgraded, write_private,
+};
+
+use super::NOT_LET_IN;
+use super::forger::Forger;
+
+/// Enough connections for every service to have tried, and to have tried again.
+const TRIES: usize = 12;
+
+fn take_port(address: SocketAddr) -> Forger {
+    Forger::start(TcpListener::bind(address).expect("the port is free"))
+}
+
+/// WI-14: passes, heartbeats, logins and invitations.
+#[test]
+fn a_program_on_the_port_of_a_service_learns_nothing() {
+    let folder = scratch();
+    let (login, joined) = (folder.path().join("login"), folder.path().join("joined"));
+    let Some(network) = Network::new(1) else { return };
+    network.on_host(0, || {
+        // Invitations are only made by a cluster that other hosts can reach.
+        let address = SocketAddr::from((network.address(0), 5000));
+        let mut command = program("eggs-shuckle");
+        command
+            .args(["--closed", "--listen", &address.to_string(), "--data"])
+            .arg(folder.path().join("data"));
+        let mut shuckle = Process::spawn("shuckle", &mut command);
+        let secret = folder.path().join("data/secret");
+        shuckle.wait_for("its start", TOO_LONG, |line| line.contains("ready").then_some(()));
+        let ctl = Ctl::new(address).with_secret(&secret);
+        write_private(&login, &ctl.add_user("ann", "admin"));
+        let invitation = ctl.run(["host", "invite"]).code(0).text();
+        let mut command = program("eggs-shard");
+        command.args(["--shuckle", &address.to_string(), "--listen", &format!("{}:5001", address.ip())]);
+        command.arg("--secret-file").arg(&secret).arg("--data").arg(folder.path().join("shard"));
+        let shard = Process::spawn("shard", &mut command);
+        shard.wait_for("its registration", TOO_LONG, |line| line.contains("registered").then_some(()));
+
+        shuckle.kill();
+        let forger = take_port(address);
+        until("the shard has tried again", TOO_LONG, || (forger.count() > 2).then_some(()));
+        drop(shard);
+        let why = ["does not encrypt"];
+        ctl.with_login(&login).run(["ls", "/", "--timeout", "500ms"]).says(&why);
+        ctl.with(
+            &format!("host join {} --timeout 500ms --secret-file", invitation.trim()),
+            &[joined.as_os_str()],
+        )
+        .says(&why);
+        assert!(forger.count() > 4);
+    });
+}
+
+/// Streams between stores begin with the cluster secret, and heartbeats have it.
+#[test]
+fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
+    let folder = scratch();
+    let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
+    runtime().block_on(async {
+        let client = hosts.client().await;
+        until_upgraded(&client).await;
+        // Block services ask for the level as often as they report.
+        let known = client.cluster_map().await.unwrap().now + 3 * HEARTBEAT_INTERVAL.as_nanos() as u64;
+        while client.cluster_map().await.unwrap().block_services.iter().any(|disk| disk.last_seen < known) {
+            tokio::time::sleep(HEARTBEAT_INTERVAL / 10).await;
+        }
+    });
+    // Without a quorum, every service asks every registry.
+    hosts.kill_host(0);
+    hosts.kill_host(1);
+    let forgers = ["shuckle", "shard"].map(|part| take_port(hosts.address(0, part)));
+    until("the others have tried", TOO_LONG, || {
+        (forgers[0].count() > 2 * TRIES && forgers[1].count() > 2).then_some(())
+    });
+}
+
+/// A process that starts cannot know that its open cluster has no programs of 0.1.0.
+#[test]
+fn the_port_of_another_user_gets_no_secret() {
+    let (Some(user), Some(old)) = (OtherUser::new(), old_programs("0.1.0")) else { return };
+    let (theirs, data) = (user.home().join("old"), user.home().join("data"));
+    std::fs::copy(old.join("eggsctl"), &theirs).unwrap();
+    let mut command = std::process::Command::new(theirs);
+    command.args(["up", "--listen", "127.0.0.1:0", "--data"]).arg(&data);
+    user.runs(&mut command);
+    let up = Up::ready(Process::spawn("up", &mut command), &data);
+    let words = "gc pause --timeout 1s --secret-file";
+    let secret = data.join("secret");
+    up.ctl().with(words, &[secret.as_os_str()]).says(&["does not encrypt", "user 54321 runs it"]);
+    // Its own user is served, as far as 0.1.0 can.
+    let said = up.ctl().run_by(&user).with(words, &[secret.as_os_str()]).stderr;
+    assert!(!said.contains("does not encrypt"), "{said}");
+}
+
+/// Forwards the connections of `listener` with `connect`, as `ssh -L` and `docker -p` do, for as long as `during` runs.
+fn forward(listener: &TcpListener, connect: impl Fn() -> TcpStream + Sync, during: impl FnOnce() + Send) {
+    listener.set_nonblocking(true).unwrap();
+    std::thread::scope(|scope| {
+        let during = scope.spawn(during);
+        while !during.is_finished() {
+            let Ok((near, _)) = listener.accept() else {
+                std::thread::sleep(std::time::Duration::from_millis(2));
+                continue;
+            };
+            let far = connect();
+            for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+                to.set_nodelay(true).unwrap();
+                scope.spawn(move || {
+                    let _ = copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Write);
+                });
+            }
+        }
+    });
+}
+
+fn stores_and_reads(ctl: &Ctl) {
+    let contents = bytes(300_000, 1);
+    ctl.run_with(["put", "-", "/f"], &contents).ok();
+    assert!(ctl.ok("cat /f").stdout == contents);
+}
+
+/// As with `ssh -L`, the user who runs the cluster makes the connections to it. The client cannot reach the address in the map.
+#[test]
+fn a_login_has_its_own_role_through_a_forwarded_port() {
+    let Some(network) = Network::new(1) else { return };
+    let folder = scratch();
+    let up = network.on_host(0, || Up::start(&folder.path().join("data")));
+    let [ann, rita] = [("ann", "writer"), ("rita", "reader")].map(|(name, role)| {
+        let file = folder.path().join(name);
+        write_private(&file, &network.on_host(0, || up.ctl().add_user(name, role)));
+        file
+    });
+    let (port, listener) = (up.address(), network.on_client(|| TcpListener::bind("127.0.0.1:0")).unwrap());
+    let ctl = Ctl::new(listener.local_addr().unwrap());
+    let connect = || network.on_host(0, || TcpStream::connect(port)).unwrap();
+    forward(&listener, connect, || {
+        network.on_client(|| {
+            stores_and_reads(&ctl.with_login(&ann));
+            ctl.with_login(&rita).refused("rm /f", &["rita is a reader"]);
+        });
+    });
+}
+
+/// As with `docker -p`, the client connects to its own host, and the cluster sees a connection from another one.
+#[test]
+fn a_login_works_through_a_port_that_another_host_forwards() {
+    let Some(network) = Network::new(1) else { return };
+    let folder = scratch();
+    let (data, login) = (folder.path().join("data"), folder.path().join("login"));
+    let port = SocketAddr::from((network.address(0), 5000));
+    let mut command = program("eggsctl");
+    command.args(["up", "--listen", &port.to_string(), "--data"]).arg(&data);
+    let _up = network.on_host(0, || {
+        let up = Up::ready(Process::spawn("up", &mut command), &data);
+        runtime().block_on(async { until_upgraded(&up.client().await).await });
+        let ctl = up.ctl().with_secret(data.join("secret"));
+        write_private(&login, &ctl.add_user("ann", "writer"));
+        let _ = ctl.run(["close", "--yes"]).code(0);
+        up
+    });
+    let listener = network.on_client(|| TcpListener::bind("127.0.0.1:0")).unwrap();
+    let ctl = Ctl::new(listener.local_addr().unwrap());
+    let connect = || network.on_client(|| TcpStream::connect(port)).unwrap();
+    forward(&listener, connect, || {
+        network.on_client(|| {
+            stores_and_reads(&ctl.with_login(&login));
+            ctl.refused("ls /", &NOT_LET_IN);
+        });
+    });
+}
+
+/// Services of 0.2.0 speak plain text within a host, and are upgraded one after the other.
+#[test]
+fn the_services_of_one_host_may_be_of_both_versions() {
+    let Some(old) = old_programs("0.2.0") else { return };
+    let folder = scratch();
+    let mut daemons = Daemons::start_closed(folder.path());
+    let login = folder.path().join("login");
+    write_private(&login, &daemons.ctl().add_user("ann", "writer"));
+    let _running = ["shard", "blockd-a"].map(|name| {
+        daemons.stop(name);
+        let new = daemons.command(name);
+        let mut command = std::process::Command::new(
+            old.join(std::path::Path::new(new.get_program()).file_name().unwrap()),
+        );
+        Process::spawn(name, command.args(new.get_args()))
+    });
+    let ctl = daemons.ctl().with_login(&login);
+    for (ctl, directory) in [(ctl.with_programs(&old), "old"), (ctl, "new")] {
+        ctl.ok(&format!("mkdir /{directory}"));
+        stores_and_reads(&ctl);
+    }
+}
