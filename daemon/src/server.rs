@@ -3,15 +3,15 @@
 //!
 //! DA-3: a client can harm only its own connection. Connections, streams, header bytes, the time until the first
 //! request, and silence (HTTP/2 pings, HTTP/1 header timeout) are bounded. A TLS handshake must end within the same time, and
-//! rustls holds at most 64 KiB of it. The sizes of messages are bounded where they are decoded ([`grpc`]), and those of strangers
+//! rustls holds at most 64 KiB of it. The sizes of messages are bounded where they are decoded ([`grpc()`]), and those of strangers
 //! before (`server/bodies.rs`). Strangers and slow readers lose their connections when they take too much (`server/connections.rs`).
 
 mod bodies;
 mod caller;
 mod connections;
+mod grpc;
 mod port;
 
-use std::convert::Infallible;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -40,6 +40,8 @@ use self::caller::Connection;
 pub use self::caller::{caller_of, is_private};
 pub use self::connections::Guest;
 use self::connections::{Connections, Limits};
+pub use self::grpc::grpc;
+use self::grpc::is_grpc;
 use self::port::{Member, Port};
 use crate::secret::Secret;
 use crate::{BoxFuture, descriptors};
@@ -163,22 +165,6 @@ impl fmt::Debug for Routes {
 /// The address and the reason, in one line.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, BindError> {
     TcpListener::bind(address).await.map_err(|source| BindError { address, source })
-}
-
-/// The routes of one gRPC service, to be merged with others. Set the limits of the service's messages before
-/// (`max_decoding_message_size`, `max_encoding_message_size`).
-pub fn grpc<S>(service: S) -> Router
-where
-    S: tower::Service<Request, Error = Infallible>
-        + tonic::server::NamedService
-        + Clone
-        + Send
-        + Sync
-        + 'static,
-    S::Response: IntoResponse,
-    S::Future: Send + 'static,
-{
-    Router::new().route_service(&format!("/{}/{{*rest}}", S::NAME), service)
 }
 
 /// Serves `routes` on `listener` until `stop`. Then requests in flight may finish within ten seconds. Unknown paths are
@@ -369,11 +355,6 @@ impl AsyncWrite for Counted {
 
 /// gRPC's "unimplemented".
 const GRPC_UNIMPLEMENTED: HeaderValue = HeaderValue::from_static("12");
-
-fn is_grpc<B>(request: &axum::http::Request<B>) -> bool {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-}
 
 async fn unknown(request: Request) -> Response {
     if is_grpc(&request) {

@@ -4,14 +4,17 @@
 //! needs root. Without it the tests say that they skip.
 
 mod closing;
+mod forger;
 mod invited;
 mod languages;
+mod local_ports;
 mod local_user;
 mod operations;
 mod passes;
 mod plain;
 mod python;
 mod slow;
+mod web_pages;
 
 /// What a person reads who is not let in, and what to type then.
 const NOT_LET_IN: [&str; 2] = ["closed", "eggsctl login"];
