@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use clap::{Args, Parser};
 use eggs_blockd_core::identity::failure_domain;
-use eggs_daemon::args::{ClusterArgs, CommonArgs, HostArgs};
+use eggs_daemon::args::{ClusterArgs, CommonArgs, HostArgs, folder};
 use eggs_proto::BlockServiceId;
 use eggs_proto::limits::{CLASS_FLASH, CLASS_HDD, CLASS_INLINE};
 
@@ -77,7 +77,7 @@ impl FromStr for DiskSpec {
             .rsplit_once(':')
             .filter(|(path, _)| !path.is_empty())
             .ok_or("PATH:CLASS is expected, as in /disks/0:HDD")?;
-        Ok(DiskSpec { path: path.into(), storage_class: storage_class(class)? })
+        Ok(DiskSpec { path: folder(path.into())?, storage_class: storage_class(class)? })
     }
 }
 
@@ -141,6 +141,13 @@ mod tests {
         assert_eq!(spec("a:b:17"), disk("a:b", 17));
         for wrong in ["", "/disks/0", ":HDD", "/disks/0:", "/disks/0:1", "/disks/0:256", "/disks/0:TAPE"] {
             assert!(spec(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_list_does_not_become_the_name_of_a_new_disk() {
+        for list in ["/a:HDD, /b:HDD", "a,b:HDD", "/a:HDD /b:HDD", "/a:HDD;/b:HDD", " /a:HDD", "~/a:HDD"] {
+            assert!(list.parse::<DiskSpec>().is_err(), "{list}");
         }
     }
 

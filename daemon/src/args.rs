@@ -7,9 +7,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use eggs_proto::limits::FAILURE_DOMAIN_BYTES_MAX;
 
-use crate::logging::Format;
+use crate::logging::{self, Format, USUAL_LEVEL};
 use crate::reach;
 
 /// Settings of every daemon.
@@ -20,7 +21,7 @@ pub struct CommonArgs {
     pub config: Option<PathBuf>,
 
     /// What to log: error, warn, info, debug or trace, or per module as in `info,eggs_shard=debug`
-    #[arg(long, value_name = "FILTER", default_value = "info", value_parser = log_filter)]
+    #[arg(long, value_name = "FILTER", default_value = USUAL_LEVEL, value_parser = log_filter)]
     pub log: String,
 
     /// The form of log lines
@@ -68,7 +69,7 @@ impl CommonArgs {
 #[derive(Debug, Clone, Args)]
 pub struct DataArgs {
     /// Directory for the data; made when absent
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = PathBufValueParser::new().try_map(folder))]
     pub data: PathBuf,
 }
 
@@ -139,8 +140,28 @@ pub fn host_name(text: &str) -> Result<String, String> {
     Err(format!("a host's name has 1 to {FAILURE_DOMAIN_BYTES_MAX} bytes without spaces and commas"))
 }
 
+/// Checks the path of a folder that a daemon makes if it is absent. A list, or a path that only a shell would complete, must not become
+/// the name of a new folder. A folder that exists may have any name.
+///
+/// # Errors
+/// A message for people about what to write instead.
+pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
+    let text = path.to_string_lossy();
+    let advice = if text.contains([',', ';']) || text.contains(" /") {
+        "it looks like a list: where several are allowed, repeat the flag, or write [\"…\", \"…\"] in the file"
+    } else if text.starts_with(['~', '$']) || text.trim() != text {
+        "~, $ and spaces count as part of the name: write the whole path"
+    } else {
+        return Ok(path);
+    };
+    if path.exists() {
+        return Ok(path);
+    }
+    Err(format!("there is no folder '{text}', and {advice}. If that is its name, make it first"))
+}
+
 fn log_filter(text: &str) -> Result<String, String> {
-    crate::logging::parse(text).map(|_| text.to_owned())
+    logging::parse(text, USUAL_LEVEL).map(|_| text.to_owned())
 }
 
 /// `ADDR:PORT`, where ADDR may be a name of this host.

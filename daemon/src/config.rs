@@ -199,9 +199,13 @@ fn from_file(
 
 fn file_values(arg: &Arg, value: &toml::Value) -> Result<Vec<OsString>, String> {
     let list = matches!(arg.get_action(), ArgAction::Append);
+    let needs_value = arg.is_required_set() || !arg.get_default_values().is_empty();
     match value {
         toml::Value::Boolean(set) if is_switch(arg) => Ok(vec![set.to_string().into()]),
         _ if is_switch(arg) => Err("true or false is expected".to_owned()),
+        toml::Value::Array(items) if list && items.is_empty() && needs_value => {
+            Err("the list is empty".to_owned())
+        }
         toml::Value::Array(items) if list => items.iter().map(scalar).collect(),
         toml::Value::String(text) if list && arg.get_value_delimiter() == Some(',') => {
             Ok(text.split(',').map(|item| OsString::from(item.trim())).collect())

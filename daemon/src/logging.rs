@@ -3,6 +3,15 @@
 use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+/// The level of a daemon whose settings name none.
+pub const USUAL_LEVEL: &str = "info";
+/// What is logged at every level: the audit log, and the panics that this module reports.
+const ALWAYS: &str = concat!("audit=info,", module_path!(), "=error");
+/// How the names of modules that log begin. Such a name without a level means all that the module logs.
+const MODULES: [&str; 12] =
+    ["eggs", "audit", "axum", "fuser", "h2", "hyper", "raft", "rustls", "sled", "tokio", "tonic", "tower"];
 
 /// The form of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -20,7 +29,7 @@ pub enum Format {
 /// # Errors
 /// If `filter` is invalid, one line that says where.
 pub fn init(filter: &str, format: Format) -> Result<(), String> {
-    let filter = parse(filter)?;
+    let filter = parse(filter, USUAL_LEVEL)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // This fails only if an embedding program has set a subscriber, which then stays.
     let _ = match format {
@@ -31,11 +40,48 @@ pub fn init(filter: &str, format: Format) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks a filter without using it.
-pub fn parse(filter: &str) -> Result<EnvFilter, String> {
-    EnvFilter::builder().parse(filter).map_err(|error| {
-        format!("'{filter}' is not a log filter ({error}): a level (error, warn, info, debug, trace) or module=level, …")
-    })
+/// Reads a filter as people type it: levels and `module=level`, separated by commas. Modules that it does not name log from the level
+/// `usual` on. The audit log and panics are logged at every level, unless the filter names them.
+///
+/// # Errors
+/// If a part of the filter is invalid, one line that says which.
+pub fn parse(filter: &str, usual: &str) -> Result<EnvFilter, String> {
+    let wrong = |what: &str| {
+        format!(
+            "'{what}' is not a log filter: a level (off, error, warn, info, debug, trace) or module=level, …"
+        )
+    };
+    // Of two directives for the same module, the later one counts.
+    let mut directives = vec![usual.to_owned(), ALWAYS.to_owned()];
+    for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        directives.push(directive(part).ok_or_else(|| wrong(part))?);
+    }
+    EnvFilter::builder().parse(directives.join(",")).map_err(|_| wrong(filter))
+}
+
+/// One part of a filter, as [`EnvFilter`] needs it. That would take any unknown word for a module, and log nothing else.
+fn directive(part: &str) -> Option<String> {
+    if part.contains(['[', ']']) {
+        // It selects spans, in a syntax that is not typed by mistake.
+        return Some(part.to_owned());
+    }
+    let module = |name: &str| {
+        let name = name.trim().replace('-', "_");
+        name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':')).then_some(name)
+    };
+    match part.split_once('=') {
+        Some((name, wanted)) => Some(format!("{}={}", module(name)?, level(wanted.trim())?)),
+        None if MODULES.iter().any(|known| part.starts_with(known)) => module(part),
+        None => level(part).map(|level| level.to_string()),
+    }
+}
+
+fn level(word: &str) -> Option<LevelFilter> {
+    match word.to_ascii_lowercase().as_str() {
+        "" => None,
+        "warning" => Some(LevelFilter::WARN),
+        word => word.parse().ok(),
+    }
 }
 
 /// Logs a panic with its place and aborts the process, because a daemon in an unknown state must not answer.
@@ -53,4 +99,36 @@ pub fn abort_on_panic() {
         tracing::error!(%message, %place, %thread, %backtrace, "panic, aborting");
         std::process::abort();
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_are_read_as_meant_or_refused() {
+        let read = |filter: &str| {
+            let text = parse(filter, "info").unwrap().to_string();
+            let mut parts: Vec<&str> =
+                text.split(',').filter(|part| !part.starts_with("eggs_daemon")).collect();
+            parts.sort_unstable();
+            parts.join(",")
+        };
+        for (typed, meant) in [
+            ("", "audit=info,info"),
+            ("warning", "audit=info,warn"),
+            (" ERROR ", "audit=info,error"),
+            ("off", "audit=info,off"),
+            ("warn, eggs-shard = Warning,", "audit=info,eggs_shard=warn,warn"),
+            ("sled", "audit=info,info,sled=trace"),
+            ("debug,audit=off", "audit=off,debug"),
+        ] {
+            assert_eq!(read(typed), meant, "{typed}");
+        }
+        for wrong in
+            ["verbose", "inf", "info debug", "info;sled=debug", "sled=loud", "sled=", "\"info\"", "9"]
+        {
+            assert!(parse(wrong, "info").is_err(), "{wrong}");
+        }
+    }
 }

@@ -99,6 +99,7 @@ impl Global {
 }
 
 pub fn shuckle_address(text: &str) -> Result<String, String> {
+    let text = text.trim();
     let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => {

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use eggs_daemon::logging;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -40,7 +41,12 @@ pub fn start_up(verbose: u8, background: bool) -> LogFile {
     let file = LogFile::default();
     let everything = if verbose == 0 { "info" } else { "debug" };
     let to_file = fmt::layer().with_ansi(false).with_writer(file.clone()).with_filter(filter_or(everything));
-    let shown = if background { "off" } else { ["warn", "info", "debug"][usize::from(verbose.min(2))] };
+    // A panic is shown in any case, since it may come before the log has its file.
+    let shown = if background {
+        "off,eggs_daemon::logging=error"
+    } else {
+        ["warn", "info", "debug"][usize::from(verbose.min(2))]
+    };
     let to_screen = fmt::layer()
         .with_writer(to_stderr)
         .with_ansi(io::stderr().is_terminal())
@@ -50,11 +56,18 @@ pub fn start_up(verbose: u8, background: bool) -> LogFile {
     file
 }
 
-fn filter_or(default: &str) -> EnvFilter {
-    match std::env::var(LOG_VARIABLE) {
-        Ok(filter) if !filter.is_empty() => EnvFilter::builder().parse_lossy(filter),
-        _ => EnvFilter::builder().parse_lossy(default),
-    }
+/// Checks the filter in the environment.
+pub fn check() -> Result<(), String> {
+    logging::parse(&typed(), "off").map(drop).map_err(|error| format!("{LOG_VARIABLE}: {error}"))
+}
+
+fn typed() -> String {
+    std::env::var(LOG_VARIABLE).unwrap_or_default()
+}
+
+/// The filter in the environment, which [`check`] has accepted, and the level `usual` for all that it does not name.
+fn filter_or(usual: &str) -> EnvFilter {
+    logging::parse(&typed(), usual).unwrap_or_default()
 }
 
 fn to_stderr() -> io::Stderr {

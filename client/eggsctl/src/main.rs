@@ -57,6 +57,11 @@ fn main() -> ExitCode {
     };
     let Cli { global, command } = Cli::parse_from(arguments);
     let name = command.name();
+    if let Err(why) = logs::check() {
+        let failure = Failure::Usage(why);
+        failure.print(name);
+        return ExitCode::from(failure.exit_code());
+    }
     if matches!(command, Command::Mount(_)) {
         eggs_mount::stay_alive();
     }
