@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::{fmt, io};
 
 use eggs_consensus_core::{GroupError, GroupId, Role, StorageError};
+use eggs_daemon::watchdog::Pulse;
 use eggs_machine::Machine;
 use tokio::sync::watch;
 
@@ -106,9 +107,10 @@ where
     F: FnMut(Event<M::Effect>) + Send,
 {
     let distrust = |_: &GroupError| last_run::write_failed(directory);
+    let pulse = Pulse::of_this_thread();
     turner.begin(roles);
     let worked = loop {
-        let Some((awake, news)) = turner.wait(idle) else {
+        let Some((awake, news)) = turner.wait(idle, &pulse) else {
             return Err(GroupError { group: GroupId(0), error: StorageError::new("the state is gone") });
         };
         turner = awake;
@@ -119,6 +121,8 @@ where
         }
     };
     let worked = worked.inspect_err(distrust);
+    // Closing reads and syncs the whole state, which may take long.
+    drop(pulse);
     turner.end();
     worked.and_then(|()| turner.close().inspect_err(distrust))
 }

@@ -9,6 +9,7 @@ use eggs_consensus_core::reads::{Ended, Readable, Reads, Unconfirmed, Waiting};
 use eggs_consensus_core::{
     Answer, Grant, GroupError, GroupId, Now, PeerBatch, Proposal, ProposalId, ProposeError, Role, Ticks, Turn,
 };
+use eggs_daemon::watchdog::Pulse;
 use eggs_machine::Machine;
 use eggs_machine::group::{self, Applied as GroupApplied};
 use eggs_proto::{SessionId, StoreId};
@@ -136,11 +137,15 @@ where
 
     /// Waits until there is something to do. Meanwhile callers may read ([`IdleState`]). `None` would mean that another
     /// thread has taken the state, which none does.
-    pub(crate) fn wait(mut self: Box<Self>, idle: &IdleState<M, F>) -> Option<(Box<Self>, News)> {
+    pub(crate) fn wait(
+        mut self: Box<Self>,
+        idle: &IdleState<M, F>,
+        pulse: &Pulse,
+    ) -> Option<(Box<Self>, News)> {
         let (until, shared) = (self.wait_until(), Arc::clone(&self.shared));
         let mut requests = std::mem::take(&mut self.requests);
         idle.leave(self);
-        let news = shared.inbox.take(&mut requests, until);
+        let news = pulse.waiting(|| shared.inbox.take(&mut requests, until));
         let mut turner = idle.take()?;
         turner.requests = requests;
         Some((turner, news))

@@ -17,6 +17,8 @@
 //!   emptied or put aside comes back under another id ([`directory`]).
 //! - **DA-7** In a closed cluster, a port passes on no gRPC request of a stranger, except to the registry, which checks them itself
 //!   ([`server`]).
+//! - **DA-8** A web page can make no gRPC call, also in an open cluster, and no other route changes anything ([`server`]).
+//! - **DA-9** systemd's watchdog is fed while the runtime and every consensus thread make progress, and only then ([`watchdog`]).
 
 pub mod args;
 pub mod audit;
@@ -38,6 +40,7 @@ pub mod server;
 pub mod signal;
 pub mod space;
 pub mod systemd;
+pub mod watchdog;
 
 pub use directory::DataDirectory;
 /// For functions that other crates await: an unboxed future would be compiled again in each of them.

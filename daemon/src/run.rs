@@ -7,9 +7,9 @@ use clap::{CommandFactory, FromArgMatches};
 use tokio_util::sync::CancellationToken;
 
 use crate::args::CommonArgs;
-use crate::{config, descriptors, logging, metrics, signal, systemd};
+use crate::{config, descriptors, logging, metrics, signal, systemd, watchdog};
 
-/// Parses the settings, sets up logs, limits, metrics, signals and the runtime, and runs `daemon` until it returns.
+/// Parses the settings, sets up logs, limits, metrics, signals, the watchdog and the runtime, and runs `daemon` until it returns.
 /// `common` finds the common settings in `A`.
 ///
 /// Exit codes: 0 done, 1 failed (one line on stderr), 2 wrong settings.
@@ -38,6 +38,7 @@ where
     };
     let result = runtime.block_on(async {
         let stop = signal::shutdown()?;
+        watchdog::feed();
         daemon(settings, stop).await
     });
     systemd::stopping();

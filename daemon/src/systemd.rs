@@ -20,7 +20,7 @@ pub fn stopping() {
     notify("STOPPING=1");
 }
 
-fn notify(state: &str) {
+pub(crate) fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
         tracing::warn!(?socket, %error, "cannot notify systemd");

@@ -88,6 +88,8 @@ impl Up {
         }
         let started = Instant::now();
         let log = crate::logs::start_up(context.global.verbose, self.background);
+        eggs_daemon::logging::abort_on_panic();
+        eggs_daemon::watchdog::feed();
         let mut cluster = tokio::select! {
             cluster = self.start(&data) => cluster?,
             // It ends as in a crash. Nothing has been acknowledged yet.

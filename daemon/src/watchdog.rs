@@ -1,0 +1,109 @@
+//! Feeds systemd's watchdog (`WatchdogSec=`) while the process makes progress, so that one that hangs is restarted (DA-9).
+//!
+//! A task does the feeding, which therefore ends if the runtime hangs. A thread that the process cannot do without has a [`Pulse`], and
+//! the feeding pauses while that thread stays in one step of its work. Nothing else counts, because a restart would not help against it:
+//! a long start, a dead disk of a block service, or other hosts that are away.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use crate::systemd;
+
+/// How often the watchdog is fed within its time.
+const LOOKS_PER_PERIOD: u32 = 4;
+
+static WATCHED: Mutex<Vec<Weak<Signs>>> = Mutex::new(Vec::new());
+
+thread_local!(static OWN: RefCell<Weak<Signs>> = const { RefCell::new(Weak::new()) });
+
+#[derive(Debug)]
+struct Signs {
+    thread: String,
+    is_waiting: AtomicBool,
+    /// Whether the thread has finished a step since the last look.
+    has_moved: AtomicBool,
+}
+
+/// While this exists, the watchdog is fed only if the thread that made it waits for work or makes [`progress`].
+#[derive(Debug)]
+pub struct Pulse(Arc<Signs>);
+
+impl Pulse {
+    pub fn of_this_thread() -> Pulse {
+        let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
+        let signs = Arc::new(Signs { thread, is_waiting: false.into(), has_moved: true.into() });
+        OWN.set(Arc::downgrade(&signs));
+        let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+        watched.retain(|signs| signs.strong_count() > 0);
+        watched.push(Arc::downgrade(&signs));
+        Pulse(signs)
+    }
+
+    /// Runs `wait`, in which the thread waits for work. That may take any time.
+    pub fn waiting<T>(&self, wait: impl FnOnce() -> T) -> T {
+        self.0.is_waiting.store(true, Ordering::Relaxed);
+        let work = wait();
+        self.0.has_moved.store(true, Ordering::Relaxed);
+        self.0.is_waiting.store(false, Ordering::Release);
+        work
+    }
+}
+
+/// Notes that this thread has finished a part of a long piece of work. It has no effect in a thread without a [`Pulse`].
+pub fn progress() {
+    if let Some(signs) = OWN.with_borrow(Weak::upgrade) {
+        signs.has_moved.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Starts to feed the watchdog, if systemd has one for this process. Must be called within a tokio runtime.
+pub fn feed() {
+    let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
+    let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+    let Some(period_us) = number("WATCHDOG_USEC").filter(|&period_us| period_us > 0 && is_ours) else {
+        return;
+    };
+    // This task is not joined: it runs as long as the process lives.
+    tokio::spawn(async move {
+        loop {
+            match stuck_threads().first() {
+                None => systemd::notify("WATCHDOG=1"),
+                Some(thread) => {
+                    tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed")
+                }
+            }
+            tokio::time::sleep(Duration::from_micros(period_us) / LOOKS_PER_PERIOD).await;
+        }
+    });
+}
+
+/// The threads that are in the same step as at the last look.
+fn stuck_threads() -> Vec<String> {
+    let watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_stuck = |signs: &Arc<Signs>| {
+        !signs.is_waiting.load(Ordering::Acquire) && !signs.has_moved.swap(false, Ordering::Relaxed)
+    };
+    watched.iter().filter_map(Weak::upgrade).filter(is_stuck).map(|signs| signs.thread.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_thread_that_stays_in_one_step_is_stuck() {
+        let looks = || [(); 2].map(|()| stuck_threads().len());
+        let pulse = Pulse::of_this_thread();
+        assert_eq!(looks(), [0, 1]);
+        progress();
+        assert_eq!(looks(), [0, 1]);
+        assert_eq!(pulse.waiting(looks), [0, 0]);
+        assert_eq!(looks(), [0, 1]);
+        std::thread::spawn(progress).join().unwrap();
+        assert_eq!(looks(), [1, 1], "the progress of another thread does not count");
+        drop(pulse);
+        assert_eq!(looks(), [0, 0]);
+    }
+}
