@@ -9,6 +9,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+const ALIVE: &str = "WATCHDOG=1";
+
 /// The daemon has its port, and its settings and data are in order. It need not be part of a cluster yet: a start that
 /// waited for other hosts would delay the boot, and hosts that boot together would wait for each other.
 pub fn ready() {
@@ -20,7 +22,12 @@ pub fn stopping() {
     notify("STOPPING=1");
 }
 
-pub(crate) fn notify(state: &str) {
+/// The daemon makes progress ([`watchdog`](crate::watchdog)).
+pub(crate) fn alive() {
+    notify(ALIVE);
+}
+
+fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
         tracing::warn!(?socket, %error, "cannot notify systemd");
@@ -32,7 +39,10 @@ fn send(socket: &OsString, state: &str) -> io::Result<()> {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(|_| ())
+    let sender = UnixDatagram::unbound()?;
+    // A task sends this one, which must not block its runtime while systemd is busy. The next one follows soon.
+    sender.set_nonblocking(state == ALIVE)?;
+    sender.send_to_addr(state.as_bytes(), &address).map(|_| ())
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ pub fn feed() {
     tokio::spawn(async move {
         loop {
             match stuck_threads().first() {
-                None => systemd::notify("WATCHDOG=1"),
+                None => systemd::alive(),
                 Some(thread) => {
                     tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed")
                 }
