@@ -16,7 +16,7 @@ use bytes::Bytes;
 use eggs_proto::limits::{HEARTBEAT_INTERVAL, LEVEL_PAST, PROTOCOL_VERSION};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{ClusterId, RegistryError, ServiceError, pb};
+use eggs_proto::{ClusterId, pb};
 use eggs_wire_core::ask::Manner;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -140,26 +140,7 @@ impl Registry {
         manner: Manner,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
-        Box::pin(async move {
-            match self.replicas.ask(&self.header(), op, manner, timeout).await {
-                Ok((_, answer)) => Ok(answer),
-                Err(RegistryCallError::Refused { address, mut error })
-                    if error.code == RegistryError::Unauthorized.code() =>
-                {
-                    error.message = self.about_secret();
-                    Err(RegistryCallError::Refused { address, error })
-                }
-                Err(error) => Err(error),
-            }
-        })
-    }
-
-    /// Explains the answer that a secret is required: shuckle does not say whether it received a wrong one or none.
-    fn about_secret(&self) -> String {
-        match &self.replicas.secret {
-            None => "a cluster secret is required: --secret-file".to_owned(),
-            Some(secret) => format!("{secret} is not this cluster's"),
-        }
+        Box::pin(async move { Ok(self.replicas.ask(&self.header(), op, manner, timeout).await?.1) })
     }
 
     /// The cluster map.

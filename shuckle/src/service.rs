@@ -11,7 +11,7 @@ use bytes::Bytes;
 use eggs_consensus::{ConsensusError, Event, GroupId, Handle, PeerHandler, Views};
 use eggs_daemon::clock::Stopwatch;
 use eggs_daemon::directory::DirectoryError;
-use eggs_daemon::registry::RegistryCallError;
+use eggs_daemon::registry::{JoinError, RegistryCallError};
 use eggs_daemon::secret::SecretError;
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, DataDirectory, Secret};
@@ -134,6 +134,19 @@ pub enum OpenError {
     Founding(String),
     #[error("the system has no entropy for a cluster id: {0}")]
     Entropy(String),
+}
+
+/// Adds advice if the other shuckles have another secret.
+fn about_secret(error: StartError) -> OpenError {
+    match error {
+        StartError::Registry(RegistryCallError::Refused { address, error })
+        | StartError::Join(JoinError::Call(RegistryCallError::Refused { address, error }))
+            if error.code == RegistryError::Unauthorized.code() =>
+        {
+            OpenError::OtherSecret(RegistryCallError::Refused { address, error })
+        }
+        error => error.into(),
+    }
 }
 
 /// A replica of the registry.
@@ -388,20 +401,13 @@ impl Service {
                 () = stop.cancelled() => return Ok(()),
             }
         }
-        let Some(joined) = self.store.join(false, &stop).await? else { return Ok(()) };
+        let Some(joined) = self.store.join(false, &stop).await.map_err(about_secret)? else { return Ok(()) };
         self.check_replicas(joined.registry.replicas())?;
         self.registry.joined(joined.clone());
         self.warn_if_open();
         let reported = || -> BoxFuture<'_, Reported> { Box::pin(std::future::ready(Reported::default())) };
         let served = self.store.serve(&joined, &self.advertised, &reported, stop).await;
-        served.map_err(|error| match error {
-            StartError::Registry(RegistryCallError::Refused { address, error })
-                if error.code == RegistryError::Unauthorized.code() =>
-            {
-                OpenError::OtherSecret(RegistryCallError::Refused { address, error })
-            }
-            error => error.into(),
-        })
+        served.map_err(about_secret)
     }
 
     fn warn_if_open(&self) {

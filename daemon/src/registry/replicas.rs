@@ -108,9 +108,23 @@ impl Replicas {
         let until = self.asker.now().saturating_add(timeout);
         let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner, until };
         let attempt = |address: Arc<str>| self.attempt(address, header.clone(), op.clone(), failures);
-        match ask(&self.asker, question, || {}, attempt).await {
-            Ok(answer) => answer,
-            Err(_) => Err(failures.worst().unwrap_or_else(|| self.silent())),
+        let answer = ask(&self.asker, question, || {}, attempt).await;
+        match answer.unwrap_or_else(|_| Err(failures.worst().unwrap_or_else(|| self.silent()))) {
+            Err(RegistryCallError::Refused { address, mut error })
+                if error.code == RegistryError::Unauthorized.code() =>
+            {
+                error.message = self.about_secret();
+                Err(RegistryCallError::Refused { address, error })
+            }
+            answer => answer,
+        }
+    }
+
+    /// Explains the answer that a secret is required: shuckle does not say whether it received a wrong one or none.
+    fn about_secret(&self) -> String {
+        match &self.secret {
+            None => "a cluster secret is required: --secret-file".to_owned(),
+            Some(secret) => format!("{secret} is not this cluster's"),
         }
     }
 
