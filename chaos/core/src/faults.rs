@@ -1,10 +1,11 @@
 //! Operations, patterns of paths, and the failures that `--fail` asks for.
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
-use globset::GlobMatcher;
+use eggs_glob::Pattern;
 use serde::{Deserialize, Serialize};
 
 use crate::parse_chance;
@@ -96,14 +97,13 @@ const PLAUSIBLE: &[(&str, Ops)] = &[
 /// A pattern for paths below the top of the backing.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Glob(GlobMatcher);
+pub struct Glob(Pattern);
 
 impl Glob {
     /// Whether it matches the path or a directory above it, whole or by its last name. `*` also matches slashes.
     pub fn covers(&self, path: &Path) -> bool {
-        let matches =
-            |path: &Path| self.0.is_match(path) || path.file_name().is_some_and(|name| self.0.is_match(name));
-        path.ancestors().any(matches)
+        let matches = |text: &OsStr| self.0.matches(text.as_encoded_bytes());
+        path.ancestors().any(|path| matches(path.as_os_str()) || path.file_name().is_some_and(matches))
     }
 }
 
@@ -111,30 +111,23 @@ impl FromStr for Glob {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Glob, String> {
-        /// The matcher refuses patterns that are too large by a panic.
-        const BYTES_MAX: usize = 200;
         let text = text.strip_prefix("./").unwrap_or(text).trim_end_matches('/');
-        if text.is_empty() || text.starts_with('/') || text.len() > BYTES_MAX {
-            return Err(format!(
-                "a pattern of up to {BYTES_MAX} bytes for paths within the mount is expected, as in '*.lock'"
-            ));
+        if text.is_empty() || text.starts_with('/') {
+            return Err("a pattern for paths within the mount is expected, as in '*.lock'".to_owned());
         }
-        if text.matches('{').count() > BYTES_MAX / 10 {
-            return Err("the pattern has too many braces".to_owned());
-        }
-        Ok(Glob(globset::Glob::new(text).map_err(|error| error.to_string())?.compile_matcher()))
+        Pattern::across_slashes(text).map(Glob)
     }
 }
 
 impl PartialEq for Glob {
     fn eq(&self, other: &Glob) -> bool {
-        self.0.glob() == other.0.glob()
+        self.0.text() == other.0.text()
     }
 }
 
 impl fmt::Display for Glob {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.glob().fmt(out)
+        self.0.text().fmt(out)
     }
 }
 
@@ -269,6 +262,7 @@ mod tests {
             ("cache/", "x/cache/y/z", true),
             ("./a/b", "a/b/c", true),
             ("a/b", "x/a/b", false),
+            ("gr?n", "a/grün", true),
             ("*.lock", "a.locked", false),
         ] {
             assert_eq!(glob.parse::<Glob>().unwrap().covers(Path::new(path)), covers, "{glob} {path}");

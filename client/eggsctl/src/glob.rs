@@ -1,10 +1,7 @@
-//! Patterns for names: `*`, `?`, `[a-z]` and `{a,b}`.
-
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
+//! Expands patterns in paths of the cluster.
 
 use eggs_client::{ListOptions, Refusal, View};
-use globset::{GlobBuilder, GlobMatcher};
+use eggs_glob::Pattern;
 
 use crate::context::failure;
 use crate::failure::{Failure, Outcome};
@@ -12,26 +9,6 @@ use crate::paths::ClusterPath;
 
 /// The most paths that one pattern may match: they are held in memory.
 const MATCHES_MAX: usize = 1_000_000;
-
-/// A pattern for a name, or for a path below a directory.
-#[derive(Debug, Clone)]
-pub struct Pattern(GlobMatcher);
-
-impl Pattern {
-    /// For clap. `*` and `?` match no slash; `**` does.
-    pub fn typed(text: &str) -> Result<Pattern, String> {
-        Pattern::parse(text, false)
-    }
-
-    pub fn parse(text: &str, ignore_case: bool) -> Result<Pattern, String> {
-        let glob = GlobBuilder::new(text).literal_separator(true).case_insensitive(ignore_case).build();
-        glob.map(|glob| Pattern(glob.compile_matcher())).map_err(|error| error.kind().to_string())
-    }
-
-    pub fn matches(&self, text: &[u8]) -> bool {
-        self.0.is_match(OsStr::from_bytes(text))
-    }
-}
 
 /// Expands operands that are read. One that does not exist and has `*`, `?` or `[` in it becomes all matching paths, in
 /// the order of their names. Without a match it stays, and is refused like any other path that does not exist.
@@ -157,27 +134,4 @@ async fn names_in(
         }
     }
     Ok(true)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_match_names() {
-        for (text, name, matches) in [
-            ("*.gz", &b"a.gz"[..], true),
-            ("*.gz", b"a.gzip", false),
-            ("a?c", b"abc", true),
-            ("[ab]*", b"bravo", true),
-            ("{one,two}", b"two", true),
-            ("*", b"\xff\xfe", true),
-            ("*/x", b"a/b/x", false),
-            ("**/x", b"a/b/x", true),
-        ] {
-            assert_eq!(Pattern::typed(text).unwrap().matches(name), matches, "{text}");
-        }
-        assert!(Pattern::parse("*.GZ", true).unwrap().matches(b"a.gz"));
-        assert!(Pattern::typed("[a").is_err());
-    }
 }

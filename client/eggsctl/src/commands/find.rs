@@ -5,13 +5,14 @@ use std::time::SystemTime;
 
 use clap::{Args, ValueEnum};
 use eggs_client::{Entry, ListOptions, Metadata, View, system_time};
+use eggs_glob::Pattern;
 use eggs_proto::{InodeId, InodeType, SpecialFile};
 use serde::Serialize;
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::glob::{self, Pattern};
+use crate::glob;
 use crate::output::{JsonAttributes, JsonPath, Out};
 use crate::paths::{ClusterPath, behind_links};
 use crate::tree::{self, Entered, Visitor};
@@ -28,7 +29,7 @@ pub struct Find {
     #[arg(long, value_name = "PATTERN", value_parser = Pattern::typed)]
     name: Option<Pattern>,
     /// The same, ignoring upper and lower case
-    #[arg(long, value_name = "PATTERN", value_parser = |text: &str| Pattern::parse(text, true))]
+    #[arg(long, value_name = "PATTERN", value_parser = Pattern::in_any_case)]
     iname: Option<Pattern>,
     /// Only this kind
     #[arg(long = "type", value_name = "TYPE")]
