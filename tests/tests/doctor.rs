@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use eggs_daemon::space::free_and_capacity;
 use eggs_tests::{
-    Ctl, Daemons, Process, SlowDisk, TOO_LONG, bytes, program, remove_folder, reserve_port, runtime, scratch,
-    stored_blocks, until,
+    Ctl, Daemons, Process, SlowDisk, TOO_LONG, Up, bytes, program, remove_folder, reserve_port, runtime,
+    scratch, stored_blocks, until,
 };
 
 use crate::clocks::{AHEAD, ask_at, wall};
@@ -152,4 +152,39 @@ fn real_faults_are_named_and_nothing_else() {
     let data = path("shard");
     let _shard = join(&daemons, "shard", &["--host", "host-a", "--data", &data, "--advertise", &hidden]);
     until_named(&ctl, &[&format!("this machine does not reach {hidden}"), "/ cannot be read: "]);
+}
+
+#[test]
+fn a_file_of_each_layout_is_stored_and_read_back() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let usual = ["inline", "mirror3 on FLASH", "4+2 on FLASH"];
+    let report = ctl.run(["doctor", "--write"]).text();
+    assert!(report.contains(&format!("stored and read back: {}\n", usual.join(", "))), "{report}");
+    assert!(ctl.run(["doctor", "--json"]).json().get("written").is_none());
+
+    // No name, living or dead, and no block stays.
+    assert_eq!(ctl.ok("ls -a /").text() + &ctl.ok("ls --dead /").text(), "");
+    let disks = ctl.ok("disk ls --json").json();
+    let disks = disks.as_array().unwrap().iter().map(|disk| PathBuf::from(disk["path"].as_str().unwrap()));
+    let disks: Vec<PathBuf> = disks.collect();
+    until("the blocks are erased", TOO_LONG, || {
+        disks.iter().all(|disk| stored_blocks(disk).is_empty()).then_some(())
+    });
+    ctl.assert_clean();
+
+    // One directory has a layout of its own, and another one wants disks that are not there for its larger blocks.
+    ctl.ok("mkdir /own /cold");
+    drop(ctl.run(["policy", "set", "/own", "span=64M:2+1"]).code(0));
+    drop(ctl.run(["policy", "set", "/cold", "block=1M:FLASH,HDD"]).code(0));
+    let report = ctl.run(["doctor", "--write", "--json"]).code(1).json();
+    assert_eq!(report["written"], serde_json::json!([&usual[..], &["2+1 on FLASH"]].concat()));
+    let failed = report["problems"].as_array().unwrap().iter().filter(|problem| problem["about"] == "write");
+    let failed: Vec<&str> = failed.map(|problem| problem["what"].as_str().unwrap()).collect();
+    assert!(
+        failed.len() == 1 && failed[0].starts_with("4+2 on HDD, in /cold: a file cannot be stored"),
+        "{failed:?}"
+    );
+    up.stop();
 }

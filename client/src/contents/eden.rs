@@ -202,6 +202,17 @@ impl EdenFile {
         self.begun.is_some()
     }
 
+    /// Its inode, and what its shard has of it.
+    pub async fn stat(&self) -> Result<(InodeId, pb::StatEdenReply)> {
+        let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
+        let op = shard_request::Op::StatEden(pb::StatEden { file: file.0, cookie });
+        match self.client.shared.shard_read(file.shard(), op).await? {
+            Ok(shard_reply::Result::StatEden(told)) => Ok((file, told)),
+            Ok(_) => Err(ClientError::other_reply("file in writing")),
+            Err(error) => Err(ClientError::from_shard(&error, &self.what)),
+        }
+    }
+
     /// Places the next span and begins to write its blocks, after waiting for those of the span before. One
     /// request certifies the span before and places this one.
     pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
@@ -288,12 +299,7 @@ impl EdenFile {
         let begun = Unpublished::again(&self.client.shared, file, cookie, asked)?;
         self.begun = Some((file, cookie, begun));
         self.extend(None, None).await?;
-        let op = shard_request::Op::StatEden(pb::StatEden { file: file.0, cookie });
-        let told = match self.client.shared.shard_read(file.shard(), op).await? {
-            Ok(shard_reply::Result::StatEden(told)) => told,
-            Ok(_) => return Err(ClientError::other_reply("file in writing")),
-            Err(error) => return Err(ClientError::from_shard(&error, &self.what)),
-        };
+        let (_, told) = self.stat().await?;
         self.sum = Crc::new(told.crc, told.size);
         let Some(span) = told.pending else { return Ok(None) };
         let span = StoredSpan::from_wire(span).map_err(ClientError::protocol)?;

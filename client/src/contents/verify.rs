@@ -109,7 +109,7 @@ impl Client {
         })
     }
 
-    async fn verify_span(
+    pub(crate) async fn verify_span(
         &self,
         file: InodeId,
         span: &Arc<StoredSpan>,

@@ -1,11 +1,12 @@
 //! What the janitor asks for, and tools that judge a cluster as the janitor does: files by shard and by disk, single
-//! blocks, and the dead entries that nothing keeps any more. Other programs need nothing of it.
+//! blocks, trial files, and the dead entries that nothing keeps any more. Other programs need nothing of it.
 
 mod collecting;
 mod keepers;
 mod promised;
 mod repair;
 pub(crate) mod shards;
+mod trial;
 
 use crate::Client;
 

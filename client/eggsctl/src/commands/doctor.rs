@@ -6,6 +6,7 @@ mod findings;
 mod probe;
 mod steps;
 mod upgrade;
+mod write;
 
 use std::time::Duration;
 
@@ -43,6 +44,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// there are problems.
 #[derive(Debug, Args)]
 pub struct Doctor {
+    /// Also store a file of each layout that the policies name, and read all its blocks back. The files get no names, and are given up
+    /// at once
+    #[arg(long)]
+    write: bool,
     #[command(flatten)]
     json: JsonFlag,
 }
@@ -53,6 +58,9 @@ struct JsonReport {
     closed: bool,
     problems: Vec<Finding>,
     notes: Vec<Finding>,
+    /// With --write: the layouts of which a file was stored and read back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written: Option<Vec<String>>,
 }
 
 impl Doctor {
@@ -79,6 +87,14 @@ impl Doctor {
         let root = policies.as_ref().map_or_else(|_| defaults(), Policies::clone);
         let mut found = find(&map, &root, &probed, &shuckle);
         found.extend(below::find(&below, &root, &map.block_services));
+        let mut written = self.write.then(Vec::new);
+        // If `/` cannot be read, that is a problem already, and no file could be stored.
+        if self.write && is_served && policies.is_ok() {
+            let places = [vec![below::Place::root(&root)], below].concat();
+            let (layouts, problems) = write::try_layouts(client, &places).await;
+            written = Some(layouts);
+            found.extend(problems);
+        }
         found.extend(policies.err().map(|why| {
             let advice = "look for the services above that this machine does not reach, and at the log of \
                           eggs-shard on the host that leads shard 0 (`eggsctl status`)";
@@ -91,7 +107,7 @@ impl Doctor {
         let mut out = context.out();
         let (closed, well) = (is_closed(&map), problems.is_empty());
         if self.json.json {
-            out.json(&JsonReport { closed, problems, notes })?;
+            out.json(&JsonReport { closed, problems, notes, written })?;
         } else {
             let counted = (problems.len(), notes.len());
             for finding in problems.iter().chain(&notes) {
@@ -100,6 +116,10 @@ impl Doctor {
                 for line in finding.advice.lines() {
                     out.line(format_args!("         {line}"))?;
                 }
+            }
+            if let Some(layouts) = written {
+                let layouts = if layouts.is_empty() { "nothing".to_owned() } else { layouts.join(", ") };
+                out.line(format_args!("stored and read back: {layouts}"))?;
             }
             let answered = probed.versions.len();
             let access = if closed { "closed" } else { "open to everybody" };

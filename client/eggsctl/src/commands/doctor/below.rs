@@ -28,20 +28,30 @@ const AT_ONCE: usize = 16;
 
 #[derive(Debug, Clone)]
 pub struct Place {
-    directory: InodeId,
+    pub directory: InodeId,
     /// Without the slash at the end, so that of `/` is empty.
     path: Vec<u8>,
     /// Those that hold there.
-    policies: Policies,
+    pub policies: Policies,
     /// Whether it has a policy of its own on how files are stored.
     has_own: bool,
+}
+
+impl Place {
+    pub fn root(policies: &Policies) -> Place {
+        Place { directory: InodeId::ROOT, path: Vec::new(), policies: policies.clone(), has_own: false }
+    }
+
+    /// Its path, for people.
+    pub fn shown(&self) -> String {
+        if self.path.is_empty() { "/".to_owned() } else { escape(&self.path) }
+    }
 }
 
 /// The directories below `/` that have policies of their own on how files are stored. `root`: the policies of `/`.
 pub async fn search(client: &Client, root: &Policies) -> Vec<Place> {
     let end = Instant::now() + SEARCH_MAX;
-    let root = Place { directory: InodeId::ROOT, path: Vec::new(), policies: root.clone(), has_own: false };
-    let (mut level, mut left, mut found) = (vec![root], DIRECTORIES_MAX, Vec::new());
+    let (mut level, mut left, mut found) = (vec![Place::root(root)], DIRECTORIES_MAX, Vec::new());
     while !level.is_empty() && Instant::now() < end {
         level.truncate(left);
         left -= level.len();
@@ -88,7 +98,7 @@ pub fn find(places: &[Place], root: &Policies, disks: &[BlockServiceInfo]) -> Ve
     for place in places {
         for shortage in shortages(&place.policies, disks) {
             if keeps_from_writing(&shortage) && !said.contains(&shortage) {
-                lacking.entry(shortage).or_default().push(escape(&place.path));
+                lacking.entry(shortage).or_default().push(place.shown());
             }
         }
     }

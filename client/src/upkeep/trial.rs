@@ -1,0 +1,94 @@
+//! Trial files: they are stored, read back and given up, to see whether a layout works.
+//!
+//! A trial file never gets a name. So it leaves nothing in a directory or in its past, however the program ends, and the janitor erases
+//! its blocks as those of any file that was given up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use eggs_client_core::crc::Crc;
+use eggs_client_core::layout::{Rules, Storage};
+use eggs_client_core::span::StoredSpan;
+use eggs_proto::policy::{class_name, layout_name};
+
+use super::Upkeep;
+use crate::contents::eden::{EdenFile, Prepared, Spare};
+use crate::contents::writer::blocking;
+use crate::error::{ClientError, Result};
+use crate::names::by_path::file_attributes;
+use crate::{CreateOptions, Directory, Verified};
+
+/// The note that the shard keeps with a trial file.
+const WHAT: &str = "a trial file";
+
+impl Upkeep {
+    /// The layouts that files in a directory can have, such as `4+2 on FLASH`, each after the size of the shortest such file.
+    pub fn layouts(directory: &Directory) -> BTreeMap<u32, String> {
+        let policies = directory.policies();
+        let spans = || policies.span.iter().flat_map(|span| &span.rules);
+        let blocks = || policies.block.iter().flat_map(|block| &block.rules);
+        // Only beyond one of these sizes can another rule apply.
+        let of_blocks =
+            spans().flat_map(|span| blocks().map(|block| block.max_size.saturating_mul(span.data)));
+        let mut limits: Vec<u32> = spans().map(|span| span.max_size).chain(of_blocks).chain([0]).collect();
+        limits.sort_unstable();
+        let mut layouts = BTreeMap::new();
+        for size in limits.into_iter().map(|limit| limit.saturating_add(1)) {
+            if let Some(name) = name_of(&directory.rules, size)
+                && layouts.values().all(|known| *known != name)
+            {
+                layouts.insert(size, name);
+            }
+        }
+        layouts
+    }
+
+    /// Stores a trial file of one span as the policies of a directory say, and reads all its blocks back. Returns what is wrong with them.
+    /// An inline file has no blocks: its size and checksum are read back from the shard.
+    ///
+    /// # Errors
+    /// The file cannot be stored.
+    pub async fn try_file(&self, directory: &Directory, size: u32) -> Result<Verified> {
+        let mut eden = EdenFile::new(directory, WHAT.into(), file_attributes(&CreateOptions::default()));
+        let verified = self.store_and_read(&mut eden, directory.rules.clone(), size).await;
+        eden.abandon().await;
+        verified
+    }
+
+    async fn store_and_read(&self, eden: &mut EdenFile, rules: Arc<Rules>, size: u32) -> Result<Verified> {
+        let prepare = move || {
+            // The period is a prime, so that neighbouring cells differ.
+            let contents: BytesMut = (1..=251u8).cycle().take(size as usize).collect();
+            Prepared::new(contents, &rules, &mut Spare::default())
+        };
+        let (span, mut spare) = (blocking(prepare).await??, Spare::default());
+        eden.push(span, &mut spare).await?;
+        eden.settle_last().await?;
+        // The shard shows a writer the blocks of a span only until they are certified.
+        let (file, uncertified) = eden.stat().await?;
+        let mut verified = Verified::default();
+        if let Some(span) = uncertified.pending {
+            let span = Arc::new(StoredSpan::from_wire(span).map_err(ClientError::protocol)?);
+            self.client.verify_span(file, &span, false, &mut verified).await;
+        }
+        // With the next span, the shard checks the disks' proofs of the first one.
+        eden.push(Prepared::zeros(1)?, &mut spare).await?;
+        let (_, stored) = eden.stat().await?;
+        if Crc::new(stored.crc, stored.size) != eden.sum() {
+            return Err(ClientError::protocol("the shard has other contents than were written"));
+        }
+        Ok(verified)
+    }
+}
+
+/// `None` if a file of this size has several spans.
+fn name_of(rules: &Rules, size: u32) -> Option<String> {
+    Some(match rules.storage(size).ok()? {
+        Storage::Inline => layout_name(0, 0),
+        Storage::Blocks { layout, storage_class } => {
+            let name = layout_name(layout.data() as u32, layout.parity() as u32);
+            format!("{name} on {}", class_name(storage_class.into()))
+        }
+    })
+}
