@@ -3,12 +3,16 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 use eggs_client::View;
 use eggs_proto::names::{self, NameError};
 
 use crate::context::failure;
 use crate::failure::{Failure, Outcome};
+
+/// Marks a path as one in the cluster. `sync` needs it, and the other commands accept it.
+pub const IN_CLUSTER: &str = "eggs:";
 
 /// An absolute path inside the cluster: `/`, or `/` and names with `/` between them. Repeated
 /// slashes and `.` are dropped; `..` is refused, since its meaning would depend on symlinks.
@@ -20,9 +24,13 @@ pub struct ClusterPath {
 
 impl ClusterPath {
     pub fn parse(typed: &[u8]) -> Result<ClusterPath, String> {
+        let (mark, typed) = match typed.strip_prefix(IN_CLUSTER.as_bytes()) {
+            Some(path) => (IN_CLUSTER, path),
+            None => ("", typed),
+        };
         if typed.first() != Some(&b'/') {
             return Err(format!(
-                "paths in the cluster are absolute, there is no working directory; try '/{}'",
+                "paths in the cluster are absolute, there is no working directory; try '{mark}/{}'",
                 escape(typed.strip_prefix(b"./").unwrap_or(typed))
             ));
         }
@@ -115,6 +123,20 @@ pub async fn behind_links(view: &View, path: &ClusterPath) -> Outcome<ClusterPat
     }
 }
 
+/// The path in `eggs:/path`, for an operand that is not always a path in the cluster.
+pub fn marked(typed: &OsStr) -> Option<&[u8]> {
+    typed.as_bytes().strip_prefix(IN_CLUSTER.as_bytes()).filter(|path| path.starts_with(b"/"))
+}
+
+/// Refuses `eggs:/path` where a local path is expected, unless this host has a directory `eggs:` there.
+pub fn check_local(typed: &OsStr) -> Outcome {
+    if marked(typed).is_some() && !Path::new(IN_CLUSTER).is_dir() {
+        let why = "a local path is expected; `eggsctl cp` copies within the cluster";
+        return Err(Failure::refused(typed.display(), why));
+    }
+    Ok(())
+}
+
 /// Paths are equal regardless of how they were typed.
 impl PartialEq for ClusterPath {
     fn eq(&self, other: &ClusterPath) -> bool {
@@ -158,6 +180,18 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
+/// The bytes that [`escape`] has made a text of.
+pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+    let byte_of = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+    let mut bytes = Vec::with_capacity(text.len());
+    while let Some(&first) = text.first() {
+        let escaped = text.strip_prefix(br"\x").and_then(|rest| byte_of(rest.get(..2)?));
+        bytes.push(escaped.unwrap_or(first));
+        text = &text[if escaped.is_some() { 4 } else { 1 }..];
+    }
+    bytes
+}
+
 /// A path to paste into a shell. One that cannot be printed as it is gets the `$'…'` of bash and zsh.
 pub fn quoted(path: impl AsRef<[u8]>) -> String {
     let path = path.as_ref();
@@ -194,6 +228,8 @@ mod tests {
         assert!(error.contains("try '/data/x'"), "{error}");
         let error = ClusterPath::parse(b"./x").unwrap_err();
         assert!(error.contains("try '/x'"), "{error}");
+        let error = ClusterPath::parse(b"eggs:x").unwrap_err();
+        assert!(error.contains("try 'eggs:/x'"), "{error}");
         assert!(ClusterPath::parse(b"").is_err());
         assert!(ClusterPath::parse(b"/a/../b").is_err());
         assert!(ClusterPath::parse(&[&b"/"[..], &[b'x'; 5000]].concat()).is_ok(), "the cluster refuses it");
@@ -237,5 +273,6 @@ mod tests {
     fn names_that_are_not_utf8_are_printable() {
         assert_eq!(ClusterPath::parse(b"/a\xff\n").unwrap().to_string(), "/a\\xff\\x0a");
         assert_eq!(escape("grün".as_bytes()), "grün");
+        assert_eq!(unescape(escape(b"/a\xff\n\\x").as_bytes()), b"/a\xff\n\\x");
     }
 }

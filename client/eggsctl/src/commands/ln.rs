@@ -8,7 +8,7 @@ use eggs_client::Replace;
 
 use crate::context::{Context, create_options, failure};
 use crate::failure::{Failure, Outcome};
-use crate::paths::ClusterPath;
+use crate::paths::{ClusterPath, marked};
 
 /// Make a symbolic link
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub struct Ln {
 impl Ln {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let target = self.target.as_bytes();
+        let target = marked(&self.target).unwrap_or(self.target.as_bytes());
         let mut path = self.path.clone();
         if path.is_root() || super::mv::is_directory(client, &path).await? {
             let name = target.rsplit(|&byte| byte == b'/').find(|name| !name.is_empty());

@@ -2,6 +2,8 @@
 
 use clap::{Arg, ArgAction, Command};
 
+use crate::paths::IN_CLUSTER;
+
 /// What fits at the end of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asked {
@@ -62,10 +64,8 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
     };
     let files = matches!(command.get_name(), "put" | "get") && operands > 0;
     match kind {
-        Kind::Path if command.get_name() == "sync" => {
-            lead = "eggs:".len();
-            last.strip_prefix("eggs:")?;
-        }
+        Kind::Path | Kind::Deleted if last[lead..].starts_with(IN_CLUSTER) => lead += IN_CLUSTER.len(),
+        Kind::Path if command.get_name() == "sync" => return None,
         // A command below this one, or a file, whose path may be relative.
         Kind::Path
             if !last[lead..].starts_with('/') && (command.has_subcommands() || files && !last.is_empty()) =>
@@ -191,6 +191,8 @@ mod tests {
             ("eggsctl undelete -r --to /x /a", Kind::Deleted, "", "/a"),
             ("eggsctl purge --yes /a", Kind::Deleted, "", "/a"),
             ("eggsctl sync . eggs:/a", Kind::Path, "eggs:", "/a"),
+            ("eggsctl put f eggs:/a", Kind::Path, "eggs:", "/a"),
+            ("eggsctl undelete /x --to=eggs:/a", Kind::Path, "--to=eggs:", "/a"),
             ("eggsctl sync . /a", Kind::Path, "none", ""),
             ("eggsctl restripe /a", Kind::Path, "", "/a"),
             ("eggsctl restripe ", Kind::Path, "none", ""),
