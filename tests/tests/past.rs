@@ -9,7 +9,7 @@ use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, run, runtime, scrat
 use serde_json::Value;
 
 /// After all that was done, and before all that will be.
-fn now(up: &Up) -> u64 {
+pub fn now(up: &Up) -> u64 {
     runtime().block_on(async {
         let client = up.client().await;
         client.resolve("/").await.unwrap();

@@ -1,5 +1,8 @@
 //! `sync` makes one tree like another, and leaves alone what is the same.
 
+mod mounts;
+mod rules;
+
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
@@ -93,7 +96,6 @@ fn what_is_left_out_and_what_is_removed() {
     ctl.ok("mkdir /into");
     sync(&ctl, "source eggs:/into/");
     assert_eq!(ctl.names("/into"), ["source"]);
-    ctl.refused("sync source eggs:/nowhere/", &["/nowhere", "no such file or directory"]);
 
     // What is left out is not removed either.
     ctl.run_with(["put", "-", "/d/old.tmp"], b"old").ok();

@@ -104,7 +104,7 @@ fn attributes_that_only_the_destination_has_stay() {
     let report = ctl.ok("sync --json eggs:/tree tree").json();
     assert_eq!((&report["copied_files"], &report["changed_attributes"]), (&0.into(), &0.into()), "{report}");
     assert!(has(&below, "user.tag") && long.iter().all(|name| has(&file, name)));
-    ctl.ok("get -r /tree tree");
+    ctl.run(["get", "-r", "/tree", "tree"]).code(0).says(&["overwritten"]);
     assert!(has(&below, "user.tag"));
 
     // The same in the cluster, also when something else is set.

@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
-use std::fs::{File, Permissions};
+use std::fs::{File, FileTimes, Permissions};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use eggs_client::{Metadata, system_time};
@@ -83,6 +83,25 @@ pub fn behind_links(mut local: PathBuf) -> std::io::Result<PathBuf> {
         local.push(target);
     }
     Err(std::io::Error::from(rustix::io::Errno::LOOP))
+}
+
+/// The absolute path with the links resolved, as far as it exists.
+pub fn real_path(local: &Path) -> PathBuf {
+    let mut real = PathBuf::new();
+    for part in std::path::absolute(local).as_deref().unwrap_or(local).components() {
+        if part == Component::ParentDir {
+            real.pop();
+        } else {
+            real.push(part);
+            real = real.canonicalize().unwrap_or(real);
+        }
+    }
+    real
+}
+
+/// The file system that a path is on, or will be on when it is made. A link at its end is not followed.
+pub fn device(local: &Path) -> Option<u64> {
+    local.ancestors().find_map(|path| Some(Near::to(path).ok()?.path().symlink_metadata().ok()?.dev()))
 }
 
 /// Counts attributes of local files that their copies in the cluster do not have.
@@ -181,7 +200,8 @@ impl Attributes {
         }
         not_kept.xattrs(xattrs::give(file, &self.xattrs));
         if let Some(modified) = system_time(self.mtime) {
-            file.set_modified(modified)?;
+            // File systems on libfuse 2, such as exfat-fuse, ignore a modification time that comes without an access time.
+            file.set_times(FileTimes::new().set_modified(modified).set_accessed(has.accessed()?))?;
         }
         file.set_permissions(Permissions::from_mode(self.mode & 0o7777 & !unsafe_bits))
     }

@@ -16,6 +16,7 @@ mod logs;
 mod members;
 mod mount_helper;
 mod output;
+mod overlap;
 mod past;
 mod paths;
 mod place;

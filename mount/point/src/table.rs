@@ -12,6 +12,8 @@ pub const SUBTYPE: &str = "eggsfs";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mounted {
     pub mountpoint: PathBuf,
+    /// The directory of the file system that is seen at the mountpoint. It is `/` except for bind mounts.
+    pub root: PathBuf,
     /// For ours: `HOST:PORT:/PATH`.
     pub source: String,
     pub read_only: bool,
@@ -85,6 +87,7 @@ fn parse(line: &[u8]) -> Option<Mounted> {
         options.find_map(|option| std::str::from_utf8(option.strip_prefix(b"user_id=")?).ok()?.parse().ok());
     Some(Mounted {
         mountpoint: OsString::from_vec(unescaped(fields.get(4)?)).into(),
+        root: OsString::from_vec(unescaped(fields.get(3)?)).into(),
         source: text(fields.get(dash + 2)?),
         read_only: fields.get(5)?.split(|&byte| byte == b',').any(|option| option == b"ro"),
         user,

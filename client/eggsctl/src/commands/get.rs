@@ -7,6 +7,7 @@
 //! The small files of a directory are read in batches, and one thread writes a whole batch.
 
 mod large;
+mod overwritten;
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -28,13 +29,15 @@ use crate::context::{Context, contents_failure, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::glob;
 use crate::local::{Attributes, Near, NotKept, behind_links, make_link, make_special_file};
-use crate::paths::ClusterPath;
+use crate::overlap::{Direction, Ends};
+use crate::paths::{ClusterPath, check_local};
 use crate::progress::Progress;
 use crate::transfer::leftovers::{make_or_tidy, remove_leftovers};
 use crate::transfer::partial::Partial;
 use crate::transfer::{Budget, RESUMED_BYTES_MIN, each};
 use crate::tree::{self, Entered, Visitor};
 use large::{begin_to_fill, is_half_filled};
+use overwritten::Overwritten;
 
 /// The most small files in one batch …
 const BATCH_FILES: usize = 128;
@@ -55,6 +58,9 @@ const MANY_ROOM: u64 = 24 << 20;
 /// Keeps permissions, modification times and extended attributes, and with -r also pipes, sockets, and symbolic links in
 /// directories; root also keeps owners and devices. A file is written under a temporary name and renamed when it is
 /// complete. If DST is a device, pipe or link, the copy is written to it.
+///
+/// Local files with the same names are overwritten, and cannot be brought back. With -r, those that differ in size or
+/// time are named, and the others are counted.
 ///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
 #[derive(Debug, Args)]
@@ -81,6 +87,7 @@ pub struct GetTree {
     budget: Budget,
     progress: Progress,
     not_kept: Arc<NotKept>,
+    overwritten: Overwritten,
     command: &'static str,
 }
 
@@ -114,6 +121,7 @@ impl Get {
                 "get writes files: `eggsctl cat` writes to standard output, ./- is a file of that name";
             return Err(Failure::Usage(words.to_owned()));
         }
+        check_local(self.destination.as_os_str())?;
         let view = self.at.view(context).await?;
         let (progress, _shown) = Progress::start();
         let getter = Arc::new(GetTree::new(&view, self.no_clobber, progress, context.command));
@@ -153,6 +161,7 @@ impl Get {
             _ => None,
         };
         let visited = tree::visit(getter.clone(), trees, context.command).await;
+        getter.overwritten.say(context.command);
         getter.not_kept.say(context.command);
         if let Some(note) = half_filled
             && !visited.as_ref().is_err_and(Failure::is_final)
@@ -192,6 +201,9 @@ impl Get {
                 return Err(Failure::refused(source, "not a directory"));
             }
             let local = if is_directory { inside()? } else { self.destination.clone() };
+            if self.recursive && is_directory && !self.no_clobber {
+                getter.overwritten.look_at(&local, &local, Some(&found), getter.command);
+            }
             if let Some(special) = found.special_file().filter(|_| self.recursive) {
                 let is_made = getter.make_special(special, &found, &local)?;
                 return if is_made { Ok(()) } else { Err(Failure::Reported) };
@@ -203,6 +215,7 @@ impl Get {
             return Err(Failure::refused(source, "is a directory; -r copies directories"));
         }
         let local = if into { inside()? } else { self.destination.clone() };
+        Ends::new(&local, source, Direction::OutOfCluster).check(view).await?;
         let is_ours = into || !is_directory || is_half_filled(&local);
         let attributes = is_ours.then(|| Attributes::of(&found));
         trees.push(Node { path: source.clone(), inode: found.inode, local, attributes });
@@ -213,7 +226,7 @@ impl Get {
 impl GetTree {
     pub fn new(view: &View, no_clobber: bool, progress: Progress, command: &'static str) -> GetTree {
         let (view, budget, not_kept) = (view.clone(), Budget::new(), Arc::default());
-        GetTree { view, no_clobber, budget, progress, not_kept, command }
+        GetTree { view, no_clobber, budget, progress, not_kept, overwritten: Overwritten::default(), command }
     }
 
     /// Attributes of the originals that the copies do not have.
@@ -416,6 +429,7 @@ impl Visitor for GetTree {
     async fn enter(&self, node: &Node) -> Outcome<Entered<Node>> {
         let on_local = |error: std::io::Error| Failure::io(node.local.display(), &error);
         let near = Near::to(&node.local).map_err(on_local)?;
+        let may_overwrite = !self.no_clobber && near.path().is_dir();
         match node.attributes {
             Some(_) => make_or_tidy(near.path()).map_err(on_local)?,
             None => remove_leftovers(near.path()),
@@ -441,6 +455,11 @@ impl Visitor for GetTree {
                         attributes: Some(attributes),
                     });
                 } else {
+                    if may_overwrite {
+                        let name = OsStr::from_bytes(&entry.name);
+                        let (local, shown) = (near.path().join(name), node.local.join(name));
+                        self.overwritten.look_at(&local, &shown, entry.metadata.as_ref(), self.command);
+                    }
                     files.push(entry);
                 }
             }

@@ -138,7 +138,7 @@ impl JsonMount {
 }
 
 /// The name of this host, as its mounts report it.
-pub(super) fn this_host() -> String {
+pub fn this_host() -> String {
     HostArgs { host: None }.name().unwrap_or_else(|_| "localhost".to_owned())
 }
 

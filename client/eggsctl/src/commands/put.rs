@@ -25,7 +25,8 @@ use super::cp::make_or_find;
 use crate::context::{Context, copy_failure, create_options, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::local::{Near, NotKept, special_file};
-use crate::paths::{ClusterPath, behind_links};
+use crate::overlap::{Direction, Ends};
+use crate::paths::{ClusterPath, behind_links, check_local};
 use crate::progress::Progress;
 use crate::transfer::notes::Identity;
 use crate::transfer::partial::is_partial;
@@ -158,6 +159,7 @@ impl Put {
         files: &mut Vec<LocalFile>,
         trees: &mut Vec<Node>,
     ) -> Outcome {
+        check_local(source.as_os_str())?;
         let metadata = std::fs::metadata(source).map_err(|error| Failure::io(source.display(), &error))?;
         let is_socket = special_file(&metadata).is_some_and(|(special, _)| special == SpecialFile::Socket);
         // Nothing can be read from a socket, so with -r it is copied as in a directory.
@@ -200,6 +202,7 @@ impl Put {
                 (destination.clone(), Place::In(parent.map_err(|error| failure(&above, error))?))
             }
         };
+        Ends::new(source, &path, Direction::IntoCluster).check(&sender.client.at(Time::ZERO)).await?;
         trees.push(Node {
             local: source.to_owned(),
             local_metadata: metadata,

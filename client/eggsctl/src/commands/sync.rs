@@ -7,6 +7,7 @@
 mod copier;
 mod delete;
 mod ends;
+mod scope;
 mod state;
 
 use std::collections::HashSet;
@@ -21,7 +22,6 @@ use serde::Serialize;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::glob::Pattern;
 use crate::output::{Out, complain, size};
 use crate::paths::ClusterPath;
 use crate::progress::Progress;
@@ -32,17 +32,18 @@ use crate::tree_path::TreePath;
 use copier::Copier;
 use delete::Doomed;
 use ends::{End, From, Item, To};
+use scope::Rule;
 use state::{Difference, State, There};
 
 /// Make a directory like another one: copy what differs
 ///
-/// `eggs:/path` is a path in the cluster, and every other path is local. One of the two must be in the cluster. DST is
-/// made if it does not exist. If DST ends with `/`, it must be a directory, and SRC is copied into it under its own
-/// name.
+/// `eggs:/path` is a path in the cluster, and every other path is local. One of the two must be in the cluster. DST and
+/// the directories above it are made if they do not exist. If DST ends with `/`, SRC is copied into it under its own
+/// name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
 ///
-/// Files with the same size and modification time are not copied again. Their permissions, owners and the extended
-/// attributes of users are set if they differ; extended attributes that only DST has stay. What is replaced or removed
-/// in the cluster can be brought back.
+/// Files with the same size and modification time are not copied again. Within the cluster they must have the same
+/// checksum, too. Their permissions, owners and the extended attributes of users are set if they differ; extended
+/// attributes that only DST has stay. What is replaced or removed in the cluster can be brought back.
 ///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
 #[derive(Debug, Args)]
@@ -62,6 +63,10 @@ pub struct Sync {
     /// searched
     #[arg(long, value_name = "PATTERN", value_parser = Rule::typed)]
     include: Vec<Rule>,
+    /// Neither read nor change other file systems that are mounted below the local directory. The mountpoints of SRC
+    /// are copied as empty directories
+    #[arg(short = 'x', long)]
+    one_file_system: bool,
     /// Change nothing: print what would be copied (+ new, ~ changed) and removed (-)
     #[arg(short = 'n', long, conflicts_with = "json")]
     dry_run: bool,
@@ -85,33 +90,6 @@ fn rate(text: &str) -> Result<u64, String> {
     const RATE_MIN: u64 = 100 << 10;
     let rate = sizes::typed(text)?;
     if rate < RATE_MIN { Err("at least 100K a second is needed".to_owned()) } else { Ok(rate) }
-}
-
-/// A pattern of --exclude or --include.
-#[derive(Debug, Clone)]
-struct Rule {
-    pattern: Pattern,
-    of_path: bool,
-    of_directories: bool,
-}
-
-impl Rule {
-    fn typed(text: &str) -> Result<Rule, String> {
-        let name = text.trim_end_matches('/');
-        let path = name.trim_start_matches('/');
-        let (of_path, of_directories) = (name.contains('/'), text.ends_with('/'));
-        Ok(Rule { pattern: Pattern::typed(path)?, of_path, of_directories })
-    }
-
-    fn matches(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
-        if self.of_directories && !is_directory {
-            return false;
-        }
-        match self.of_path {
-            true => self.pattern.matches(above.join(name).to_bytes().get(1..).unwrap_or_default()),
-            false => self.pattern.matches(name),
-        }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -140,6 +118,8 @@ struct JsonReport {
 struct SyncTree {
     sync: Sync,
     copier: Copier,
+    /// The local file system that the copy stays in, with --one-file-system.
+    device: Option<u64>,
     progress: Progress,
     counts: Counts,
     /// What is removed after everything was copied.
@@ -180,7 +160,9 @@ impl Sync {
         let copier =
             Copier::new(&view, &source, &destination, self.checksum, progress.clone(), context.command)?;
         let (from, state) = ends::source(&view, &source).await?;
-        let to = ends::destination(&view, &source, &destination, &from, self.delete).await?;
+        let destination = destination.for_source(&source)?;
+        let device = self.check_mounts(&view, &source, &destination).await?;
+        let to = ends::destination(&view, &destination, &from, &self).await?;
         let is_same = copier.has(&to, &state).await;
         let root = || Node {
             from: from.clone(),
@@ -194,6 +176,7 @@ impl Sync {
         let syncer = Arc::new(SyncTree {
             sync: self,
             copier,
+            device,
             progress,
             counts: Counts::default(),
             doomed: Mutex::default(),
@@ -227,11 +210,6 @@ impl Sync {
         syncer.copier.say_what_is_not_kept();
         syncer.report(dry_run, json)?;
         outcome
-    }
-
-    fn leaves_out(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
-        let any = |rules: &[Rule]| rules.iter().any(|rule| rule.matches(above, name, is_directory));
-        any(&self.exclude) && !any(&self.include)
     }
 }
 
@@ -377,9 +355,7 @@ impl SyncTree {
         while let Some(page) = reader.next().await? {
             for item in page.items {
                 let is_directory = item.state.is_directory();
-                if names.has(&item.name, is_directory)
-                    || self.sync.leaves_out(&node.path, &item.name, is_directory)
-                {
+                if names.has(&item.name, is_directory) || self.keeps(to, &node.path, &item) {
                     continue;
                 }
                 if is_directory { &mut directories } else { &mut files }.push(item.name);
@@ -416,8 +392,12 @@ impl Visitor for SyncTree {
 
     async fn enter(&self, node: &Node) -> Outcome<Entered<Node>> {
         let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.sync.dry_run)).await?;
-        let there = self.copier.list(&to).await?;
         let (mut entered, mut names) = (Entered { children: Vec::new(), broken: false }, Names::default());
+        // SRC itself may be a link to its file system.
+        if node.path.name().is_some() && matches!(&node.from, From::Local(path) if self.is_elsewhere(path)) {
+            return Ok(entered);
+        }
+        let there = self.copier.list(&to).await?;
         let mut source = self.copier.read_source(&node.from);
         while let Some(page) = source.next().await? {
             entered.broken |= page.broken;
@@ -435,6 +415,9 @@ impl Visitor for SyncTree {
                 }
                 if !is_directory {
                     files.push(item);
+                    continue;
+                }
+                if self.keeps(&to, &node.path, &item) {
                     continue;
                 }
                 let difference = there.difference(&item.name, &item.state, None);

@@ -141,7 +141,7 @@ impl Copier {
         Ok(there)
     }
 
-    /// Compares the contents of a file with those of the one at the other end that has its name and size.
+    /// Compares the contents of a file or link with those of the one at the other end that has its name and size.
     pub async fn same_contents(&self, to: &To, there: &There, item: &Item) -> Outcome<bool> {
         let (local, crc) = match (&item.source, to) {
             (Source::Local(file), _) => (file.path.clone(), None),
@@ -152,8 +152,8 @@ impl Copier {
                 return Ok(item.state.crc.is_some_and(|crc| there.has_crc(&item.name, &item.state, crc)));
             }
         };
-        let path = local.clone();
-        let read = tokio::task::spawn_blocking(move || crc_of(Near::to(&path)?.path())).await;
+        let (path, is_link) = (local.clone(), item.state.is_link());
+        let read = tokio::task::spawn_blocking(move || crc_of(Near::to(&path)?.path(), is_link)).await;
         let read = read.map_err(|error| Failure::refused(local.display(), error))?;
         let read = read.map_err(|error| Failure::io(local.display(), &error))?;
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))

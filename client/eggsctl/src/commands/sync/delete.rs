@@ -67,7 +67,7 @@ impl Visitor for RemoveTree {
     type Node = Node;
 
     async fn enter(&self, node: &Node) -> Outcome<Entered<Node>> {
-        let SyncTree { copier, sync, .. } = &*self.0;
+        let copier = &self.0.copier;
         let mut entered = Entered { children: Vec::new(), broken: false };
         let to = copier.arrive(&node.above.below(&node.name), None).await?;
         let Some(there) = to.as_read() else { return Ok(entered) };
@@ -77,10 +77,9 @@ impl Visitor for RemoveTree {
             entered.broken |= page.broken;
             let mut files = Vec::new();
             for item in page.items {
-                let is_directory = item.state.is_directory();
-                if sync.leaves_out(&node.path, &item.name, is_directory) {
+                if self.0.keeps(&to, &node.path, &item) {
                     node.kept.store(true, Relaxed);
-                } else if is_directory {
+                } else if item.state.is_directory() {
                     let (path, kept) = (node.path.join(&item.name), AtomicBool::new(false));
                     entered.children.push(Node { above: to.clone(), path, name: item.name, kept });
                 } else {

@@ -6,20 +6,19 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use eggs_client::{Directory, Entry, ListOptions, Listing, View};
+use eggs_client::{Client, Directory, Entry, ListOptions, Listing, View};
 use eggs_proto::{InodeId, Time};
 
+use super::Sync;
 use super::state::State;
 use crate::commands::cp::is_below;
 use crate::commands::put::{LocalFile, read_some};
-use crate::context::failure;
+use crate::context::{attributes, failure};
 use crate::failure::{Failure, Outcome};
 use crate::glob;
 use crate::local::{Near, NotKept};
-use crate::paths::{ClusterPath, behind_links};
+use crate::paths::{ClusterPath, IN_CLUSTER, behind_links};
 use crate::{tree, xattrs};
-
-const IN_CLUSTER: &[u8] = b"eggs:";
 
 /// A path that was typed.
 #[derive(Debug)]
@@ -30,10 +29,10 @@ pub enum End {
 
 impl End {
     pub fn typed(typed: &OsStr) -> Outcome<End> {
-        match typed.as_bytes().strip_prefix(IN_CLUSTER) {
-            None if typed.is_empty() => Err(Failure::Usage("a path is empty".to_owned())),
-            None => Ok(End::Local(PathBuf::from(typed))),
-            Some(path) => ClusterPath::parse(path)
+        match typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
+            false if typed.is_empty() => Err(Failure::Usage("a path is empty".to_owned())),
+            false => Ok(End::Local(PathBuf::from(typed))),
+            true => ClusterPath::typed(typed)
                 .map(End::Cluster)
                 .map_err(|error| Failure::Usage(format!("'{}': {error}", typed.display()))),
         }
@@ -54,12 +53,19 @@ impl End {
         Ok(End::Cluster(found.into_iter().next().unwrap_or(path)))
     }
 
-    /// Whether it was typed with a `/` at its end, so that the source is copied into it under its own name.
-    fn is_above(&self) -> bool {
-        match self {
-            End::Local(path) => path.as_os_str().as_bytes().ends_with(b"/"),
-            End::Cluster(path) => path.means_directory() && !path.is_root(),
-        }
+    /// The directory that becomes like `source`. If this end was typed with a `/` at its end, that is in it, under the name of the source.
+    pub fn for_source(self, source: &End) -> Outcome<End> {
+        Ok(match self {
+            End::Local(path) if path.as_os_str().as_bytes().ends_with(b"/") => {
+                End::Local(path.join(OsStr::from_bytes(&source.name()?)))
+            }
+            // A link that was named is followed.
+            End::Local(path) => End::Local(path.canonicalize().unwrap_or(path)),
+            End::Cluster(path) if path.means_directory() && !path.is_root() => {
+                End::Cluster(path.join(&source.name()?))
+            }
+            End::Cluster(_) => self,
+        })
     }
 
     fn name(&self) -> Outcome<Bytes> {
@@ -164,43 +170,67 @@ pub async fn source(view: &View, end: &End) -> Outcome<(From, State)> {
     }
 }
 
-/// `delete` means that names will be removed there that the source lacks.
-pub async fn destination(view: &View, source: &End, end: &End, from: &From, delete: bool) -> Outcome<To> {
-    match end {
-        End::Local(path) if end.is_above() => {
-            if !path.is_dir() {
-                let reason = if path.exists() { "not a directory" } else { "no such file or directory" };
-                return Err(Failure::refused(path.display(), reason));
+/// Checks the destination, and makes the directories above it.
+pub async fn destination(view: &View, end: &End, from: &From, sync: &Sync) -> Outcome<To> {
+    let path = match end {
+        End::Local(path) => {
+            if let Some(above) = path.parent().filter(|_| !sync.dry_run) {
+                make_local(above).map_err(|error| Failure::io(above.display(), &error))?;
             }
-            Ok(To::Local(path.join(OsStr::from_bytes(&source.name()?))))
+            return Ok(To::Local(path.clone()));
         }
-        // A link that was named is followed.
-        End::Local(path) => Ok(To::Local(path.canonicalize().unwrap_or_else(|_| path.clone()))),
-        End::Cluster(path) => {
-            let path = match end.is_above() {
-                true => path.join(&source.name()?),
-                false => path.clone(),
-            };
-            let client = view.client();
-            let path = behind_links(&client.at(Time::ZERO), &path).await?;
-            let above = path.parent();
-            let parent = client.directory(above.as_bytes()).await.map_err(|error| failure(&above, error))?;
-            // Writing now does not change the past.
-            if let From::Cluster(inode, _) = from
-                && view.time().is_unset()
-            {
-                let there = client.resolve(path.as_bytes()).await.ok();
-                let here = there.unwrap_or(parent.inode());
-                if is_below(client, here, *inode).await.map_err(|error| failure(&path, error))? {
-                    return Err(Failure::refused(&path, "cannot copy a directory into itself"));
-                }
-                if let Some(there) = there.filter(|_| delete)
-                    && is_below(client, *inode, there).await.map_err(|error| failure(&path, error))?
-                {
-                    return Err(Failure::refused(&path, "SRC is in DST, and --delete would remove it"));
-                }
+        End::Cluster(path) => path,
+    };
+    let client = view.client();
+    // Writing now does not change the past.
+    if let From::Cluster(source, _) = from
+        && view.time().is_unset()
+    {
+        let (nearest, exists) = nearest_directory(client, path).await?;
+        let is_below =
+            async |one, other| is_below(client, one, other).await.map_err(|error| failure(path, error));
+        if is_below(nearest, *source).await? {
+            return Err(Failure::refused(path, "cannot copy a directory into itself"));
+        }
+        if sync.delete && exists && is_below(*source, nearest).await? {
+            return Err(Failure::refused(path, "SRC is in DST, and --delete would remove it"));
+        }
+    }
+    let above = path.parent();
+    if !nearest_directory(client, &above).await?.1 {
+        if sync.dry_run {
+            return Ok(To::Nothing);
+        }
+        let made = client.mkdir_all_with(above.as_bytes(), Some(attributes(0o755, None))).await;
+        made.map_err(|error| failure(&above, error))?;
+    }
+    let path = behind_links(&client.at(Time::ZERO), path).await?;
+    let above = path.parent();
+    let parent = client.directory(above.as_bytes()).await.map_err(|error| failure(&above, error))?;
+    Ok(if path.is_root() { To::Cluster(parent, path) } else { To::Named(parent, path) })
+}
+
+fn make_local(directory: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory).map_err(|error| match error.kind() {
+        std::io::ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
+        _ => error,
+    })
+}
+
+/// The directory at a path and true, or else the one in which its missing part would be made and false.
+async fn nearest_directory(client: &Client, path: &ClusterPath) -> Outcome<(InodeId, bool)> {
+    // A link at the end may lead to a directory that is still to be made.
+    let mut nearest = match behind_links(&client.at(Time::ZERO), path).await {
+        Err(failure) if !failure.is_final() => path.clone(),
+        real => real?,
+    };
+    let mut exists = true;
+    loop {
+        match client.directory(nearest.as_bytes()).await {
+            Err(error) if error.is_not_found() && !nearest.is_root() => {
+                (nearest, exists) = (nearest.parent(), false);
             }
-            Ok(if path.is_root() { To::Cluster(parent, path) } else { To::Named(parent, path) })
+            found => return Ok((found.map_err(|error| failure(&nearest, error))?.inode(), exists)),
         }
     }
 }

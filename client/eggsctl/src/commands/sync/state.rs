@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::io::Read as _;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -16,6 +17,9 @@ use crate::xattrs::{self, Xattrs};
 
 const READ_BYTES: usize = 1 << 20;
 const SECOND: i64 = 1_000_000_000;
+/// The nanoseconds to which file systems round times: FAT, old and remote ones, exFAT, some remote ones, UDF, NTFS. Each divides
+/// those before it.
+const TIME_STEPS: [i64; 6] = [2 * SECOND, SECOND, 10_000_000, 1_000_000, 1_000, 100];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Kind {
@@ -26,13 +30,22 @@ enum Kind {
     Special(SpecialFile, Device),
 }
 
+impl Kind {
+    fn has_contents(self) -> bool {
+        matches!(self, Kind::File | Kind::Link)
+    }
+}
+
 /// The attributes of a file, link or directory that are compared.
 #[derive(Debug, Clone)]
 pub struct State {
     kind: Kind,
     size: u64,
     pub mtime: Time,
-    /// Only for a file in the cluster.
+    /// The coarsest step that its file system may round times to. Programs can set a round modification time anywhere, but only the
+    /// file system sets the time of the last change. So both must be round.
+    time_step: i64,
+    /// Only for a file or link in the cluster.
     pub crc: Option<u32>,
     pub mode: u32,
     pub uid: u32,
@@ -49,8 +62,8 @@ impl State {
             (None, InodeType::Symlink) => Kind::Link,
         };
         let &Metadata { size, mtime, mode, uid, gid, crc, .. } = found;
-        let (crc, mode, xattrs) = (crc.filter(|_| found.is_file()), mode & 0o7777, xattrs::of(found));
-        State { kind, size, mtime, crc, mode, uid, gid, xattrs }
+        let (crc, mode, xattrs) = (crc.filter(|_| kind.has_contents()), mode & 0o7777, xattrs::of(found));
+        State { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs }
     }
 
     pub fn local(found: &std::fs::Metadata, xattrs: Xattrs) -> State {
@@ -60,8 +73,12 @@ impl State {
             (None, kind) if kind.is_symlink() => Kind::Link,
             _ => Kind::File,
         };
+        let times = [(found.mtime(), found.mtime_nsec()), (found.ctime(), found.ctime_nsec())];
+        let is_round =
+            |step: &i64| times.iter().all(|(seconds, nanos)| (seconds % 2 * SECOND + nanos) % step == 0);
         State {
             kind,
+            time_step: TIME_STEPS.into_iter().find(is_round).unwrap_or(1),
             size: found.len(),
             mtime: found.modified().map_or(Time::ZERO, file_time),
             crc: None,
@@ -72,9 +89,16 @@ impl State {
         }
     }
 
-    /// Nanoseconds since 1970.
-    fn modified(&self) -> i64 {
-        self.mtime.0.cast_signed()
+    /// Its modification time, rounded down and up to a multiple of `step`.
+    fn rounded(&self, step: i64) -> [Time; 2] {
+        let time = self.mtime.0.cast_signed();
+        let down = time.wrapping_sub(time.rem_euclid(step));
+        [down, if down == time { down } else { down.wrapping_add(step) }]
+            .map(|time| Time(time.cast_unsigned()))
+    }
+
+    pub fn is_link(&self) -> bool {
+        self.kind == Kind::Link
     }
 
     pub fn is_directory(&self) -> bool {
@@ -91,7 +115,11 @@ impl State {
     }
 }
 
-pub fn crc_of(path: &Path) -> std::io::Result<u32> {
+/// The contents of a link are its target.
+pub fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
+    if is_link {
+        return Ok(crc32fast::hash(path.read_link()?.as_os_str().as_bytes()));
+    }
     let (mut file, mut crc, mut buffer) = (File::open(path)?, crc32fast::Hasher::new(), vec![0; READ_BYTES]);
     loop {
         match file.read(&mut buffer)? {
@@ -114,8 +142,6 @@ pub enum Difference {
 #[derive(Hash)]
 enum Stamp {
     Time(Time),
-    /// Some file systems store whole seconds only.
-    Second(i64),
     Crc(u32),
     /// Only the size has to be the same.
     Any,
@@ -127,6 +153,10 @@ pub struct There {
     /// Only root may give files away, or make programs that run as another user.
     keeps_owners: bool,
     compares_contents: bool,
+    /// The coarsest step that all times in the directory are multiples of.
+    time_step: i64,
+    /// The directory is in the cluster, which knows the checksums of its files.
+    has_crcs: bool,
     hasher: RandomState,
     directories: HashSet<u64>,
     others: HashSet<u64>,
@@ -139,6 +169,8 @@ impl There {
         There {
             keeps_owners,
             compares_contents,
+            time_step: TIME_STEPS[0],
+            has_crcs: false,
             hasher: RandomState::new(),
             directories: HashSet::new(),
             others: HashSet::new(),
@@ -150,16 +182,11 @@ impl There {
     pub fn add(&mut self, name: &[u8], state: &State) {
         let names = if state.is_directory() { &mut self.directories } else { &mut self.others };
         names.insert(self.hasher.hash_one(name));
-        let stamp = match state.modified().rem_euclid(SECOND) {
-            0 => Stamp::Second(state.modified() / SECOND),
-            _ => Stamp::Time(state.mtime),
-        };
-        self.contents.insert(self.contents_of(name, state, &stamp));
-        if self.compares_contents && state.kind == Kind::File {
-            self.contents.insert(self.contents_of(name, state, &Stamp::Any));
-            if let Some(crc) = state.crc {
-                self.contents.insert(self.contents_of(name, state, &Stamp::Crc(crc)));
-            }
+        self.time_step = self.time_step.min(state.time_step);
+        self.has_crcs |= state.crc.is_some();
+        let any = self.compares_contents.then_some(Stamp::Any);
+        for stamp in [Some(Stamp::Time(state.mtime)), state.crc.map(Stamp::Crc), any].into_iter().flatten() {
+            self.contents.insert(self.contents_of(name, state, &stamp));
         }
         self.attributes.insert(self.attributes_of(name, state));
         let xattrs: Vec<u64> = self.xattrs_of(name, state).collect();
@@ -189,30 +216,42 @@ impl There {
         of_user.map(move |xattr| self.hasher.hash_one((name, xattr)))
     }
 
-    /// Whether a file with this name and size exists, so that the contents must be compared.
+    fn has(&self, name: &[u8], source: &State, stamp: &Stamp) -> bool {
+        self.contents.contains(&self.contents_of(name, source, stamp))
+    }
+
+    fn has_time(&self, name: &[u8], source: &State, step: i64) -> bool {
+        source.rounded(step).into_iter().any(|time| self.has(name, source, &Stamp::Time(time)))
+    }
+
+    /// Whether a file with this name and size exists, and the contents must be compared. Without --checksum that is so if a local file
+    /// has the time of the source rounded, although its file system does not seem to round that much.
     pub fn may_be_same(&self, name: &[u8], source: &State) -> bool {
-        self.compares_contents
-            && source.kind == Kind::File
-            && self.contents.contains(&self.contents_of(name, source, &Stamp::Any))
+        let has_time = |step| self.has_time(name, source, step);
+        source.kind.has_contents()
+            && match self.compares_contents {
+                true => self.has(name, source, &Stamp::Any),
+                false => !self.has_crcs && !has_time(self.time_step) && TIME_STEPS.into_iter().any(has_time),
+            }
     }
 
     /// Whether a file of the cluster has these contents.
     pub fn has_crc(&self, name: &[u8], source: &State, crc: u32) -> bool {
-        self.contents.contains(&self.contents_of(name, source, &Stamp::Crc(crc)))
+        self.has(name, source, &Stamp::Crc(crc))
     }
 
-    /// `same` is the result of comparing the contents; without it, sizes and times decide.
+    /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the cluster checksums, too.
     pub fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {
             return Difference::Missing;
         }
-        let has = |stamp: Stamp| self.contents.contains(&self.contents_of(name, source, &stamp));
         let same = same.unwrap_or_else(|| {
             // Former modification times of directories are unknown.
             let is_unknown = source.is_directory() && source.mtime.is_unset();
-            let second = source.modified().div_euclid(SECOND);
-            is_unknown || has(Stamp::Time(source.mtime)) || has(Stamp::Second(second))
+            let crc = source.crc.filter(|_| self.has_crcs);
+            (is_unknown || self.has_time(name, source, self.time_step))
+                && crc.is_none_or(|crc| self.has_crc(name, source, crc))
         });
         let attributes = self.attributes.contains(&self.attributes_of(name, source))
             && self.xattrs_of(name, source).all(|xattr| self.attributes.contains(&xattr));
@@ -238,7 +277,7 @@ mod tests {
 
     fn file(size: u64, mtime: u64) -> State {
         let (kind, mtime, xattrs) = (Kind::File, Time(mtime), Xattrs::new());
-        State { kind, size, mtime, crc: None, mode: 0o644, uid: 1, gid: 1, xattrs }
+        State { kind, size, mtime, time_step: 1, crc: None, mode: 0o644, uid: 1, gid: 1, xattrs }
     }
 
     #[test]
@@ -246,17 +285,12 @@ mod tests {
         let marked = |name: &'static str| -> Xattrs { vec![(name.into(), "1".into())] };
         let mut there = There::new(true, false);
         there.add(b"a", &file(3, 1_500_000_001));
-        let second = SECOND.cast_unsigned();
-        there.add(b"coarse", &file(3, 7 * second));
         there.add(b"d", &State { kind: Kind::Directory, ..file(4096, 5) });
         let pipe = |mode, mtime| {
             let kind = Kind::Special(SpecialFile::Fifo, Device::default());
             State { kind, mode, xattrs: marked("user.a"), ..file(0, mtime) }
         };
         there.add(b"pipe", &State { xattrs: Xattrs::new(), ..pipe(0o600, 5) });
-        // Before 1970.
-        let old = (-7 * SECOND).cast_unsigned();
-        there.add(b"old", &file(3, old));
         let more = [marked("user.a"), marked("user.b")].concat();
         there.add(b"marked", &State { xattrs: more, ..file(3, 5) });
         for (name, state, difference) in [
@@ -271,16 +305,12 @@ mod tests {
             (b"marked", State { xattrs: marked("user.b"), ..file(3, 5) }, Difference::None),
             (b"marked", State { xattrs: marked("user.c"), ..file(3, 5) }, Difference::Attributes),
             (b"b", file(3, 1_500_000_001), Difference::Missing),
-            (b"coarse", file(3, 7 * second + 5), Difference::None),
-            (b"coarse", file(3, 8 * second), Difference::Contents),
             (b"d", State { kind: Kind::Directory, ..file(0, 5) }, Difference::None),
             (b"d", State { kind: Kind::Directory, ..file(0, 6) }, Difference::Attributes),
             (b"d", State { kind: Kind::Directory, ..file(0, 0) }, Difference::None),
             (b"pipe", pipe(0o600, 5), Difference::None),
             (b"pipe", pipe(0o644, 5), Difference::Contents),
             (b"pipe", file(0, 5), Difference::Contents),
-            (b"old", file(3, old + 5), Difference::None),
-            (b"old", file(3, old - 5), Difference::Contents),
             (b"d", file(3, 5), Difference::Missing),
         ] {
             assert_eq!(there.difference(name, &state, None), difference, "{} {state:?}", name.escape_ascii());
@@ -289,6 +319,37 @@ mod tests {
         let mut there = There::new(false, false);
         there.add(b"a", &State { uid: 9, ..file(3, 1) });
         assert_eq!(there.difference(b"a", &State { mode: 0o4644, ..file(3, 1) }, None), Difference::None);
+    }
+
+    #[test]
+    fn times_count_as_far_as_the_file_system_keeps_them() {
+        let at = |time: i64| file(3, time.cast_unsigned());
+        // The second one is before 1970.
+        for (time, time_step) in
+            [8 * SECOND, -8 * SECOND].into_iter().flat_map(|time| TIME_STEPS.map(|step| (time, step)))
+        {
+            let mut there = There::new(true, false);
+            there.add(b"a", &State { time_step, ..at(time) });
+            for (later, difference) in [
+                (time_step - 1, Difference::None),
+                (1 - time_step, Difference::None),
+                (time_step, Difference::Contents),
+                (-time_step, Difference::Contents),
+            ] {
+                assert_eq!(
+                    there.difference(b"a", &at(time + later), None),
+                    difference,
+                    "{time_step} {later}"
+                );
+            }
+            assert!(!there.may_be_same(b"a", &at(time + 1)), "the file is not read");
+            // Another file shows that the file system keeps finer times.
+            there.add(b"b", &at(1));
+            assert_eq!(there.difference(b"a", &at(time + 1), None), Difference::Contents);
+            assert!(
+                there.may_be_same(b"a", &at(time + 1)) && !there.may_be_same(b"a", &at(time + 2 * SECOND))
+            );
+        }
     }
 
     #[test]

@@ -1,0 +1,212 @@
+//! Finds mounts through which the local end of a copy leads into its end in the cluster.
+//!
+//! Such a copy would copy its own copies without end, or remove its own source. The kernel's table says which directory of which
+//! cluster each mount shows, also for bind mounts. So the copy is refused before it changes anything.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::net::SocketAddr;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+
+use eggs_client::{Client, View};
+use eggs_mount::Mounted;
+use eggs_proto::Time;
+use eggs_proto::names::mount_text;
+use rustix::fs::{major, minor};
+use rustix::io::Errno;
+
+use crate::commands::mounts::this_host;
+use crate::context::failure;
+use crate::failure::{Failure, Outcome};
+use crate::paths::{ClusterPath, unescape};
+use crate::{local, mount_helper};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    IntoCluster,
+    OutOfCluster,
+}
+
+/// A copy of a directory between this host and the cluster. The destination need not exist.
+pub struct Ends<'a> {
+    pub local: &'a Path,
+    pub cluster: &'a ClusterPath,
+    pub direction: Direction,
+    /// The copy removes what the source does not have.
+    pub removes: bool,
+    pub one_file_system: bool,
+    /// Whether the copy leaves out the directory with this path below its ends.
+    pub leaves_out: &'a (dyn Fn(&Path) -> bool + Sync),
+}
+
+/// A part of the local end that is in a mount of some cluster.
+struct Part {
+    mounted: Mounted,
+    /// Its path below the local end. Empty if the local end itself is in the mount.
+    below: PathBuf,
+    /// Its path on this host.
+    path: PathBuf,
+}
+
+impl<'a> Ends<'a> {
+    /// A copy that takes everything and removes nothing.
+    pub fn new(local: &'a Path, cluster: &'a ClusterPath, direction: Direction) -> Ends<'a> {
+        Ends { local, cluster, direction, removes: false, one_file_system: false, leaves_out: &|_| false }
+    }
+
+    /// Refuses the copy if a mount leads from one end into the other. `view` is the tree that a source in the cluster is in.
+    pub async fn check(&self, view: &View) -> Outcome {
+        let client = view.client();
+        for part in self.parts() {
+            let cluster = real_path(view, Path::new(OsStr::from_bytes(self.cluster.as_bytes()))).await?;
+            let shown = part.in_cluster(client).await?;
+            if let Some(harm) = self.harm(&part.below, &shown, &cluster)
+                && self.is_reached(view, &part, &shown, &cluster).await?
+                && is_of(client, &part.mounted).await?
+            {
+                let way_out = match part.is_inside() {
+                    true => "; `eggsctl sync --one-file-system` leaves mounts out",
+                    false => "",
+                };
+                let why = format!("a mount leads from there to eggs:{}: {harm}{way_out}", shown.display());
+                return Err(Failure::refused(part.path.display(), why));
+            }
+        }
+        Ok(())
+    }
+
+    /// The parts that the copy does not leave out. Without /proc no mounts are known.
+    fn parts(&self) -> Vec<Part> {
+        let top = local::real_path(self.local);
+        let mut parts = Vec::new();
+        let mut above: Option<Mounted> = None;
+        for mounted in Mounted::all().unwrap_or_default().into_iter().filter(Mounted::is_ours) {
+            if top.starts_with(&mounted.mountpoint) {
+                let is_nearer =
+                    above.as_ref().is_none_or(|far| mounted.mountpoint.starts_with(&far.mountpoint));
+                if is_nearer && is_seen_at(&mounted, &top) {
+                    above = Some(mounted);
+                }
+            } else if let Ok(below) = mounted.mountpoint.strip_prefix(&top) {
+                let (below, path) = (below.to_owned(), mounted.mountpoint.clone());
+                let is_left_out =
+                    (self.leaves_out)(&below) || self.one_file_system && !is_seen_at(&mounted, &top);
+                if !is_left_out && is_seen_at(&mounted, &path) {
+                    parts.push(Part { mounted, below, path });
+                }
+            }
+        }
+        parts.extend(above.map(|mounted| Part { mounted, below: PathBuf::new(), path: top }));
+        parts
+    }
+
+    /// What the copy would do if the part `below` its local end is the directory `shown` of the cluster.
+    fn harm(&self, below: &Path, shown: &Path, cluster: &Path) -> Option<&'static str> {
+        // The path of the inner one of the two, below the end that it is in.
+        let (inner, is_in_local) = match (cluster.strip_prefix(shown), shown.strip_prefix(cluster)) {
+            (Ok(rest), _) => (below.join(rest), true),
+            (_, Ok(rest)) => (rest.to_owned(), false),
+            _ => return None,
+        };
+        if (self.leaves_out)(&inner) {
+            None
+        } else if shown == cluster || is_in_local == (self.direction == Direction::IntoCluster) {
+            Some("cannot copy a directory into itself")
+        } else if self.removes {
+            Some("SRC is in DST, and --delete would remove it")
+        } else {
+            // A directory may be copied to one above it, as within the cluster. The copy of a mount inside it may go anywhere.
+            Some("the copy could overwrite its own source").filter(|_| below != Path::new(""))
+        }
+    }
+
+    /// Whether the copy both reads and changes the present tree there. Writing now does not change the past.
+    async fn is_reached(&self, view: &View, part: &Part, shown: &Path, cluster: &Path) -> Outcome<bool> {
+        match self.direction {
+            // The cluster has no such path as `.eggs/at/TIME`.
+            Direction::IntoCluster => Ok(exists(view, shown).await? && !part.shows_past()),
+            Direction::OutOfCluster if self.removes && part.is_inside() => Ok(true),
+            Direction::OutOfCluster => {
+                Ok(view.time().is_unset() && exists(view, &cluster.join(&part.below)).await?)
+            }
+        }
+    }
+}
+
+impl Part {
+    fn is_inside(&self) -> bool {
+        self.below != Path::new("")
+    }
+
+    /// Its path in the cluster of the mount, if that is the cluster of `client`.
+    async fn in_cluster(&self, client: &Client) -> Outcome<PathBuf> {
+        let (_, mounted) = mount_helper::split(self.mounted.source.as_bytes());
+        let mounted = PathBuf::from(OsString::from_vec(unescape(mounted)));
+        let mut path = real_path(&client.at(Time::ZERO), &mounted).await?;
+        path.extend(self.mounted.root.iter().skip(1));
+        path.extend(self.path.iter().skip(self.mounted.mountpoint.iter().count()));
+        Ok(path)
+    }
+
+    /// The table does not show `mount --at`. Such a mount refuses every change as read-only, although the table does not say so. It is
+    /// asked for one that changes nothing.
+    fn shows_past(&self) -> bool {
+        !self.mounted.read_only && rustix::fs::removexattr(&self.path, "user.eggs.none") == Err(Errno::ROFS)
+    }
+}
+
+/// Whether a path is on the file system of a mount. The table also has mounts that others cover.
+fn is_seen_at(mounted: &Mounted, path: &Path) -> bool {
+    local::device(path)
+        .is_some_and(|device| format!("{}:{}", major(device), minor(device)) == mounted.device())
+}
+
+async fn exists(view: &View, path: &Path) -> Outcome<bool> {
+    match view.resolve(path.as_os_str().as_bytes()).await {
+        Err(error) if error.refusal().is_none() => Err(failure(path.display(), error)),
+        found => Ok(found.is_ok()),
+    }
+}
+
+/// A path of the cluster with the links resolved, as far as it exists.
+async fn real_path(view: &View, path: &Path) -> Outcome<PathBuf> {
+    for above in path.ancestors() {
+        match view.real_path(above.as_os_str().as_bytes()).await {
+            Ok(real) => {
+                let mut real = PathBuf::from(OsString::from_vec(real));
+                real.extend(path.iter().skip(above.iter().count()));
+                return Ok(real);
+            }
+            Err(error) if error.refusal().is_some() => {}
+            Err(error) => return Err(failure(path.display(), error)),
+        }
+    }
+    Ok(path.to_owned())
+}
+
+/// Whether a mount is of the cluster of `client`. The two may name it by different addresses.
+async fn is_of(client: &Client, mounted: &Mounted) -> Outcome<bool> {
+    let (host, source) = (this_host(), mount_text(mounted.source.as_bytes()));
+    // A registry of 0.1.0 lists no mounts, and one that has just begun to lead lacks some.
+    let known = client.mounts().await.map(|known| known.mounts).unwrap_or_default();
+    if known.iter().any(|known| known.alive && known.report.host == host && known.report.source == source) {
+        return Ok(true);
+    }
+    let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+    let mut ours = resolved(map.stores.into_iter().map(|store| store.address).collect()).await;
+    // The cluster may be on another host, and then these addresses mean something else here.
+    ours.retain(|address| !address.ip().is_loopback());
+    ours.extend(resolved(client.options().shuckle.clone()).await);
+    let theirs = mount_helper::split(mounted.source.as_bytes()).0.unwrap_or_default();
+    let theirs = String::from_utf8_lossy(theirs).split(',').map(str::to_owned).collect();
+    Ok(!resolved(theirs).await.is_disjoint(&ours))
+}
+
+async fn resolved(addresses: Vec<String>) -> BTreeSet<SocketAddr> {
+    let mut resolved = BTreeSet::new();
+    for address in addresses {
+        resolved.extend(tokio::net::lookup_host(address).await.into_iter().flatten());
+    }
+    resolved
+}
