@@ -345,7 +345,9 @@ fn a_tree_is_as_it_should_be_after_a_second_run() {
     let left = format!("back/below/.eggsctl-{}-0123456789abcdef.partial", &boot[..8]);
     fs::write(world.path(&left), "half").unwrap();
 
-    let get = world.run("get -r /tree back").code(0);
+    let mut get = world.run("get -r /tree back").code(0);
+    // It also counts the small files that the first run has finished, if there are any.
+    get.stderr = get.stderr.split_inclusive('\n').filter(|line| !line.contains("overwritten: ")).collect();
     assert!(resumed_at(&get) >= 8.0, "{}", get.stderr);
     assert_eq!((mode("back"), mode("back/below")), (0o755, 0o751));
     eggs_tests::assert_same_tree(&tree, &world.path("back"));
