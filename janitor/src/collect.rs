@@ -13,7 +13,7 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client::upkeep::Upkeep;
+use eggs_client::upkeep::{Keepers, Upkeep};
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::collect::{self, Verdict, Visit, size};
 use eggs_janitor_core::places::Places;
@@ -141,7 +141,7 @@ impl Known {
 /// What all removals of one round are based on.
 struct Round<'a> {
     context: &'a Context,
-    pins: Vec<pb::Pin>,
+    keepers: Keepers,
     /// The instants of the snapshots.
     pinned: Vec<u64>,
     /// The time when the snapshots were read. An entry is due if it was due then (GC-5).
@@ -152,9 +152,9 @@ struct Round<'a> {
 impl<'a> Round<'a> {
     /// Reads the snapshots.
     async fn read(context: &'a Context) -> Result<Round<'a>, ClientError> {
-        let pb::ListPinsReply { pins, read_at } = context.upkeep.pins().await?;
-        let (pinned, now) = (collect::instants(&pins), Time(read_at));
-        Ok(Round { context, pins, pinned, now, grace_ns: context.grace_ns() })
+        let keepers = context.upkeep.keepers().await?;
+        let (pinned, now) = (collect::instants(keepers.pins()), keepers.read_at());
+        Ok(Round { context, keepers, pinned, now, grace_ns: context.grace_ns() })
     }
 
     /// Returns `None` if the round must wait, because a move is under way for so long that directories may be elsewhere
@@ -243,10 +243,11 @@ impl<'a> Round<'a> {
     ) -> Result<collect::Sum, ClientError> {
         let began = Instant::now();
         self.learn(places, directory).await?;
-        for (moved, former) in places.take_over(directory, &self.pins, self.now, self.grace_ns) {
+        let (pins, ways) = (self.keepers.pins(), self.keepers.ways(&self.context.upkeep).await?);
+        for (moved, former) in places.take_over(directory, pins, ways, self.now, self.grace_ns) {
             self.context.upkeep.forget_parents(moved, former).await?;
         }
-        let rule = places.rule(directory, &self.pins, self.grace_ns);
+        let rule = places.rule(directory, pins, self.grace_ns);
         let mut look = Look {
             round: self,
             directory,
@@ -361,7 +362,7 @@ impl Look<'_> {
     async fn has_same_rule(&self) -> Result<bool, ClientError> {
         let (round, mut places) = (self.round, Places::default());
         round.learn(&mut places, self.directory).await?;
-        let rule = places.rule(self.directory, &round.pins, round.grace_ns);
+        let rule = places.rule(self.directory, round.keepers.pins(), round.grace_ns);
         Ok(rule == *self.visit.rule())
     }
 
@@ -372,7 +373,8 @@ impl Look<'_> {
             if self.stops() {
                 return Ok(());
             }
-            if self.has_older_name(&entry).await? {
+            let behind = self.round.keepers.pin_behind(&self.round.context.upkeep, &entry).await?;
+            if behind.is_some() || self.has_older_name(&entry).await? {
                 self.visit.postpone();
             } else if takes_transaction(self.directory, &entry) {
                 self.remove_inode(entry).await?;
@@ -429,11 +431,6 @@ impl Look<'_> {
 
     /// Removes an entry that owns a directory, or a file of another shard.
     async fn remove_inode(&mut self, entry: pb::Entry) -> Result<(), ClientError> {
-        // A snapshot keeps its directory itself, too, even if that was empty.
-        if self.round.pins.iter().any(|pin| pin.directory == entry.target) {
-            self.visit.postpone();
-            return Ok(());
-        }
         let (began, upkeep, target) = (Instant::now(), &self.round.context.upkeep, InodeId(entry.target));
         let mut bytes = 0;
         if target.is_directory() {

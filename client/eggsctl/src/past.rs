@@ -84,15 +84,14 @@ impl Past {
     }
 
     /// What becomes of an entry that the rule of its directory does not keep any more. The collector also leaves a file that a reader
-    /// holds (GC-4), the directory of a snapshot, and every name of an inode that has an older one (GC-2). Adds the attributes of a
+    /// holds (GC-4), the way to a snapshot (GC-9), and every name of an inode that has an older one (GC-2). Adds the attributes of a
     /// file of another shard.
     async fn released(&self, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
         let target = InodeId(entry.target);
-        if entry.owned && target.is_directory() {
-            if let Some(pin) = self.keepers.pin_of(target) {
-                return Ok(Verdict::Pinned(pin.clone()));
-            }
-        } else if entry.owned {
+        if let Some(pin) = self.keepers.pin_behind(&self.upkeep, entry).await? {
+            return Ok(Verdict::Pinned(pin.clone()));
+        }
+        if entry.owned && !target.is_directory() {
             if entry.attributes.is_none() {
                 entry.attributes = self.upkeep.attributes_of(target).await?;
             }
@@ -103,6 +102,9 @@ impl Past {
         }
         let mut older = self.upkeep.older_entry(entry).await?;
         while let Some((directory, entry)) = older {
+            if let Some(pin) = self.keepers.pin_behind(&self.upkeep, &entry).await? {
+                return Ok(Verdict::Pinned(pin.clone()));
+            }
             let rule = self.rule(directory).await?;
             let counted = rule.versions.iter().filter_map(|said| u32::try_from(said.value).ok());
             let most = counted.filter(|&versions| versions < ALL_VERSIONS).max().unwrap_or(0);

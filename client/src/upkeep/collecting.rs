@@ -10,11 +10,15 @@ use eggs_proto::pb::{crossdir_reply, crossdir_request, shard_reply, shard_reques
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_wire_core::ask::Link as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
 use crate::error::{ClientError, Result};
 use crate::names::by_path::done;
 use crate::upkeep::{Keepers, Upkeep};
+
+/// Requests for places that are under way at the same time. The directories of snapshots may be on all shards.
+const PLACES_IN_FLIGHT: usize = 16;
 
 impl Upkeep {
     /// Asks the janitor to collect what is due in a directory and below now, instead of at its next regular pass.
@@ -50,10 +54,16 @@ impl Upkeep {
             for directory in directories {
                 shards.entry(directory.shard()).or_default().push(directory.0);
             }
-            let mut places = Vec::with_capacity(directories.len());
-            for (shard, directories) in shards {
-                let op = shard_request::Op::GetPlaces(pb::GetPlaces { directories });
-                match self.ask_shard(shard, op).await? {
+            let mut asked = Vec::new();
+            for (&shard, directories) in &shards {
+                for page in directories.chunks(PAGE_ENTRIES_MAX as usize) {
+                    let op = pb::GetPlaces { directories: page.to_vec() };
+                    asked.push(self.ask_shard(shard, shard_request::Op::GetPlaces(op)));
+                }
+            }
+            let (mut replies, mut places) = (stream::iter(asked).buffered(PLACES_IN_FLIGHT), Vec::new());
+            while let Some(reply) = replies.next().await {
+                match reply? {
                     shard_reply::Result::GetPlaces(reply) => places.extend(reply.directories),
                     _ => return Err(ClientError::other_reply("places")),
                 }

@@ -5,8 +5,8 @@
 //!
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order),
 //! [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
-//! [`spread`] and its [`rounds`]; [`places`] and [`collect`] (what of the past goes), [`backlog`] (how much that is),
-//! [`snapshots`] (which the janitor makes).
+//! [`spread`] and its [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`backlog`] (how much
+//! that is), [`snapshots`] (which the janitor makes).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -48,6 +48,8 @@
 //! - **GC-6** Blocks are erased only after the metadata has given them up, by certificate and proof (SH-17).
 //! - **GC-7** A deleted directory is removed after its last entry.
 //! - **GC-8** Every step can be repeated, and a second pass finds nothing.
+//! - **GC-9** A snapshot keeps its way from the root: the names through which its directory was reached at its instant, wherever that
+//!   directory and those above it are now.
 
 pub mod backlog;
 pub mod collect;
@@ -63,6 +65,7 @@ pub mod scrub;
 pub mod snapshots;
 pub mod spread;
 pub mod throttle;
+pub mod ways;
 
 pub use disks::{Disk, Disks, Presence};
 pub use need::Need;

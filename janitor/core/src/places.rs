@@ -13,6 +13,8 @@ use eggs_proto::pb::{DirectoryPlaces, FormerKept, FormerParent, Pin};
 use eggs_proto::retention::Word;
 use eggs_proto::{InodeId, Time};
 
+use crate::ways::Ways;
+
 /// The most directories above one, in all places, that a decision looks at. A directory with more of them keeps
 /// everything.
 const STEPS_MAX: usize = 4096;
@@ -170,6 +172,7 @@ impl Places {
         &mut self,
         directory: InodeId,
         pins: &[Pin],
+        ways: &Ways,
         now: Time,
         grace_ns: u64,
     ) -> Vec<(InodeId, Vec<FormerParent>)> {
@@ -183,8 +186,9 @@ impl Places {
             let Some(place) = place.filter(|place| !place.was_in.is_empty()) else { continue };
             // New snapshots may be of instants within the grace.
             let long_ago = place.was_in.iter().filter(|was| was.until.saturating_add(grace_ns) <= now.0);
-            let former: Vec<FormerParent> =
-                long_ago.filter(|was| !self.keeps_something(place, was, pins, now)).copied().collect();
+            let is_over =
+                |was: &&FormerParent| !ways.needs(inode, was) && !self.keeps_something(place, was, pins, now);
+            let former: Vec<FormerParent> = long_ago.filter(is_over).copied().collect();
             if !former.is_empty() {
                 over.push((inode, former));
             }
@@ -385,7 +389,7 @@ mod tests {
         ]);
         places.learn(&[inode(5)], Vec::new());
         let over = |places: &Places, directory, pins: &[Pin], hours: u64| {
-            places.clone().take_over(directory, pins, Time(hours * HOUR), HOUR)
+            places.clone().take_over(directory, pins, &Ways::new(pins), Time(hours * HOUR), HOUR)
         };
         // One that was left within the grace may get a snapshot.
         assert_eq!(over(&places, inode(2), &[], 7), [(inode(1), vec![short])]);
@@ -396,9 +400,11 @@ mod tests {
         assert_eq!(over(&places, inode(2), &others, 9), [(inode(1), vec![short, purged])]);
         assert_eq!(over(&places, inode(1), &[], 35), [(inode(1), vec![long, short, purged])]);
         assert!(over(&places, inode(6), &[], 99).is_empty());
+        // The way to a snapshot of the directory itself leads through the parents that it has left since.
+        assert_eq!(over(&places, inode(1), &[pin(inode(1), 6 * HOUR)], 35), [(inode(1), vec![long, short])]);
         // They are named once.
-        assert_eq!(places.take_over(inode(2), &[], Time(9 * HOUR), HOUR).len(), 1);
-        assert!(places.take_over(inode(2), &[], Time(9 * HOUR), HOUR).is_empty());
+        assert_eq!(places.take_over(inode(2), &[], &Ways::default(), Time(9 * HOUR), HOUR).len(), 1);
+        assert!(places.take_over(inode(2), &[], &Ways::default(), Time(9 * HOUR), HOUR).is_empty());
         assert_eq!(places.rule(inode(2), &[], HOUR).keep.len(), 2);
     }
 
@@ -417,7 +423,7 @@ mod tests {
                 place(inode(2), InodeId::ROOT, versions(here)),
                 place(inode(3), InodeId::ROOT, versions(there)),
             ]);
-            !places.take_over(inode(1), &[], Time(9 * HOUR), HOUR).is_empty()
+            !places.take_over(inode(1), &[], &Ways::default(), Time(9 * HOUR), HOUR).is_empty()
         };
         assert!(!is_over(9, 5, None));
         assert!(is_over(5, 9, None));

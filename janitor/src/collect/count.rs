@@ -121,8 +121,8 @@ impl Counter<'_> {
 
     /// Counts in a directory whose places are known.
     async fn count(&mut self, directory: InodeId) -> Result<(), Ended> {
-        let Round { context, pins, now, grace_ns, .. } = self.round;
-        let rule = self.known.places.rule(directory, pins, *grace_ns);
+        let Round { context, keepers, now, grace_ns, .. } = self.round;
+        let rule = self.known.places.rule(directory, keepers.pins(), *grace_ns);
         if rule.keeps_all(*now) {
             return Ok(());
         }

@@ -1,0 +1,153 @@
+//! The ways from the root to the directories of snapshots (GC-9).
+//!
+//! A snapshot is read through the path that its directory had at its instant. So it keeps the names on that path, although they are in
+//! directories that it does not have.
+//!
+//! A directory knows until when it was in a former parent, but not since when. So every parent that it has had since the instant counts as
+//! part of the way. That keeps a few names of directories too many, and no file.
+//!
+//! [`Ways::missing`] names the directories that must be asked for. The caller asks until none is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use eggs_proto::InodeId;
+use eggs_proto::pb::{DirectoryPlaces, Entry, FormerParent, Pin};
+
+/// The most steps of all ways together (JA-5). The rest of a way counts as unknown.
+const STEPS_MAX: usize = 1 << 20;
+
+/// A directory, and the instant of a snapshot.
+type Step = (InodeId, u64);
+
+/// The directories through which snapshots are reached.
+#[derive(Debug, Clone, Default)]
+pub struct Ways {
+    /// One snapshot of each directory that has some.
+    tops: BTreeMap<InodeId, Arc<Pin>>,
+    /// One of the snapshots whose ways take a step. `InodeId::NULL` stands for a part of a way that is unknown.
+    steps: BTreeMap<Step, Arc<Pin>>,
+    /// The steps whose parents are not known yet.
+    waiting: Vec<(Step, Arc<Pin>)>,
+}
+
+impl Ways {
+    pub fn new(pins: &[Pin]) -> Ways {
+        let mut ways = Ways::default();
+        for pin in pins.iter().cloned().map(Arc::new) {
+            ways.add(InodeId(pin.directory), &pin);
+            ways.tops.entry(InodeId(pin.directory)).or_insert(pin);
+        }
+        ways
+    }
+
+    fn add(&mut self, directory: InodeId, pin: &Arc<Pin>) {
+        let directory = if self.steps.len() < STEPS_MAX { directory } else { InodeId::NULL };
+        let step = (directory, pin.instant);
+        if directory == InodeId::ROOT || self.steps.contains_key(&step) {
+            return;
+        }
+        self.steps.insert(step, Arc::clone(pin));
+        if !directory.is_null() {
+            self.waiting.push((step, Arc::clone(pin)));
+        }
+    }
+
+    /// The directories whose parents are needed next.
+    pub fn missing(&self) -> Vec<InodeId> {
+        let missing: BTreeSet<InodeId> = self.waiting.iter().map(|((directory, _), _)| *directory).collect();
+        missing.into_iter().collect()
+    }
+
+    /// Takes in the answer for all that were [`missing`](Ways::missing). A way ends at a directory that was purged.
+    pub fn learn(&mut self, answer: &[DirectoryPlaces]) {
+        let places: BTreeMap<u64, &DirectoryPlaces> =
+            answer.iter().map(|place| (place.directory, place)).collect();
+        for ((directory, instant), pin) in std::mem::take(&mut self.waiting) {
+            let Some(place) = places.get(&directory.0) else { continue };
+            let former = place.was_in.iter().filter(|was| instant < was.until).map(|was| was.directory);
+            for parent in former.chain(Some(place.owner).filter(|&owner| owner != 0)) {
+                self.add(InodeId(parent), &pin);
+            }
+        }
+    }
+
+    /// The snapshot that needs a dead entry: the entry is a name on its way, or owns its directory. If a part of a way is unknown, every
+    /// name that a directory had at that instant may be on it.
+    pub fn pin(&self, entry: &Entry) -> Option<&Pin> {
+        let (target, seen) = (InodeId(entry.target), entry.created_at..entry.died_at);
+        let top = self.tops.get(&target).filter(|_| entry.owned);
+        let pin = top.or_else(|| self.through(target, &seen)).or_else(|| self.through(InodeId::NULL, &seen));
+        pin.filter(|_| target.is_directory()).map(Arc::as_ref)
+    }
+
+    /// Whether a way is found only as long as a directory remembers a former parent.
+    pub fn needs(&self, directory: InodeId, was: &FormerParent) -> bool {
+        self.through(directory, &(0..was.until)).is_some()
+    }
+
+    fn through(&self, directory: InodeId, instants: &Range<u64>) -> Option<&Arc<Pin>> {
+        let (step, pin) = self.steps.range((directory, instants.start)..).next()?;
+        (*step < (directory, instants.end)).then_some(pin)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::{InodeType, ShardId};
+
+    use super::*;
+
+    fn inode(counter: u64) -> InodeId {
+        InodeId::new(InodeType::Directory, ShardId(2), counter)
+    }
+
+    /// Of a snapshot of directory 1 at the instant 50, which was in these directories and is in directory 2 now.
+    fn ways(was_in: &[FormerParent]) -> Ways {
+        let mut ways = Ways::new(&[Pin { directory: inode(1).0, instant: 50, ..Pin::default() }]);
+        let place = |directory: &InodeId| {
+            let (owner, was_in) =
+                if *directory == inode(1) { (inode(2), was_in) } else { (InodeId::ROOT, &[][..]) };
+            let (directory, owner, was_in) = (directory.0, owner.0, was_in.to_vec());
+            DirectoryPlaces { directory, owner, was_in, ..DirectoryPlaces::default() }
+        };
+        while !ways.missing().is_empty() {
+            ways.learn(&ways.missing().iter().map(place).collect::<Vec<_>>());
+        }
+        ways
+    }
+
+    fn name(target: InodeId, created_at: u64, died_at: u64) -> Entry {
+        Entry { target: target.0, created_at, died_at, ..Entry::default() }
+    }
+
+    #[test]
+    fn the_names_above_a_snapshot_are_kept_as_of_its_instant() {
+        let [before, then] =
+            [(3, 50), (4, 51)].map(|(n, until)| FormerParent { directory: inode(n).0, until });
+        let ways = ways(&[before, then]);
+        for (directory, created_at, died_at, is_kept) in [
+            (1, 50, 51, true),
+            (1, 10, 50, false),
+            (1, 51, 90, false),
+            (4, 10, 90, true),
+            (3, 10, 90, false),
+            (5, 10, 90, false),
+        ] {
+            let entry = name(inode(directory), created_at, died_at);
+            assert_eq!(ways.pin(&entry).is_some(), is_kept, "{entry:?}");
+        }
+        assert!(ways.pin(&Entry { owned: true, ..name(inode(1), 60, 90) }).is_some(), "its last name");
+        assert!(ways.needs(inode(1), &then) && !ways.needs(inode(1), &before));
+        assert!(!ways.needs(inode(5), &then));
+    }
+
+    #[test]
+    fn a_way_that_is_forgotten_may_lead_through_any_directory() {
+        let ways = ways(&[FormerParent { directory: 0, until: 60 }]);
+        assert!(ways.pin(&name(inode(5), 10, 90)).is_some());
+        assert!(ways.pin(&name(inode(5), 51, 90)).is_none());
+        assert!(ways.pin(&name(InodeId::new(InodeType::File, ShardId(2), 5), 10, 90)).is_none());
+    }
+}
