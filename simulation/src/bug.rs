@@ -122,6 +122,8 @@ bugs! {
     ForgetAttributes = "forget-attributes", seed 1;
     /// The collector takes what only a snapshot keeps.
     IgnorePin = "ignore-pin", seed 1;
+    /// The collector takes the names through which the directory of a snapshot was reached.
+    ForgetWay = "forget-way", seed 1;
     /// An inode is collected although an older name of it is still there.
     OwnerFirst = "owner-first", seed 6;
     /// Of the places where a directory was, only today's says how long its past is kept.

@@ -1,8 +1,8 @@
 //! What the collector has taken, and what it must have left.
 //!
 //! It notes in the history what it takes. Held against that: nothing went earlier than the shortest policy allows that was in force in any
-//! place where its directory was; what is in a snapshot is there, and can be read as it was, also what was moved elsewhere since; and no
-//! held file was taken.
+//! place where its directory was; what is in a snapshot is there, and can be read as it was through its path, also what was moved
+//! elsewhere since; and no held file was taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use eggs_proto::limits::{HOLD, POLICY_DELAY};
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::{InodeId, Time, pb};
+use eggs_shard_core::Cluster;
 
 use super::facts::{Facts, Version};
 use crate::history::{Claim, Edge, History, Operation, Outcome};
@@ -34,7 +35,7 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
                         if (of, removed) == (directory, name))
                 };
                 if !claims(&history).any(|(_, claim)| is_removed(claim)) {
-                    let mut problems = Vec::new();
+                    let mut problems = Vec::from_iter(reach(world, facts, *directory, *at).err());
                     snapshot(world, facts, *directory, *at, &mut problems);
                     let what = |problem| format!("snapshot {name} of {directory} at {}: {problem}", at.0);
                     wrong.extend(problems.into_iter().take(5).map(what));
@@ -98,6 +99,32 @@ impl Policies {
         }
         // Where versions are counted, they go at any age.
         if counts { self.grace } else { shortest.max(self.grace) }
+    }
+}
+
+/// The path that a directory had at an instant leads from the root to it (GC-9).
+fn reach(world: &World, facts: &Facts, top: InodeId, at: Time) -> Result<(), String> {
+    let (mut path, mut here) = (Vec::new(), top);
+    while here != InodeId::ROOT {
+        let mut names =
+            facts.versions.iter().flat_map(|(edge, all)| all.iter().map(move |version| (edge, version)));
+        // Clients also make snapshots of directories that were removed, and people may purge what they want.
+        let name = names.find(|(_, version)| version.target == here && version.was_there(at));
+        let Some((edge, _)) = name.filter(|(_, version)| !version.by_people) else { return Ok(()) };
+        if path.len() > facts.versions.len() {
+            return Err(format!("{here} was below itself"));
+        }
+        path.insert(0, edge.name.clone());
+        here = edge.directory;
+    }
+    if facts.is_gone(top) && !facts.collected.contains_key(&top) {
+        return Ok(());
+    }
+    let walk = pb::Walk { start: InodeId::ROOT.0, components: path, at: at.0, ..pb::Walk::default() };
+    let views = |shard| world.shard_host(shard).and_then(|host| host.view(shard));
+    match eggs_shard_core::walk(views, &walk, &Cluster::default()).map_err(|error| error.to_string())? {
+        Ok(reply) if reply.stopped.is_none() && reply.inode == top.0 => Ok(()),
+        other => Err(format!("its path {:?} does not lead to it: {other:?}", walk.components)),
     }
 }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use eggs_janitor_core::collect::{Verdict, Visit, has_to_wait, instants};
 use eggs_janitor_core::places::Places;
+use eggs_janitor_core::ways::Ways;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
@@ -46,6 +47,7 @@ pub(super) struct Collector {
 /// What everything goes by that one round removes.
 struct Round {
     pins: Vec<pb::Pin>,
+    ways: Ways,
     /// When they were read.
     now: Time,
     grace_ns: u64,
@@ -146,12 +148,17 @@ impl Collector {
         if has_to_wait(&calls.transactions(until).await?, now, grace_ns) {
             return Err(GaveUp);
         }
-        Ok(Round { pins, now, grace_ns, until })
+        let mut ways = Ways::new(if calls.port.cluster.bug == Some(Bug::ForgetWay) { &[] } else { &pins });
+        while !ways.missing().is_empty() {
+            ways.learn(&self.places_of(&ways.missing(), until).await?);
+        }
+        Ok(Round { pins, ways, now, grace_ns, until })
     }
 
     async fn look_at(&self, round: &Round, directory: InodeId) -> Result<usize, GaveUp> {
         let mut places = self.places(directory, round.until).await?;
-        for (moved, over) in places.take_over(directory, &round.pins, round.now, round.grace_ns) {
+        for (moved, over) in places.take_over(directory, &round.pins, &round.ways, round.now, round.grace_ns)
+        {
             self.tell_visited(pb::Visited { directory: moved.0, next: 0, over }, round.until).await?;
         }
         let rule = places.rule(directory, &round.pins, round.grace_ns);
@@ -204,14 +211,7 @@ impl Collector {
             if missing.is_empty() {
                 return Ok(places);
             }
-            let mut known = Vec::new();
-            for &above in &missing {
-                let op = Read::GetPlaces(pb::GetPlaces { directories: vec![above.0] });
-                match calls.shard(above.shard(), op, None, until).await? {
-                    Ok(ShardAnswer::GetPlaces(reply)) => known.extend(reply.directories),
-                    _ => return Err(GaveUp),
-                }
-            }
+            let mut known = self.places_of(&missing, until).await?;
             if calls.port.cluster.bug == Some(Bug::OnlyTodaysPlace) {
                 known.iter_mut().filter(|place| place.owner != 0).for_each(|place| place.was_in.clear());
             }
@@ -219,10 +219,26 @@ impl Collector {
         }
     }
 
+    async fn places_of(
+        &self,
+        directories: &[InodeId],
+        until: u64,
+    ) -> Result<Vec<pb::DirectoryPlaces>, GaveUp> {
+        let mut places = Vec::new();
+        for directory in directories {
+            let op = Read::GetPlaces(pb::GetPlaces { directories: vec![directory.0] });
+            match self.client.calls.shard(directory.shard(), op, None, until).await? {
+                Ok(ShardAnswer::GetPlaces(reply)) => places.extend(reply.directories),
+                _ => return Err(GaveUp),
+            }
+        }
+        Ok(places)
+    }
+
     async fn remove(&self, look: &mut Look<'_>, due: Vec<pb::Entry>) -> Result<(), GaveUp> {
         let mut here = Vec::new();
         for entry in due {
-            if self.has_older_name(look, &entry).await? {
+            if look.round.ways.pin(&entry).is_some() || self.has_older_name(look, &entry).await? {
                 look.visit.postpone();
                 continue;
             }

@@ -5,6 +5,7 @@ use eggs_proto::pb::registry_request::Op as RegistryOp;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Retry, ServiceError, ShardError, Time, pb};
 
+use super::alone::Way;
 use super::calls::{GaveUp, refusal};
 use super::files::one;
 use super::workload::Workload;
@@ -36,7 +37,11 @@ impl Workload {
                     }
                 }
             }
-            3..7 => self.make_snapshot().await,
+            3..6 => {
+                let directory = if self.port().chance(25) { InodeId::ROOT } else { self.directory() };
+                self.make_snapshot(directory, self.port().below(1000) as u64 * MILLISECOND).await;
+            }
+            6 => self.snapshot_and_move().await,
             7 => self.remove_snapshot().await,
             _ => self.hold().await,
         }
@@ -81,9 +86,19 @@ impl Workload {
         }
     }
 
-    async fn make_snapshot(&self) {
-        let directory = if self.port().chance(25) { InodeId::ROOT } else { self.directory() };
-        let back = self.port().below(1000) as u64 * MILLISECOND;
+    /// The directory of a snapshot moves away, and its parent is removed (GC-9). That is rare by chance alone.
+    async fn snapshot_and_move(&self) {
+        let Some(above) = self.make_for_trap(self.directory()).await else { return };
+        let Some(top) = self.make_for_trap(above.1).await else { return };
+        self.make_snapshot(top.1, 0).await;
+        let new = self.trap_name(above.0.directory);
+        if self.move_to(top, new, pb::Replace::Refuse, Way::Coordinator).await {
+            self.remove(above, Way::Any).await;
+        }
+    }
+
+    /// Its instant is `back` nanoseconds ago.
+    async fn make_snapshot(&self, directory: InodeId, back: u64) {
         let at = Time(self.port().heard().0.saturating_sub(back));
         let name = format!("{}{:x}", self.prefix, self.port().below(1 << 30));
         let made = vec![Claim::Pinned { directory, name: name.clone(), at }];
