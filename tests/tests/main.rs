@@ -45,6 +45,7 @@ mod repair;
 mod replicas;
 mod resume;
 mod settings;
+mod snapshots;
 mod spread;
 mod starting;
 mod steps;

@@ -9,10 +9,11 @@ use eggs_proto::Time;
 use futures_util::future::LocalBoxFuture;
 
 use crate::commands;
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::moment::Moment;
 use crate::output::Color;
-use crate::times::Typed;
+use crate::paths::ClusterPath;
 use crate::{place, times};
 
 /// EggsFS: a filesystem spread over many disks.
@@ -120,30 +121,28 @@ pub struct JsonFlag {
 /// Reads the past.
 #[derive(Debug, Clone, Args)]
 pub struct AtArg {
-    /// Read the past, as it was at this time: 10min (ago), 'yesterday 18:00', monday, 2026-12-01, '2026-12-01 18:00',
-    /// RFC 3339
-    #[arg(long, value_name = "TIME", value_parser = Typed::parse)]
-    at: Option<Typed>,
+    /// Read the past, as it was at this time or in the snapshot of this name: 10min (ago), 'yesterday 18:00', monday,
+    /// 2026-12-01, '2026-12-01 18:00', RFC 3339
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    at: Option<Moment>,
 }
 
 impl AtArg {
     /// As it was typed, if it was.
     pub fn typed(&self) -> Option<&str> {
-        self.at.as_ref().map(Typed::text)
+        self.at.as_ref().map(Moment::text)
     }
 
-    /// By the cluster's clock; unset is now.
-    pub async fn time(&self, client: &Client) -> Outcome<Time> {
+    /// By the cluster's clock; unset is now. `paths` are what the command reads: they tell snapshots of one name apart.
+    pub async fn time(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
         let Some(at) = &self.at else { return Ok(Time::ZERO) };
-        // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
-        client.resolve("/").await.map_err(|error| failure("/", error))?;
-        at.past(client.now()).map_err(Failure::Usage)
+        at.past(client, paths).await
     }
 
     /// The tree as it was then.
-    pub async fn view(&self, context: &Context) -> Outcome<View> {
+    pub async fn view(&self, context: &Context, paths: &[ClusterPath]) -> Outcome<View> {
         let client = context.client().await?;
-        Ok(client.at(self.time(client).await?))
+        Ok(client.at(self.time(client, paths).await?))
     }
 }
 
@@ -278,7 +277,7 @@ mod tests {
             &["mkdir", "relative"],
             &["nonsense"],
             &["ls", "--since", "5m", "/"],
-            &["ls", "--since", "blue", "--dead", "/"],
+            &["ls", "--since", "1/2/3", "--dead", "/"],
             &["ls", "--shuckle", "nowhere", "/"],
             &["ls", "--timeout", "0", "/"],
             &["put", "only-source"],
@@ -323,7 +322,7 @@ mod tests {
             &["sync", "only-source"],
             &["find", "/", "--name", "[a"],
             &["du", "-s", "-d", "1", "/"],
-            &["cat", "--at", "blue", "/a"],
+            &["cat", "--at", "", "/a"],
             &["put", "--at", "10min", "a", "/a"],
             &["log"],
             &["log", "-n", "0", "/a"],

@@ -1,7 +1,7 @@
 //! `eggsctl`, the EggsFS command line.
 //!
 //! Reading order: `cli` (what can be typed), `commands/` (one file each), then what they share:
-//! `context` (the cluster), `failure` (errors and exit codes), `output`, `paths`, `times`, `tree`
+//! `context` (the cluster), `failure` (errors and exit codes), `output`, `paths`, `times`, `moment`, `tree`
 //! (whole directories in parallel), `tree_path`, `transfer` (what `put`, `get` and `cp` have in common), `local` (files of this host),
 //! `mount_helper` (the program under the names that mount(8) and umount(8) call), `interrupt` (Ctrl-C).
 
@@ -14,6 +14,7 @@ mod interrupt;
 mod local;
 mod logs;
 mod members;
+mod moment;
 mod mount_helper;
 mod output;
 mod overlap;

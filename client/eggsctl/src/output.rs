@@ -152,6 +152,11 @@ pub fn complain(line: &str) {
     }
 }
 
+/// Prints a warning about what was typed. The command goes on.
+pub fn warn(what: &str) {
+    complain(&format!("eggsctl: warning: {what}"));
+}
+
 /// A name in JSON: text, and its bytes if they are not UTF-8.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct JsonName {

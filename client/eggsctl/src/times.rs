@@ -3,30 +3,47 @@
 //! The text is parsed with the command line, so that nonsense is a usage error. `10min` and `yesterday` become instants later,
 //! since the time of the cluster is needed for that ([`Typed::past`]).
 
+mod zone;
+
 use std::time::{Duration, SystemTime};
 
 use eggs_proto::Time;
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use jiff::Timestamp;
 use jiff::civil::{self, Date, DateTime, Weekday};
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
 
+use self::zone::Zone;
+use crate::output::warn;
+
 /// What the options that take a time accept, for their help.
-pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 'today 9:00', monday, 2026-12-01, '2026-12-01 18:00' (all of \
-                         them in your time zone), RFC 3339, @SECONDS or nanoseconds since 1970";
+pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 'today 9:00', monday, 2026-12-01, '2026-12-01 18:00' (in your \
+                         time zone, unless another one follows), RFC 3339, what date, stat and git print, @SECONDS or nanoseconds \
+                         since 1970, or the name of a snapshot";
+
+/// Dates as other programs print them, without their zones: git and `date`, RFC 2822, and `date` in English locales.
+const PRINTED: [&str; 5] = [
+    "%a %b %d %H:%M:%S %Y",
+    "%a, %d %b %Y %H:%M:%S",
+    "%a %b %d %I:%M:%S %p %Y",
+    "%a %d %b %Y %I:%M:%S %p",
+    "%a %d %b %H:%M:%S %Y",
+];
 
 /// A time as it was typed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Typed {
     text: String,
     form: Form,
+    zone: Zone,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Form {
     Exact(Timestamp),
     Ago(Duration),
-    /// In the time zone of the user, as the forms below.
+    /// In a time zone, as the forms below.
     Date(DateTime),
     Today(civil::Time),
     Yesterday(civil::Time),
@@ -35,21 +52,32 @@ enum Form {
 }
 
 impl Typed {
-    /// For clap.
     pub fn parse(text: &str) -> Result<Typed, String> {
         let text = text.trim();
-        let form = form(text).ok_or_else(|| format!("'{text}' is no time; use {FORMS}"))?;
-        Ok(Typed { text: text.to_owned(), form })
+        let typed = |form, zone| Typed { text: text.to_owned(), form, zone };
+        if let Some(form) = number(text)?.or_else(|| without_zone(text)) {
+            return Ok(typed(form, Zone::Local));
+        }
+        let zoned = Zone::split(text).and_then(|(rest, zone)| Some(typed(of_calendar(&rest)?, zone)));
+        let local = || of_calendar(text).map(|form| typed(form, Zone::Local));
+        zoned.or_else(local).ok_or_else(|| format!("'{text}' is no time; use {FORMS}"))
     }
 
-    /// As it was typed.
-    pub fn text(&self) -> &str {
-        &self.text
+    /// Prints what a short number means, since few people mean that.
+    pub fn warn(&self) {
+        if let Ok(number) = self.text.parse::<i64>()
+            && matches!(self.form, Form::Exact(at) if number != 0 && at.as_second().abs() < 10)
+        {
+            warn(&format!(
+                "{number} has no unit, so it means {number} nanoseconds after the year 1970 began; write 30s or 30d for a time ago, or \
+                 @{number} for seconds since 1970"
+            ));
+        }
     }
 
     /// The instant of the past that the text means, if it is `now` in the cluster.
     pub fn past(&self, now: Time) -> Result<Time, String> {
-        let at = self.instant(now, &TimeZone::system())?;
+        let at = self.limit(now)?;
         // A time is in the future only if it is so by the clock of this host and by that of a server, which may be a
         // little ahead.
         if at > now.saturating_add(CLOCK_OFFSET_MAX).max(self::now()) {
@@ -57,6 +85,16 @@ impl Typed {
             return Err(format!("'{text}' is yet to come; try 10min, 'yesterday 18:00' or 2026-12-01"));
         }
         Ok(at)
+    }
+
+    /// The same for the end of a period, which may be in the future.
+    pub fn limit(&self, now: Time) -> Result<Time, String> {
+        self.instant(now, &TimeZone::system())
+    }
+
+    /// A time that a file may have, also before 1970. It counts by this machine's clock.
+    pub fn of_file(&self) -> Result<SystemTime, String> {
+        Ok(self.timestamp(Timestamp::now(), &TimeZone::system())?.into())
     }
 
     /// An instant of the cluster. It is never unset, which would mean now, or all of time.
@@ -68,48 +106,78 @@ impl Typed {
         Ok(Time(u64::try_from(nanoseconds).unwrap_or(u64::MAX).max(1)))
     }
 
-    fn timestamp(&self, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
-        let at =
-            |date: Date, time| date.to_datetime(time).to_zoned(zone.clone()).map(|zoned| zoned.timestamp());
-        let today = || now.to_zoned(zone.clone()).date();
-        let last = |weekday, time| {
-            let date = today().tomorrow()?.nth_weekday(-1, weekday)?;
-            // The time may still be to come today; then that of the week before is meant.
-            match at(date, time)? {
-                timestamp if timestamp <= now => Ok(timestamp),
-                _ => at(date.nth_weekday(-1, weekday)?, time),
-            }
+    fn timestamp(&self, now: Timestamp, local: &TimeZone) -> Result<Timestamp, String> {
+        let at = |date: Result<Date, jiff::Error>, time| {
+            self.zone.timestamp(date.map_err(out_of_range)?.to_datetime(time), local)
         };
-        let timestamp: Result<Timestamp, jiff::Error> = match self.form {
+        let today = self.zone.or(local).to_datetime(now).date();
+        let last = |weekday| today.tomorrow().and_then(|date| date.nth_weekday(-1, weekday));
+        let timestamp = match self.form {
             Form::Exact(timestamp) => Ok(timestamp),
-            Form::Ago(duration) => now.checked_sub(duration),
-            Form::Date(date) => at(date.date(), date.time()),
-            Form::Today(time) => at(today(), time),
-            Form::Yesterday(time) => today().yesterday().and_then(|date| at(date, time)),
-            Form::Last(weekday, time) => last(weekday, time),
+            Form::Ago(duration) => now.checked_sub(duration).map_err(out_of_range),
+            Form::Date(date) => self.zone.timestamp(date, local),
+            Form::Today(time) => at(Ok(today), time),
+            Form::Yesterday(time) => at(today.yesterday(), time),
+            Form::Last(weekday, time) => match at(last(weekday), time) {
+                // The time is still to come today, so that of the week before is meant.
+                Ok(timestamp) if timestamp > now => at(today.nth_weekday(-1, weekday), time),
+                timestamp => timestamp,
+            },
         };
-        timestamp.map_err(|_| format!("'{}' is out of range", self.text))
+        timestamp.map_err(|why| format!("'{}' {why}", self.text))
     }
 }
 
-/// Returns `None` if the text is not a time.
-fn form(text: &str) -> Option<Form> {
+fn out_of_range(_: jiff::Error) -> String {
+    "is out of range".to_owned()
+}
+
+/// A number alone is nanoseconds since 1970, as in JSON. Those with the length of what `date +%s` prints are seconds. Other numbers of
+/// about that length are refused: they may be milliseconds, or a date without dashes.
+fn number(text: &str) -> Result<Option<Form>, String> {
+    let whole = text.split_once('.').map_or(text, |(whole, _)| whole);
+    let timestamp = match whole.parse::<i128>() {
+        // From 2001 to 2033. Larger ones look like 2026120118.
+        Ok(1_000_000_000..2_000_000_000) => since_1970(text),
+        Ok(10_000_000..10_000_000_000_000_000) if text == whole => {
+            return Err(format!(
+                "'{text}' is no time without a unit; write @SECONDS for seconds since 1970, or a date as in 2026-12-01"
+            ));
+        }
+        Ok(nanoseconds) if text == whole => Timestamp::from_nanosecond(nanoseconds).ok(),
+        _ => None,
+    };
+    Ok(timestamp.map(Form::Exact))
+}
+
+/// Seconds with a fraction. A float would be off by some hundred nanoseconds, so it reads only what has an exponent.
+fn since_1970(seconds: &str) -> Option<Timestamp> {
+    let float = || Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?.as_nanos().try_into().ok();
+    let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
+    let is_decimal = whole.parse::<i64>().is_ok() && fraction.bytes().all(|digit| digit.is_ascii_digit());
+    let nanoseconds = if is_decimal { format!("{whole}{fraction:0<9.9}").parse().ok() } else { float() };
+    Timestamp::from_nanosecond(nanoseconds?).ok()
+}
+
+/// The forms that mean the same in every time zone.
+fn without_zone(text: &str) -> Option<Form> {
     if text == "now" {
         return Some(Form::Ago(Duration::ZERO));
     }
     if let Some(seconds) = text.strip_prefix('@') {
-        let since = Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?;
-        return Timestamp::UNIX_EPOCH.checked_add(since).ok().map(Form::Exact);
-    }
-    if let Ok(nanoseconds) = text.parse::<i128>() {
-        return Timestamp::from_nanosecond(nanoseconds).ok().map(Form::Exact);
+        return since_1970(seconds).map(Form::Exact);
     }
     let before = text.strip_suffix("ago").unwrap_or(text).trim();
-    if let Ok(duration) = humantime::parse_duration(before) {
-        return Some(Form::Ago(duration));
-    }
-    let exact = text.parse().map(Form::Exact);
-    exact.or_else(|_| text.parse().map(Form::Date)).ok().or_else(|| of_day(text))
+    humantime::parse_duration(before).map(Form::Ago).ok().or_else(|| text.parse().map(Form::Exact).ok())
+}
+
+/// A day, and perhaps a time of it, without a zone.
+fn of_calendar(text: &str) -> Option<Form> {
+    // The parser would accept a zone, and ignore it.
+    let has_zone = |pieces: Pieces<'_>| pieces.offset().is_some() || pieces.time_zone_annotation().is_some();
+    let iso = text.parse().ok().filter(|_| !Pieces::parse(text).is_ok_and(has_zone));
+    let printed = || PRINTED.iter().find_map(|form| DateTime::strptime(form, text).ok());
+    iso.or_else(printed).map(Form::Date).or_else(|| of_day(text))
 }
 
 /// A day by its name, with a time or from its beginning.
@@ -138,23 +206,30 @@ pub fn now() -> Time {
     Time(u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0))
 }
 
-/// For clap: an instant of the cluster, by this machine's clock.
-pub fn typed(text: &str) -> Result<Time, String> {
-    Typed::parse(text)?.instant(now(), &TimeZone::system())
-}
-
-/// For clap: a time that a file may have, also before 1970.
+/// For clap: a time that a file may have.
 pub fn typed_of_file(text: &str) -> Result<SystemTime, String> {
-    Ok(Typed::parse(text)?.timestamp(Timestamp::now(), &TimeZone::system())?.into())
+    let typed = Typed::parse(text)?;
+    typed.warn();
+    typed.of_file()
 }
 
-/// A duration with its unit: `30s`, `500ms`; a bare number is seconds.
+/// For clap: a duration with its unit, as in `30s` or `500ms`. A bare number is seconds, and a warning says so: people who type
+/// `purge --older-than 30` may mean days.
 pub fn typed_duration(text: &str) -> Result<Duration, String> {
-    let parsed = match text.parse::<f64>() {
+    let seconds = text.parse::<f64>();
+    let parsed = match seconds {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?,
         Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string())?,
     };
-    if parsed.is_zero() { Err("must be more than zero".to_owned()) } else { Ok(parsed) }
+    if parsed.is_zero() {
+        return Err("must be more than zero".to_owned());
+    }
+    if seconds.is_ok() {
+        warn(&format!(
+            "{text} has no unit, so it means {text} seconds; write {text}s, or {text}min, {text}h, {text}d"
+        ));
+    }
+    Ok(parsed)
 }
 
 /// Times of files may be before 1970 ([`eggs_client::file_time`]).
@@ -250,6 +325,67 @@ mod tests {
         assert_eq!(read("2023-11-14 18:00").as_deref(), Ok("2023-11-14T13:00:00.000000000Z"));
     }
 
+    /// For a user in Berlin.
+    fn read_in_berlin(text: &str) -> Result<Time, String> {
+        Typed::parse(text)?.instant(NOW, &TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap())
+    }
+
+    #[test]
+    fn what_other_programs_print_is_read() {
+        for (text, nanoseconds) in [
+            // git log: default, local, iso, iso-strict, rfc, unix.
+            ("Tue Nov 14 17:13:20 2023 -0500", 0),
+            ("Tue Nov 14 23:13:20 2023", 0),
+            ("2023-11-15 03:43:20 +0530", 0),
+            ("2023-11-14T17:13:20-05:00", 0),
+            ("Wed, 15 Nov 2023 07:13:20 +0900", 0),
+            ("1700000000", 0),
+            // stat
+            ("2023-11-14 14:13:20.000000007 -0800", 7),
+            // date, in several locales and zones, and with -Ins, --rfc-3339=ns and +%s.%N.
+            ("Tue Nov 14 22:13:20 UTC 2023", 0),
+            ("Tue Nov 14 23:13:20 CET 2023", 0),
+            ("Tue Nov 14 19:13:20 -03 2023", 0),
+            ("Tue Nov 14 10:13:20 PM UTC 2023", 0),
+            ("Tue 14 Nov 2023 11:13:20 PM CET", 0),
+            ("Tue 14 Nov 22:13:20 GMT 2023", 0),
+            ("2023-11-14T23:13:20,000000007+01:00", 7),
+            ("2023-11-14 23:13:20.000000007+01:00", 7),
+            ("1700000000.123456789", 123_456_789),
+            ("@1700000000.123456789", 123_456_789),
+            ("@1.7e9", 0),
+        ] {
+            assert_eq!(read_in_berlin(text), Ok(Time(NOW.0 + nanoseconds)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_named_zone_counts() {
+        let mut texts = vec![
+            ("2023-11-14 18:00 UTC", "2023-11-14T18:00:00Z"),
+            ("2023-11-14T18:00[UTC]", "2023-11-14T18:00:00Z"),
+            ("2023-11-14T18:00[+09:00]", "2023-11-14T09:00:00Z"),
+            ("today 6:00 +09:00", "2023-11-14T21:00:00Z"),
+            ("Sun Nov  5 01:00:00 UTC 2023", "2023-11-05T01:00:00Z"),
+            ("Sun Nov 5 01:00:00 2023 +0100", "2023-11-05T00:00:00Z"),
+            ("Sun, 5 Nov 2023 01:00:00 +0100", "2023-11-05T00:00:00Z"),
+            // This hour was there twice.
+            ("Sun Oct 29 02:30:00 CEST 2023", "2023-10-29T00:30:00Z"),
+            ("Sun Oct 29 02:30:00 CET 2023", "2023-10-29T01:30:00Z"),
+        ];
+        // Some containers have no zones.
+        if TimeZone::get("Asia/Tokyo").is_ok() {
+            texts.push(("2023-11-14T18:00[Asia/Tokyo]", "2023-11-14T09:00:00Z"));
+            texts.push(("2023-11-14 18:00 Asia/Tokyo", "2023-11-14T09:00:00Z"));
+        }
+        for (text, expected) in texts {
+            assert_eq!(read_in_berlin(text), Ok(read(expected).unwrap()), "{text}");
+        }
+        for text in ["Tue Nov 14 16:13:20 CST 2023", "2023-11-14 18:00 CEST"] {
+            assert!(read_in_berlin(text).unwrap_err().contains("not your time zone"), "{text}");
+        }
+    }
+
     #[test]
     fn what_is_no_time_is_refused() {
         for text in [
@@ -265,6 +401,17 @@ mod tests {
             "-5",
             "99999999999999999999999",
             "9999 years ago",
+            "@",
+            "20231114",
+            "2023111422",
+            "1700000000000",
+            "1700000000000000",
+            "Wed Nov 14 22:13:20 2023 +0000",
+            "2023-11-14T18:00[Nowhere/Land]",
+            "2023-11-14 18:00 Nowhere/Land",
+            "2023-11-14 18:00 +0100 +0200",
+            "2023-11-14T18:00+01:00 UTC",
+            "10min UTC",
         ] {
             assert!(read(text).is_err(), "{text}");
         }

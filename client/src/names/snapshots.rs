@@ -1,5 +1,6 @@
 //! Snapshots, policies on how long the past is kept, and the control of collection.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,14 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::cluster::connection::lock;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::done;
 use crate::upkeep::Keepers;
 
 /// Purges that follow within this time use the same list of snapshots.
 const PINS_FRESH: Duration = Duration::from_secs(1);
+/// The most snapshots that a refusal names.
+const NAMED_MAX: usize = 8;
 
 /// A directory that can be read as it was at an instant, with everything below it, whatever policies say.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,6 +51,55 @@ impl Client {
     /// All snapshots, by directory and name.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
         Ok(self.pins().await?.pins.into_iter().map(Snapshot::from_wire).collect())
+    }
+
+    /// The snapshot with a name. Pass its instant to [`Client::at`] to read it.
+    ///
+    /// Names are unique only in a directory. If snapshots of different instants have the name, the one that has `path` in it is
+    /// returned. Otherwise `path` may be anywhere.
+    ///
+    /// # Errors
+    /// `NotFound`: no snapshot has the name. `Other`: `path` does not tell which is meant; the reason lists their instants.
+    pub async fn snapshot(&self, name: &str, path: impl AsRef<[u8]>) -> Result<Snapshot> {
+        self.find_snapshot(name, path.as_ref()).await
+    }
+
+    fn find_snapshot<'a>(&'a self, name: &'a str, path: &'a [u8]) -> BoxFuture<'a, Result<Snapshot>> {
+        Box::pin(async move {
+            // There are no snapshots before all hosts are upgraded.
+            let all = if self.shared.map().has_level_past { self.snapshots().await? } else { Vec::new() };
+            let mut named = BTreeMap::<Time, Vec<Snapshot>>::new();
+            for snapshot in all.into_iter().filter(|snapshot| snapshot.name == name) {
+                named.entry(snapshot.instant).or_default().push(snapshot);
+            }
+            let mut meant = Vec::new();
+            for (&instant, snapshots) in &named {
+                let above = self.directories_on(path, instant).await?;
+                meant.extend(snapshots.iter().find(|snapshot| above.contains(&snapshot.directory)));
+            }
+            if meant.is_empty() {
+                meant.extend(named.values().filter_map(|snapshots| snapshots.first()));
+            }
+            let what = format!("snapshot {name}");
+            match meant[..] {
+                [] => Err(ClientError::refused(Refusal::NotFound, "no snapshot has this name", what)),
+                [snapshot] => Ok(snapshot.clone()),
+                _ => Err(ClientError::refused(Refusal::Other, which(&meant), what)),
+            }
+        })
+    }
+
+    /// The directories that a path led through at an instant, as far as it led.
+    async fn directories_on(&self, path: &[u8], at: Time) -> Result<BTreeSet<InodeId>> {
+        let (view, mut here, mut found) = (self.at(at), Vec::new(), BTreeSet::from([InodeId::ROOT]));
+        for name in path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()) {
+            here.extend([b"/", name].concat());
+            match view.directory(&here).await {
+                Err(error) if error.refusal().is_some() => break,
+                directory => found.insert(directory?.inode()),
+            };
+        }
+        Ok(found)
     }
 
     /// Keeps a directory, with everything below it, readable as it is at `snapshot.instant`, which may be at most 45
@@ -159,6 +211,20 @@ impl Client {
         *lock(&self.shared.pinned) = Some((asked, keepers.clone()));
         Ok(keepers)
     }
+}
+
+/// Asks which of several snapshots is meant. They are in the order of their instants.
+fn which(snapshots: &[&Snapshot]) -> String {
+    let words = |snapshot: &&Snapshot| match snapshot.path.as_str() {
+        "" => format!("{} (inode {})", snapshot.instant.0, snapshot.directory),
+        path => format!("{} ({path})", snapshot.instant.0),
+    };
+    let newest: Vec<String> = snapshots.iter().rev().take(NAMED_MAX).map(words).collect();
+    format!(
+        "snapshots of {} different times have this name; use the time of one: {}",
+        snapshots.len(),
+        newest.join(", ")
+    )
 }
 
 impl Snapshot {

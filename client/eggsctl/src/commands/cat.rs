@@ -43,6 +43,13 @@ enum Source {
 }
 
 impl Source {
+    fn file(&self) -> Option<&ClusterPath> {
+        match self {
+            Source::File(path) => Some(path),
+            Source::Stdin => None,
+        }
+    }
+
     fn parser() -> impl clap::builder::TypedValueParser<Value = Source> {
         use clap::builder::TypedValueParser as _;
         clap::builder::OsStringValueParser::new().try_map(|typed: OsString| {
@@ -61,6 +68,7 @@ impl Cat {
         let mut operands = Operands::new(context.command);
         // Standard input needs no cluster.
         let view = OnceCell::new();
+        let files: Vec<ClusterPath> = self.paths.iter().filter_map(Source::file).cloned().collect();
         for source in &self.paths {
             let Source::File(path) = source else {
                 let printed = self.stdin(&mut out).await;
@@ -68,7 +76,7 @@ impl Cat {
                 operands.note(printed)?;
                 continue;
             };
-            let view = view.get_or_try_init(|| self.at.view(context)).await?;
+            let view = view.get_or_try_init(|| self.at.view(context, &files)).await?;
             for path in &glob::expand(view, std::slice::from_ref(path)).await? {
                 let printed = self.file(view, path, &mut out).await;
                 // Output before a refusal must appear before its message.

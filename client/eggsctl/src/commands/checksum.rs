@@ -93,7 +93,7 @@ impl Algorithm {
 
 impl Checksum {
     pub async fn run(self, context: &Context) -> Outcome {
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, &self.paths).await?;
         let mut out = context.out();
         let mut operands = Operands::new(context.command);
         let mut documents = Vec::new();

@@ -19,6 +19,7 @@ use super::disk::is_on;
 use crate::cli::{Cli, shuckle_address};
 use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};
+use crate::moment::Moment;
 use crate::paths::ClusterPath;
 
 /// The shell waits for the answer.
@@ -92,6 +93,11 @@ async fn look(asked: &Asked, shuckle: Vec<String>, names: &mut Vec<String>) -> R
         Kind::Host => {
             let map = connect().await?.cluster_map().await?;
             names.extend(map.stores.into_iter().map(|store| store.host).collect::<BTreeSet<String>>());
+        }
+        Kind::Moment | Kind::Snapshot => {
+            let word = if asked.kind == Kind::Moment { Moment::of_snapshot } else { str::to_owned };
+            let snapshots = connect().await?.snapshots().await?;
+            names.extend(snapshots.iter().map(|snapshot| word(&snapshot.name)).collect::<BTreeSet<String>>());
         }
         Kind::Group => names.extend(groups(&asked.typed)),
     }

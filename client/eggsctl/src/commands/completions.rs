@@ -23,7 +23,7 @@ const FISH: &str = include_str!("completions/names.fish");
 ///
 /// eggsctl completions bash > ~/.local/share/bash-completion/completions/eggsctl
 ///
-/// In bash, zsh and fish paths in the cluster and names of hosts and disks are completed too, while a cluster answers.
+/// In bash, zsh and fish paths in the cluster and names of hosts, disks and snapshots are completed too, while a cluster answers.
 #[derive(Debug, Args)]
 pub struct Completions {
     #[arg(value_enum)]

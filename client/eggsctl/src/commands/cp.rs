@@ -82,7 +82,7 @@ pub struct Node {
 impl Cp {
     pub async fn run(self, context: &Context) -> Outcome {
         let (sources, destination) = split(&self.paths)?;
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, sources).await?;
         let sources = glob::expand(&view, sources).await?;
         let into =
             into_directory(view.client(), sources.len(), destination, self.no_target_directory).await?;

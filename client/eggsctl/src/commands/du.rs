@@ -107,7 +107,7 @@ struct Node {
 
 impl Du {
     pub async fn run(self, context: &Context) -> Outcome {
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, &self.paths).await?;
         let paths = glob::expand(&view, &self.paths).await?;
         let printer = Printer { out: context.out(), human: self.human.human, json: self.json.json };
         let depth_max = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };

@@ -13,6 +13,7 @@ use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
 use crate::glob;
+use crate::moment::Moment;
 use crate::output::{JsonAttributes, JsonPath, Out};
 use crate::paths::{ClusterPath, behind_links};
 use crate::tree::{self, Entered, Visitor};
@@ -41,10 +42,14 @@ pub struct Find {
     #[arg(long, value_name = "SIZE", value_parser = sizes::typed)]
     max_size: Option<u64>,
     /// Modified at this time or later
-    #[arg(long, value_name = "TIME", value_parser = times::typed_of_file)]
+    #[arg(long = "newer", value_name = "TIME", value_parser = Moment::parse)]
+    typed_newer: Option<Moment>,
+    #[arg(skip)]
     newer: Option<SystemTime>,
     /// Modified before this time
-    #[arg(long, value_name = "TIME", value_parser = times::typed_of_file)]
+    #[arg(long = "older", value_name = "TIME", value_parser = Moment::parse)]
+    typed_older: Option<Moment>,
+    #[arg(skip)]
     older: Option<SystemTime>,
     /// At most this far below PATH
     #[arg(long, value_name = "N")]
@@ -104,8 +109,13 @@ struct Node {
 }
 
 impl Find {
-    pub async fn run(self, context: &Context) -> Outcome {
-        let view = self.at.view(context).await?;
+    pub async fn run(mut self, context: &Context) -> Outcome {
+        let view = self.at.view(context, &self.paths).await?;
+        for (typed, limit) in [(&self.typed_newer, &mut self.newer), (&self.typed_older, &mut self.older)] {
+            if let Some(typed) = typed {
+                *limit = Some(typed.of_file(view.client(), &self.paths).await?);
+            }
+        }
         let (paths, json) = (glob::expand(&view, &self.paths).await?, self.json.json);
         let (out, command) = (Mutex::new(context.out()), context.command);
         let finder = Arc::new(FindTree { view, find: self, out, command });

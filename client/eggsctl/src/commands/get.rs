@@ -122,7 +122,7 @@ impl Get {
             return Err(Failure::Usage(words.to_owned()));
         }
         check_local(self.destination.as_os_str())?;
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, &self.sources).await?;
         let (progress, _shown) = Progress::start();
         let getter = Arc::new(GetTree::new(&view, self.no_clobber, progress, context.command));
         let sources = glob::expand(&view, &self.sources).await?;

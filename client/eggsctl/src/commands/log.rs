@@ -87,7 +87,7 @@ struct JsonVersion {
 
 impl Log {
     pub async fn run(self, context: &Context) -> Outcome {
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, std::slice::from_ref(&self.path)).await?;
         let paths = glob::expand(&view, std::slice::from_ref(&self.path)).await?;
         let (mut out, mut places) = (context.out(), Places::new(view.client()));
         let mut operands = Operands::new(context.command);

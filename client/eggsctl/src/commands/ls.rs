@@ -16,6 +16,7 @@ use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::glob;
+use crate::moment::Moment;
 use crate::output::{JsonAttributes, JsonName, JsonPath, Out, device, json_time, known, permissions, size};
 use crate::paths::ClusterPath;
 use crate::tree_path::TreePath;
@@ -53,10 +54,14 @@ pub struct Ls {
     #[arg(long)]
     deleted: bool,
     /// Only what died at this time or later
-    #[arg(long, value_name = "TIME", requires = "past", value_parser = times::typed)]
+    #[arg(long = "since", value_name = "TIME", requires = "past", value_parser = Moment::parse)]
+    typed_since: Option<Moment>,
+    #[arg(skip)]
     since: Option<Time>,
     /// Only what died before this time
-    #[arg(long, value_name = "TIME", requires = "past", value_parser = times::typed)]
+    #[arg(long = "until", value_name = "TIME", requires = "past", value_parser = Moment::parse)]
+    typed_until: Option<Moment>,
+    #[arg(skip)]
     until: Option<Time>,
     #[command(flatten)]
     at: AtArg,
@@ -143,7 +148,12 @@ impl JsonLink {
 impl Ls {
     pub async fn run(mut self, context: &Context) -> Outcome {
         self.dead |= self.deleted;
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, &self.paths).await?;
+        for (typed, limit) in [(&self.typed_since, &mut self.since), (&self.typed_until, &mut self.until)] {
+            if let Some(typed) = typed {
+                *limit = Some(typed.limit(view.client(), &self.paths).await?);
+            }
+        }
         let (out, zone, command) = (context.out(), TimeZone::system(), context.command);
         let mut printer = Printer { out, ls: &self, zone, lines: 0, command };
         let mut operands = Operands::new(context.command);

@@ -158,7 +158,9 @@ impl Mount {
         let at = match self.at.typed() {
             None => None,
             // `10min` stays the same instant, whenever a process begins.
-            Some(_) => Some(self.at.time(context.client().await?).await?.0.to_string()),
+            Some(_) => Some(
+                self.at.time(context.client().await?, std::slice::from_ref(&self.path)).await?.0.to_string(),
+            ),
         };
         let command = std::env::current_exe()
             .and_then(|program| self.command(&program, context, Process::Parent, at.as_deref()));
@@ -300,7 +302,7 @@ impl Mount {
             host: this_host(),
             source: format!("{}:{}", shuckle.join(","), self.path),
             path: self.path.as_bytes().to_vec(),
-            at: self.at.time(&client).await?,
+            at: self.at.time(&client, std::slice::from_ref(&self.path)).await?,
             read_only: self.read_only,
             allow_other: self.allow_other,
             no_exec: self.no_exec,

@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
+use crate::moment::Moment;
 use crate::output::JsonPath;
 use crate::paths::ClusterPath;
 use crate::progress;
@@ -38,8 +39,8 @@ pub struct Purge {
     #[arg(long, value_name = "AGE", value_parser = times::typed_duration, conflicts_with = "before")]
     older_than: Option<Duration>,
     /// Only what was deleted before this time
-    #[arg(long, value_name = "TIME", value_parser = times::typed)]
-    before: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    before: Option<Moment>,
     /// What to purge if PATH exists, and others with this name were deleted
     #[arg(long, value_name = "WHAT")]
     only: Option<Only>,
@@ -83,7 +84,7 @@ impl Purge {
             command: context.command,
             client: client.clone(),
             // The answer of the path's shard has just brought the cluster's time up to date.
-            until: self.until(client.now()),
+            until: self.until(client).await?,
             counts: counts.clone(),
             yes: self.yes,
             is_denied: AtomicBool::new(false),
@@ -128,14 +129,15 @@ impl Purge {
 
     /// The end of what is purged; unset for everything. Ages are counted by the cluster's time, so a wrong clock here
     /// purges nothing younger.
-    fn until(&self, now: Time) -> Time {
-        match (self.older_than, self.before) {
+    async fn until(&self, client: &Client) -> Outcome<Time> {
+        match (self.older_than, &self.before) {
             (Some(age), _) => {
                 let age = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
                 // An unset time would mean everything.
-                Time(now.0.saturating_sub(age).max(1))
+                Ok(Time(client.now().0.saturating_sub(age).max(1)))
             }
-            (None, before) => before.unwrap_or(Time::ZERO),
+            (None, Some(before)) => before.limit(client, std::slice::from_ref(&self.path)).await,
+            (None, None) => Ok(Time::ZERO),
         }
     }
 

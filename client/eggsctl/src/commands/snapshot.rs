@@ -15,10 +15,11 @@ use super::log::Places;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::output::{json_time, table, table_text};
+use crate::moment::{self, Moment};
+use crate::output::{json_time, table, table_text, warn};
 use crate::past;
-use crate::paths::{ClusterPath, escape};
-use crate::times;
+use crate::paths::{ClusterPath, escape, quoted};
+use crate::times::{self, Typed};
 
 /// The most directories that a refusal names.
 const NAMED_MAX: usize = 8;
@@ -26,8 +27,8 @@ const NAMED_MAX: usize = 8;
 /// Keep directories readable as they are now
 ///
 /// A snapshot is made at once and takes no space by itself, however large the directory is. Until it is removed,
-/// everything that was there is kept, also if it is deleted or replaced, whatever policies say. To read it, use the
-/// time that `snapshot ls` prints: eggsctl ls --at TIME PATH
+/// everything that was there is kept, also if it is deleted or replaced, whatever policies say. Read it by its name,
+/// under the path that the directory had then: eggsctl ls --at NAME PATH
 #[derive(Debug, Args)]
 pub struct Snapshot {
     #[command(subcommand)]
@@ -53,7 +54,7 @@ struct SnapshotCreate {
     lasts: Option<Duration>,
     #[command(flatten)]
     json: JsonFlag,
-    /// A name for the snapshot
+    /// A name for the snapshot. If it reads as a time, as monday does, the snapshot is read with --at snapshot:NAME
     #[arg(value_name = "NAME")]
     name: String,
     /// The directory
@@ -73,7 +74,7 @@ struct SnapshotList {
 #[derive(Debug, Args)]
 struct SnapshotRemove {
     /// The name, as `snapshot ls` prints it
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "SNAPSHOT")]
     name: String,
     /// The directory, as `snapshot ls` prints it, or the path under which it was deleted
     #[arg(value_name = "PATH", value_parser = Place::parser(), default_value = "/")]
@@ -289,7 +290,7 @@ async fn of_deleted(
 impl SnapshotCreate {
     async fn run(self, context: &Context, client: &Client) -> Outcome {
         // With --at it is the directory that was there then, which may have been deleted since.
-        let view = client.at(self.at.time(client).await?);
+        let view = client.at(self.at.time(client, std::slice::from_ref(&self.path)).await?);
         let directory =
             view.directory(self.path.as_bytes()).await.map_err(|error| failure(&self.path, error))?;
         if !view.time().is_unset() {
@@ -317,12 +318,16 @@ impl SnapshotCreate {
             path: escape(self.path.as_bytes()),
         };
         let made = client.create_snapshot(new).await.map_err(|error| failure(&self.path, error))?;
+        if Typed::parse(&made.name).is_ok() {
+            warn(&moment::is_a_time(&made.name));
+        }
         let mut out = context.out();
         match self.json.json {
             true => out.json(&JsonSnapshot::of(&made))?,
             false => out.line(format_args!(
-                "{}: read it with --at {}",
+                "{}: read it with --at {} or --at {}",
                 escape(made.name.as_bytes()),
+                quoted(Moment::of_snapshot(&made.name)),
                 times::rfc3339(made.instant)
             ))?,
         }

@@ -60,7 +60,7 @@ impl Stat {
         let mut out = context.out();
         let mut operands = Operands::new(context.command);
         let mut documents = Vec::new();
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, &self.paths).await?;
         let paths = glob::expand(&view, &self.paths).await?;
         for (index, path) in paths.iter().enumerate() {
             match find(&view, path).await {

@@ -147,7 +147,8 @@ struct Node {
 impl Sync {
     pub async fn run(self, context: &Context) -> Outcome {
         let (source, destination) = (End::typed(&self.source)?, End::typed(&self.destination)?);
-        let view = self.at.view(context).await?;
+        let read = if let End::Cluster(path) = &source { std::slice::from_ref(path) } else { &[] };
+        let view = self.at.view(context, read).await?;
         if matches!(source, End::Local(_)) && !view.time().is_unset() {
             let words = "--at needs a source in the cluster, as in eggs:/path: only that has a past";
             return Err(Failure::Usage(words.to_owned()));

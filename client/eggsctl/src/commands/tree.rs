@@ -56,7 +56,7 @@ struct Counts {
 
 impl Tree {
     pub async fn run(self, context: &Context) -> Outcome {
-        let view = self.at.view(context).await?;
+        let view = self.at.view(context, &self.paths).await?;
         let (mut out, mut counts) = (context.out(), Counts { command: context.command, ..Counts::default() });
         let mut operands = Operands::new(context.command);
         for path in glob::expand(&view, &self.paths).await? {

@@ -96,7 +96,7 @@ enum JsonWhat {
 impl Undelete {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let at = self.at.time(client).await?;
+        let at = self.at.time(client, std::slice::from_ref(&self.path)).await?;
         let counts = Arc::new(Counts::default());
         let replace = if self.replace { Replace::File } else { Replace::Refuse };
         let copier = || CopyTree::new(&client.at(at), replace, Progress::silent(), context.command).exactly();

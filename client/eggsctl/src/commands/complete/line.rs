@@ -1,7 +1,10 @@
 //! A command line that is being typed: its words, and what the last one names.
 
+use std::any::TypeId;
+
 use clap::{Arg, ArgAction, Command};
 
+use crate::moment::Moment;
 use crate::paths::IN_CLUSTER;
 
 /// What fits at the end of a line.
@@ -27,6 +30,10 @@ pub enum Kind {
     Disk,
     /// Shards, the coordinator and the registry.
     Group,
+    /// The name of a snapshot.
+    Snapshot,
+    /// The same in the place of a time.
+    Moment,
 }
 
 /// Returns `None` if nothing in a cluster fits there. `root` must be built.
@@ -62,7 +69,7 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
         }
         None => (operand(command, operands)?, 0),
     };
-    let files = matches!(command.get_name(), "put" | "get") && operands > 0;
+    let files = kind == Kind::Path && matches!(command.get_name(), "put" | "get") && operands > 0;
     match kind {
         Kind::Path | Kind::Deleted if last[lead..].starts_with(IN_CLUSTER) => lead += IN_CLUSTER.len(),
         Kind::Path if command.get_name() == "sync" => return None,
@@ -73,7 +80,7 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
             return None;
         }
         Kind::Group => lead += last[lead..].rfind(',').map_or(0, |comma| comma + 1),
-        Kind::Path | Kind::Deleted | Kind::Host | Kind::Disk => {}
+        Kind::Path | Kind::Deleted | Kind::Host | Kind::Disk | Kind::Snapshot | Kind::Moment => {}
     }
     let (lead, typed) = last.split_at(lead);
     Some(Asked { kind, lead: lead.to_owned(), typed: typed.to_owned(), files, shuckle })
@@ -115,6 +122,8 @@ fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
         ("HOST" | "FROM" | "TO", _) => Some(Kind::Host),
         ("DISK", _) => Some(Kind::Disk),
         ("SHARD", _) => Some(Kind::Group),
+        ("SNAPSHOT", _) => Some(Kind::Snapshot),
+        _ if argument.get_value_parser().type_id() == TypeId::of::<Moment>() => Some(Kind::Moment),
         _ => None,
     }
 }
@@ -146,8 +155,6 @@ pub fn words(line: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::any::TypeId;
-
     use clap::CommandFactory as _;
 
     use super::*;
@@ -205,6 +212,9 @@ mod tests {
             ("eggsctl shard move-replica 0-15 a ", Kind::Host, "", ""),
             ("eggsctl shard replicas 3,cro", Kind::Group, "3,", "cro"),
             ("eggsctl disk forget 0x1 eggs1:/d", Kind::Disk, "", "eggs1:/d"),
+            ("eggsctl ls --at be", Kind::Moment, "", "be"),
+            ("eggsctl purge --before=be", Kind::Moment, "--before=", "be"),
+            ("eggsctl snapshot rm be", Kind::Snapshot, "", "be"),
             ("eggsctl l", Kind::Path, "none", ""),
             ("eggsctl", Kind::Path, "none", ""),
             ("eggsctl ls --re", Kind::Path, "none", ""),

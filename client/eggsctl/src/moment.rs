@@ -1,0 +1,112 @@
+//! A moment as people name it: by a time, or by a snapshot.
+//!
+//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a script means.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use eggs_client::Client;
+use eggs_proto::Time;
+
+use crate::context::failure;
+use crate::failure::{Failure, Outcome};
+use crate::output::warn;
+use crate::paths::{ClusterPath, quoted};
+use crate::times::Typed;
+
+/// Says that the name of a snapshot follows, also if that reads as a time.
+const SNAPSHOT: &str = "snapshot:";
+
+#[derive(Debug, Clone)]
+pub struct Moment {
+    text: String,
+    /// The error says why the text is not a time.
+    time: Result<Typed, String>,
+}
+
+impl Moment {
+    /// For clap. Only the cluster knows whether a text is the name of a snapshot.
+    pub fn parse(text: &str) -> Result<Moment, String> {
+        match Typed::parse(text) {
+            // No snapshot has such a name.
+            Err(why) if text.is_empty() || text.contains('/') => Err(why),
+            time => Ok(Moment { text: text.to_owned(), time }),
+        }
+    }
+
+    /// What to type for the snapshot with a name.
+    pub fn of_snapshot(name: &str) -> String {
+        let is_plain = Typed::parse(name).is_err() && !name.starts_with(SNAPSHOT) && !name.starts_with('-');
+        if is_plain { name.to_owned() } else { format!("{SNAPSHOT}{name}") }
+    }
+
+    /// As it was typed.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// An instant that is not in the future. If several snapshots have the name, `paths` say which is meant.
+    pub async fn past(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
+        self.read(client, paths, Typed::past, |instant| instant).await
+    }
+
+    /// The same for the end of a period, which may be in the future.
+    pub async fn limit(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
+        self.read(client, paths, Typed::limit, |instant| instant).await
+    }
+
+    /// The same for a time that a file may have, also before 1970.
+    pub async fn of_file(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<SystemTime> {
+        self.read(client, paths, |time, _| time.of_file(), |at| UNIX_EPOCH + Duration::from_nanos(at.0)).await
+    }
+
+    async fn read<T>(
+        &self,
+        client: &Client,
+        paths: &[ClusterPath],
+        of_time: fn(&Typed, Time) -> Result<T, String>,
+        of_instant: fn(Time) -> T,
+    ) -> Outcome<T> {
+        let name = self.text.strip_prefix(SNAPSHOT).unwrap_or(&self.text);
+        let snapshot = client.snapshot(name, above_all(paths).as_bytes()).await;
+        let time = match (&self.time, snapshot) {
+            (Ok(time), snapshot) => {
+                if snapshot.is_ok() {
+                    warn(&is_a_time(name));
+                }
+                time
+            }
+            (Err(_), Ok(snapshot)) => return Ok(of_instant(snapshot.instant)),
+            (Err(why), Err(error)) if error.is_not_found() => {
+                let none = format!("there is no snapshot {}: `eggsctl snapshot ls` lists them", quoted(name));
+                return Err(Failure::Usage(if name == self.text {
+                    format!("{why}; and {none}")
+                } else {
+                    none
+                }));
+            }
+            (Err(_), Err(error)) => return Err(failure(format_args!("snapshot {}", quoted(name)), error)),
+        };
+        time.warn();
+        // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
+        client.resolve("/").await.map_err(|error| failure("/", error))?;
+        of_time(time, client.now()).map_err(Failure::Usage)
+    }
+}
+
+/// The warning about a snapshot whose name reads as a time.
+pub fn is_a_time(name: &str) -> String {
+    format!(
+        "{} is read as a time; for the snapshot of that name, write {}",
+        quoted(name),
+        quoted(Moment::of_snapshot(name))
+    )
+}
+
+/// The longest path that all of them begin with.
+fn above_all(paths: &[ClusterPath]) -> ClusterPath {
+    let mut above = paths.first().cloned().unwrap_or_else(ClusterPath::root);
+    while !paths.iter().all(|path| path.is_within(&above)) {
+        above = above.parent();
+    }
+    above
+}

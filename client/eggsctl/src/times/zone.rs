@@ -1,0 +1,64 @@
+//! The time zone that a typed time names: `+0100`, `UTC`, `CET`, `Europe/Berlin`.
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::TimeZone;
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Zone {
+    /// None was named.
+    Local,
+    Named(TimeZone),
+    /// As `date` prints it. `CST` and `IST` mean several zones each, so it is understood only if it is that of the user's zone.
+    Abbreviated(String),
+}
+
+impl Zone {
+    /// Takes the zone out of a text. It is in brackets at the end, or the last word, or the word before the year, as `date` prints it.
+    pub fn split(text: &str) -> Option<(String, Zone)> {
+        if let Some((rest, name)) = text.strip_suffix(']').and_then(|text| text.split_once('[')) {
+            let named = TimeZone::get(name).ok().map(Zone::Named);
+            return Some((rest.trim().to_owned(), named.or_else(|| Zone::parse(name))?));
+        }
+        let mut words: Vec<&str> = text.split_whitespace().collect();
+        let mut last_two = words.iter().enumerate().rev().take(2);
+        let (index, zone) = last_two.find_map(|(index, word)| Some((index, Zone::parse(word)?)))?;
+        words.remove(index);
+        Some((words.join(" "), zone))
+    }
+
+    fn parse(word: &str) -> Option<Zone> {
+        if ["UTC", "GMT", "Z"].contains(&word.to_ascii_uppercase().as_str()) {
+            Some(Zone::Named(TimeZone::UTC))
+        } else if word.starts_with(['+', '-']) {
+            let offset = Pieces::parse(&format!("1970-01-01T00:00{word}")).ok()?.to_numeric_offset()?;
+            Some(Zone::Named(TimeZone::fixed(offset)))
+        } else if word.contains('/') {
+            TimeZone::get(word).ok().map(Zone::Named)
+        } else {
+            let is_it =
+                (3..=5).contains(&word.len()) && word.bytes().all(|letter| letter.is_ascii_uppercase());
+            is_it.then(|| Zone::Abbreviated(word.to_owned()))
+        }
+    }
+
+    /// The zone in which days and hours count, for a user in `local`.
+    pub fn or<'a>(&'a self, local: &'a TimeZone) -> &'a TimeZone {
+        match self {
+            Zone::Named(zone) => zone,
+            Zone::Local | Zone::Abbreviated(_) => local,
+        }
+    }
+
+    /// The instant of a date in this zone. The error continues a sentence about the typed text.
+    pub fn timestamp(&self, date: DateTime, local: &TimeZone) -> Result<Timestamp, String> {
+        let both = self.or(local).to_ambiguous_timestamp(date);
+        let Zone::Abbreviated(name) = self else { return both.compatible().map_err(super::out_of_range) };
+        // When clocks are set back, the abbreviation tells which of two hours is meant.
+        let mut both = [both.earlier(), both.later()].into_iter().flatten();
+        both.find(|&at| local.to_offset_info(at).abbreviation() == name).ok_or_else(|| {
+            format!("has {name}, which is not your time zone at that time; write the zone as in +0100 or Europe/Berlin")
+        })
+    }
+}

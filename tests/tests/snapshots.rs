@@ -1,0 +1,226 @@
+//! A snapshot stays readable through its path, whatever happens to the names above it, and is read by its name.
+
+use std::fs;
+use std::time::Duration;
+
+use eggs_tests::{Ctl, MountedDirectory, Up, can_mount, old_programs, scratch, until};
+
+/// Of the collector, on a busy machine.
+const LIMIT: Duration = Duration::from_secs(90);
+
+/// What happens to `@/p/u` after its snapshot. `@` is a directory of the case's own, which also has `q`, `new` and `link`.
+const CASES: &[(&str, &[&str])] = &[
+    ("renamed", &["mv @/p/u @/p/old"]),
+    ("moved", &["mv @/p/u @/q/u", "mv @/p @/old"]),
+    ("moved-back", &["mv @/p/u @/q/u", "mv @/q/u @/p/v", "mv @/p/v @/new/u", "rmdir @/q", "rm -r @/p"]),
+    ("above-renamed", &["mv @/p @/old"]),
+    ("above-moved", &["mv @/p @/q/p", "mv @/q/p @/q/old", "rm -r @/q"]),
+    ("exchanged", &["mv --exchange @/p/u @/new"]),
+    ("published", &["publish @/new @/p"]),
+    ("removed", &["rm -r @"]),
+    ("undeleted", &["rm -r @/p", "undelete -r @/p"]),
+    ("sibling", &["rm @/p/sibling", "rmdir @/q"]),
+    ("file-moved", &["mv @/p/u/f @/q/g", "mv @/q/g @/q/h", "rm @/q/h"]),
+    ("link", &["rm @/link", "mv @/p @/old"]),
+];
+
+fn put(ctl: &Ctl, path: &str, contents: &str) {
+    ctl.run_with(["put", "-", path], contents.as_bytes()).ok();
+}
+
+/// The path under which the snapshot of a case is made.
+fn typed_path(case: &str) -> String {
+    format!("/{case}/{}/u", if case == "link" { "link" } else { "p" })
+}
+
+/// Makes the snapshots and what follows them. Without paths, they are like those that policies make.
+fn play(up: &Up, ctl: &Ctl) {
+    let runtime = eggs_tests::runtime();
+    let client = runtime.block_on(up.client());
+    for (case, commands) in CASES {
+        let run = |command: &str| ctl.ok(&command.replace('@', &format!("/{case}")));
+        run("mkdir -p @/p/u @/q @/new");
+        run("ln -s p @/link");
+        run("touch @/p/sibling");
+        put(ctl, &format!("/{case}/p/u/f"), case);
+        if *case == "link" {
+            run(&format!("snapshot create {case} {}", typed_path(case)));
+        } else {
+            let directory = runtime.block_on(client.resolve(typed_path(case))).unwrap();
+            let (name, instant) = ((*case).to_owned(), client.now());
+            let snapshot = eggs_client::Snapshot { name, directory, instant, ..Default::default() };
+            runtime.block_on(client.create_snapshot(snapshot)).unwrap();
+        }
+        for command in *commands {
+            run(command);
+        }
+    }
+}
+
+fn assert_readable(ctl: &Ctl) {
+    for (case, _) in CASES {
+        let path = typed_path(case);
+        assert_eq!(ctl.ok(&format!("cat --at {case} {path}/f")).text(), *case);
+        assert_eq!(ctl.ok(&format!("find --at {case} --type f {path}")).text(), format!("{path}/f\n"));
+    }
+}
+
+fn dead(ctl: &Ctl, directory: &str) -> Vec<String> {
+    let listed = ctl.ok(&format!("ls --dead --json {directory}")).json();
+    listed.as_array().unwrap().iter().map(|entry| entry["name"].as_str().unwrap().to_owned()).collect()
+}
+
+fn remove_snapshots(ctl: &Ctl) {
+    for snapshot in ctl.ok("snapshot ls --json").json().as_array().unwrap() {
+        let [name, inode] = ["name", "inode"].map(|field| snapshot[field].as_str().unwrap());
+        ctl.ok(&format!("snapshot rm {name} {inode}"));
+    }
+}
+
+#[test]
+fn a_purge_leaves_the_way_to_a_snapshot() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    play(&up, &ctl);
+    ctl.refused("purge /renamed/p/u --yes", &["/renamed/p/u", "snapshot renamed keeps it"]);
+    // What is beside the way goes, also if it has a name that is on the path of a snapshot.
+    ctl.ok("purge /sibling --yes");
+    for name in ["g", "h"] {
+        ctl.refused(&format!("purge /file-moved/q/{name} --yes"), &["snapshot file-moved keeps it"]);
+    }
+    ctl.ok("rm /sibling/link");
+    ctl.ok("purge /sibling/link --yes");
+    let _ = ctl.run(["purge", "/", "--yes"]).code(1);
+    assert_readable(&ctl);
+    ctl.refused("ls --at sibling /sibling/p", &["not kept"]);
+    ctl.ok("cp -r --at removed /removed/p/u /copy");
+    ctl.ok("sync --at above-moved eggs:/above-moved/p/u eggs:/synced");
+    assert_eq!(ctl.ok("cat /copy/f /synced/f").text(), "removedabove-moved");
+    if can_mount() {
+        let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--at", "removed"]);
+        assert_eq!(fs::read_to_string(mount.path().join("removed/p/u/f")).unwrap(), "removed");
+        mount.stop();
+    }
+
+    remove_snapshots(&ctl);
+    ctl.ok("purge / --yes");
+    assert_eq!(dead(&ctl, "/"), [""; 0]);
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn the_janitor_leaves_the_way_to_a_snapshot() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let ctl = up.ctl();
+    play(&up, &ctl);
+    ctl.ok("policy set / keep=0s --now");
+    // The second time, directories have forgotten the former parents that the janitor takes for needless.
+    for _ in 0..2 {
+        ctl.ok("touch /last");
+        ctl.ok("rm /last");
+        until("the last death is collected", LIMIT, || (dead(&ctl, "/") == ["removed"]).then_some(()));
+        until("nothing is due", LIMIT, || {
+            ctl.ok("gc run --dry-run /").text().starts_with("0 deleted names").then_some(())
+        });
+    }
+    assert_eq!(dead(&ctl, "/sibling"), [""; 0]);
+    assert_readable(&ctl);
+
+    remove_snapshots(&ctl);
+    until("the ways are collected", LIMIT, || {
+        (dead(&ctl, "/renamed/p").is_empty() && dead(&ctl, "/moved").is_empty()).then_some(())
+    });
+    up.stop();
+}
+
+#[test]
+fn snapshots_of_0_2_0_keep_their_ways() {
+    let Some(old) = old_programs("0.2.0") else { return };
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, old_ctl) = (up.ctl(), up.ctl().with_programs(old));
+    old_ctl.ok("mkdir -p /p/u");
+    put(&old_ctl, "/p/u/f", "then");
+    let at = old_ctl.ok("snapshot create --json s /p/u").json()["at_ns"].clone();
+    old_ctl.ok("mv /p/u /p/old");
+    ctl.refused("purge / --yes", &["/p/u", "snapshot s keeps it"]);
+    assert_eq!(old_ctl.ok(&format!("cat --at {at} /p/u/f")).text(), "then");
+    assert_eq!(ctl.ok("cat --at s /p/u/f").text(), "then");
+    up.stop();
+}
+
+#[test]
+fn a_snapshot_is_named_wherever_a_time_is() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    ctl.ok("mkdir /a /b");
+    for name in ["/a/f", "/a/early", "/a/late"] {
+        put(&ctl, name, "first");
+    }
+    ctl.ok("rm /a/early");
+    assert!(ctl.ok("snapshot create before /a").text().contains("--at before or"));
+    put(&ctl, "/a/f", "second");
+    ctl.ok("rm /a/late");
+    for command in ["ls", "du", "stat", "checksum", "log"] {
+        ctl.ok(&format!("{command} --at before /a/late"));
+    }
+    assert!(ctl.ok("tree --at before /a").text().contains("late"));
+    ctl.ok("get --at before /a/f f");
+    assert_eq!(fs::read_to_string(folder.path().join("f")).unwrap(), "first");
+    assert_eq!(ctl.ok("ls --dead --since before /a").text(), "f\nlate\n");
+    assert_eq!(ctl.ok("ls --dead --until before /a").text(), "early\n");
+    assert_eq!(ctl.ok("find --newer before --type f /a").text(), "/a/f\n");
+    assert_eq!(ctl.ok("purge /a --before before --yes --json").json()["files"], 1);
+    ctl.ok("undelete --at before /a/late");
+    ctl.run(["ls", "--at", "befor", "/a"]).code(2).says(&["no time", "no snapshot befor"]);
+
+    // The path tells snapshots of one name apart.
+    put(&ctl, "/b/f", "other");
+    let at = ctl.ok("snapshot create --json before /b").json()["at_ns"].to_string();
+    assert_eq!(ctl.ok("cat --at before /a/f").text(), "first");
+    assert_eq!(ctl.ok("cat --at before /b/*").text(), "other");
+    for paths in ["/", "/a /b"] {
+        ctl.refused(&format!("ls --at before {paths}"), &["2 different times", &format!("{at} (/b)")]);
+    }
+
+    // A time stays a time.
+    ctl.run(["snapshot", "create", "now", "/a"]).code(0).says(&["warning", "snapshot:now"]);
+    ctl.ok("snapshot create 20261201 /a");
+    put(&ctl, "/a/f", "third");
+    let read = ctl.run(["cat", "--at", "now", "/a/f"]).code(0);
+    read.says(&["warning", "snapshot:now"]);
+    assert_eq!(read.text(), "third");
+    for name in ["snapshot:now", "20261201"] {
+        assert_eq!(ctl.ok(&format!("cat --at {name} /a/f")).text(), "second");
+    }
+
+    let completed = |line| ctl.run(["complete", "--", line]).ok().text();
+    assert_eq!(completed("eggsctl ls --at "), "only\n20261201\nbefore\nsnapshot:now\n");
+    assert_eq!(completed("eggsctl snapshot rm n"), "only\nnow\n");
+    up.stop();
+}
+
+#[test]
+fn a_number_without_a_unit_says_what_it_means() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    for (command, words) in [
+        ("purge / --older-than 30 --yes", "means 30 seconds"),
+        ("snapshot create s --for 30", "means 30 seconds"),
+        ("ls / --timeout 30", "means 30 seconds"),
+        ("purge / --before 30 --yes", "means 30 nanoseconds"),
+        ("touch -d 30 /f", "means 30 nanoseconds"),
+    ] {
+        ctl.run(command.split(' ')).code(0).says(&["warning", words]);
+    }
+    ctl.ok("purge / --older-than 30s --yes");
+    ctl.ok("touch -d 1700000000 /f");
+    assert_eq!(ctl.ok("stat --json /f").json()["mtime_ns"], 1_700_000_000_000_000_000_u64);
+    ctl.run(["purge", "/", "--before", "1700000000000", "--yes"]).code(2).says(&["@SECONDS"]);
+    up.stop();
+}
