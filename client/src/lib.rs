@@ -66,6 +66,8 @@ pub use login::Login;
 pub use names::dead::{Deaths, LastDeaths};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
+pub use names::publish::{DroppedPolicy, Publication, PublishError};
+pub use names::replaced::PUBLISH_PAUSE;
 pub use names::snapshots::{KeptPast, Snapshot};
 pub use names::versions::{Came, OtherName, Version, Versions, Went};
 pub use names::view::{DirectoryView, View};

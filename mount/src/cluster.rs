@@ -5,24 +5,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
-    Metadata, MoreAttributes, NewAttributes, Replace,
+    Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Refusal, Replace,
 };
 use eggs_mount_core::attributes::Changes;
+use eggs_mount_core::names::TRUSTED_FOR;
 use eggs_mount_core::request::{Listed, New, Owner, Page, Place, Renaming, When};
 use eggs_mount_core::{Answer, Attributes, Call, Errno, Found, Question, Request, View};
 use eggs_proto::{InodeId, Time};
 
-use crate::dead;
 use crate::errors::Failure;
 use crate::open_file::SetAttributes;
 use crate::options::ReadTime;
 use crate::turn::Mount;
+use crate::{dead, past};
 
 /// Entries of the first page of a directory, so that small listings begin at once, and of the others.
 const FIRST_PAGE: u32 = 256;
 const PAGE: u32 = 2048;
 /// Entries that are asked for with a name that was looked up.
 const NEARBY: u32 = 1024;
+
+const _: () = assert!(TRUSTED_FOR.as_millis() < PUBLISH_PAUSE.as_millis(), "MT-20");
 
 /// The cluster, and the directory that the mountpoint shows.
 #[derive(Debug)]
@@ -60,6 +63,14 @@ pub(crate) fn found(metadata: Metadata) -> Found {
     Found { attributes, xattrs: metadata.xattrs }
 }
 
+/// Whether an error says that a path cannot be followed to a directory.
+pub(crate) fn leads_nowhere(error: &ClientError) -> bool {
+    matches!(
+        error.refusal(),
+        Some(Refusal::NotFound | Refusal::NotDirectory | Refusal::TooDeep | Refusal::NameTooLong)
+    )
+}
+
 pub(crate) fn listed(entry: Entry) -> Listed {
     Listed { name: entry.name, inode: entry.target, found: entry.metadata.map(found) }
 }
@@ -78,13 +89,26 @@ impl Cluster {
         Ok(found(directory.lookup(&place.name).await?.metadata))
     }
 
-    async fn root_at(&self, time: &[u8]) -> Result<Answer, Failure> {
-        let now = self.client.now();
-        let at = std::str::from_utf8(time).ok().and_then(|time| (self.read_time)(time, now));
-        let at = at.ok_or(Failure::Refused(Errno::NOENT))?;
-        let view = self.client.at(at);
-        let root = view.directory(&self.root).await?.inode();
-        Ok(Answer::Root(at, found(view.stat_inode(root).await?)))
+    /// The directory that has the mounted path now.
+    async fn mounted(&self) -> Result<Found, ClientError> {
+        let there = self.client.stat(&self.root).await?;
+        if there.is_directory() {
+            return Ok(found(there));
+        }
+        let behind_link = self.client.directory(&self.root).await?.inode();
+        Ok(found(self.client.stat_inode(behind_link).await?))
+    }
+
+    /// Whether a directory was removed or is being removed, and `names` do not lead to it any more.
+    async fn is_gone(&self, names: Option<&[Bytes]>, directory: InodeId) -> Result<bool, ClientError> {
+        if let Some(names) = names {
+            match self.client.resolve([&self.root[..], &names.join(&b'/')].join(&b'/')).await {
+                Ok(there) if there == directory => return Ok(false),
+                Err(error) if !leads_nowhere(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        self.client.is_being_removed(directory).await
     }
 
     async fn open(&self, view: View, place: Option<&Place>, inode: InodeId) -> Result<FileReader, Failure> {
@@ -202,6 +226,17 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
 }
 
 impl Mount {
+    /// The directory that has the mounted path now. If there is none, programs get ESTALE, and the log says why.
+    async fn mounted(&self) -> Result<Found, Failure> {
+        self.cluster.mounted().await.map_err(|error| {
+            if !leads_nowhere(&error) {
+                return error.into();
+            }
+            self.trouble.note("look-up", "the mounted directory", error);
+            Failure::Refused(Errno::STALE)
+        })
+    }
+
     /// Makes a call. A file that was opened is kept under its handle.
     pub async fn answer(self: &Arc<Self>, question: &Question) -> Result<Answer, Failure> {
         let (cluster, request) = (&self.cluster, &question.request);
@@ -220,7 +255,19 @@ impl Mount {
             Call::Lookup { view, place, open: None } => {
                 return Ok(Answer::Found(cluster.lookup(*view, place).await?));
             }
-            Call::Root { time } => return cluster.root_at(time).await,
+            Call::Root { time } => {
+                return Ok(Answer::Root(past::at(cluster, time).await?, cluster.client.now()));
+            }
+            Call::Snapshot { name } => {
+                return Ok(Answer::Root(past::snapshot(cluster, name).await?, cluster.client.now()));
+            }
+            Call::Snapshots => return Ok(Answer::Snapshots(past::list(cluster, |_| true).await?)),
+            Call::Mounted => return self.mounted().await.map(Answer::Found),
+            Call::Way { names, directory } => {
+                if cluster.is_gone(names.as_deref(), *directory).await? {
+                    return Ok(Answer::Gone(cluster.client.now()));
+                }
+            }
             Call::Stat { view, inode } => {
                 let view = cluster.client.at(instant(*view));
                 return Ok(Answer::Found(found(view.stat_inode(*inode).await?)));
@@ -248,6 +295,10 @@ impl Mount {
                 }
                 let (is_exact, at) = (at.is_some(), at.unwrap_or_else(|| cluster.client.now()));
                 return Ok(Answer::Made { inode, at, is_exact });
+            }
+            Call::MakeEggs { place, mode, owner } => {
+                let inode = cluster.make(place, &New::Directory, *mode, *owner).await?.inode;
+                return Ok(Answer::Made { inode, at: cluster.client.now(), is_exact: false });
             }
             Call::Write { file, handle, how, is_new } => {
                 self.open_for_writing(file, *handle, *how, *is_new).await.map_err(Failure::Refused)?;

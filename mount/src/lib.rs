@@ -37,6 +37,7 @@ mod life;
 mod notices;
 mod open_file;
 mod options;
+mod past;
 mod read;
 mod record;
 mod serve;

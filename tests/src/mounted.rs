@@ -112,12 +112,25 @@ impl MountedDirectory {
     /// # Panics
     /// When it does not come to that.
     pub fn start(shuckle: impl Display, mountpoint: &Path, options: &[&str]) -> MountedDirectory {
+        MountedDirectory::start_of(shuckle, mountpoint, "/", options)
+    }
+
+    /// As [`MountedDirectory::start`], for one directory of the cluster.
+    ///
+    /// # Panics
+    /// When it does not come to that.
+    pub fn start_of(
+        shuckle: impl Display,
+        mountpoint: &Path,
+        path: &str,
+        options: &[&str],
+    ) -> MountedDirectory {
         std::fs::create_dir_all(mountpoint).expect("a mountpoint");
         let mountpoint = mountpoint.canonicalize().expect("a mountpoint");
         let mut command = program("eggsctl");
         command.args(["mount", "--foreground", "--shuckle", &shuckle.to_string()]);
         command.arg("--cache-dir").arg(mountpoint.with_extension("cache"));
-        let process = Process::spawn("mount", command.args(options).arg(&mountpoint));
+        let process = Process::spawn("mount", command.args(options).arg(&mountpoint).arg(path));
         process.wait_for("mounted", TOO_LONG, |line| line.starts_with("mounted ").then_some(()));
         let watchdog = Some(Watchdog::over(&mountpoint));
         MountedDirectory { mountpoint, process, watchdog }

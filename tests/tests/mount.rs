@@ -7,6 +7,8 @@ mod large;
 mod model;
 mod others;
 mod outages;
+mod past;
+mod replaced;
 mod restarts;
 mod stopped;
 mod suites;

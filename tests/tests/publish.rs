@@ -1,6 +1,6 @@
 //! A finished tree takes the place of another at one instant, and nothing that was staged is lost when the command is repeated.
 
-use eggs_client::{AttributeChanges, Client, Replace};
+use eggs_client::{AttributeChanges, Client, ListOptions, PublishError, Replace};
 use eggs_proto::InodeId;
 use eggs_tests::{Ctl, Up, runtime, scratch};
 
@@ -126,5 +126,54 @@ fn what_is_left_of_an_old_tree_is_not_taken_for_a_new_one() {
     ctl.refused("publish /next /site", &["/next", "no such file"]);
     assert_is(&ctl, "/site", "new");
     assert_eq!(ctl.names("/"), ["site"]);
+    up.stop();
+}
+
+#[test]
+fn policies_stay_with_their_paths() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /site/below /site/gone /site/own /next/below /next/own");
+    ctl.ok("policy set /site keep=400d daily=3 span=64K:mirror3,8M:4+2");
+    ctl.ok("policy set /site/below versions=10 keep=all");
+    for (path, stripe) in [("/site/gone", "1M"), ("/site/own", "1M"), ("/next/own", "64K")] {
+        ctl.ok(&format!("policy set {path} stripe={stripe}"));
+    }
+    let own = |path: &str| ctl.ok(&format!("policy get --json {path}")).json()["own"].clone();
+    let before = [own("/site"), own("/site/below"), own("/next/own")];
+    assert_eq!(before[0]["retention"]["daily"], 3);
+    let ran = ctl.ok("publish --json /next /site");
+    assert_eq!([own("/site"), own("/site/below"), own("/site/own")], before);
+    let dropped = ran.json()["dropped_policies"].clone();
+    let mut paths: Vec<&str> =
+        dropped.as_array().unwrap().iter().map(|one| one["path"].as_str().unwrap()).collect();
+    paths.sort_unstable();
+    assert_eq!(paths, ["/site/gone", "/site/own"]);
+    assert!(ran.stderr.contains("/site/gone: the policy stripe is dropped"), "{}", ran.stderr);
+    up.stop();
+}
+
+#[test]
+fn a_program_that_walks_through_the_old_tree_finds_all_of_it() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    tree(&ctl, "/site", "old");
+    tree(&ctl, "/work/next", "new");
+    runtime().block_on(async {
+        let client = up.client().await;
+        let view = client.at(eggs_proto::Time::ZERO).with_whole_trees();
+        let (old, below) = (view.resolve("/site").await.unwrap(), view.resolve("/site/below").await.unwrap());
+        let published = client.publish("/work/next", "/site").await.unwrap();
+        assert!(published.replaced == Some(old) && published.not_removed.is_none());
+        assert_eq!(client.at(published.at).resolve("/site").await.unwrap(), published.inode);
+        for (directory, name) in [(below, "f"), (old, "below")] {
+            let entries = view.list_inode(directory, ListOptions::default()).all().await.unwrap();
+            assert_eq!(entries.iter().map(|entry| entry.name_lossy()).collect::<Vec<_>>(), [name]);
+        }
+        let again = client.publish("/work/next", "/site").await;
+        assert!(matches!(again, Err(PublishError::NotStaged { since }) if since == Some(published.at)));
+    });
     up.stop();
 }

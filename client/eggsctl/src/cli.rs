@@ -142,7 +142,7 @@ impl AtArg {
     /// The tree as it was then.
     pub async fn view(&self, context: &Context, paths: &[ClusterPath]) -> Outcome<View> {
         let client = context.client().await?;
-        Ok(client.at(self.time(client, paths).await?))
+        Ok(client.at(self.time(client, paths).await?).with_whole_trees())
     }
 }
 

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
@@ -14,6 +15,7 @@ use crate::Client;
 use crate::error::{ClientError, NOT_KEPT, Refusal, Result};
 use crate::names::moves::{Fate, Moves};
 use crate::names::path::Path;
+use crate::names::replaced::Removals;
 use crate::names::walk::{Start, Want};
 use crate::types::{Entry, ListOptions, Metadata};
 
@@ -35,6 +37,7 @@ pub struct Listing {
     /// How many names may have been there at the instant of the listing, but have lost their versions of then; and the
     /// first of them.
     unknown: (u64, Bytes),
+    removals: Option<Arc<Removals>>,
 }
 
 /// An entry with the other names of its inode, when it was moved.
@@ -66,7 +69,13 @@ impl Listing {
             only_near: false,
             only_settled: false,
             unknown: (0, Bytes::new()),
+            removals: None,
         }
+    }
+
+    /// Once one of these removals has begun above the directory, lists it as it was before.
+    pub(crate) fn despite(self, removals: Option<Arc<Removals>>) -> Listing {
+        Listing { removals, ..self }
     }
 
     /// Does not ask what became of the moves that have locked names: these are taken to be there.
@@ -156,7 +165,20 @@ impl Listing {
     }
 
     async fn fetch(&mut self) -> Result<Vec<Entry>> {
-        Ok(self.fetch_listed().await?.into_iter().map(|listed| listed.entry).collect())
+        let (after, asked) = (self.after_name.clone(), Instant::now());
+        let mut page = self.fetch_listed().await;
+        if let Some(removals) = self.removals.clone()
+            && page.as_ref().err().is_none_or(ClientError::is_not_found)
+        {
+            if let Some(began) = removals.above(&self.client, self.directory).await? {
+                (self.after_name, self.ended, self.options.at, self.removals) = (after, false, began, None);
+                page = self.fetch_listed().await;
+            } else {
+                let targets = page.iter().flatten().map(|listed| listed.entry.target);
+                removals.have_found(self.directory, targets.filter(|target| target.is_directory()), asked);
+            }
+        }
+        Ok(page?.into_iter().map(|listed| listed.entry).collect())
     }
 
     /// The next page, which may be empty before the end.

@@ -2,6 +2,8 @@
 //!
 //! The reading calls of [`Client`] and [`Directory`] are those of a view of the present.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardError, Time, pb};
@@ -11,6 +13,7 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::check_name;
 use crate::names::listing::Listing;
 use crate::names::path::Path;
+use crate::names::replaced::Removals;
 use crate::names::walk::{Start, Walked, Want};
 use crate::types::{ListOptions, Metadata, Resolved};
 use crate::{Client, Directory, FileReader};
@@ -23,6 +26,8 @@ use crate::{Client, Directory, FileReader};
 pub struct View {
     client: Client,
     at: Time,
+    /// Set by [`View::with_whole_trees`].
+    removals: Option<Arc<Removals>>,
 }
 
 /// A directory as it was at one instant ([`View::directory`], [`Directory::at`]). It stays the same directory whatever
@@ -36,7 +41,7 @@ pub struct DirectoryView {
 impl Client {
     /// The tree as it was at the instant `at`. If `at` is unset, each call reads the present.
     pub fn at(&self, at: Time) -> View {
-        View { client: self.clone(), at: self.shared.past(at) }
+        View { client: self.clone(), at: self.shared.past(at), removals: None }
     }
 }
 
@@ -48,6 +53,14 @@ fn options_at(at: Time, options: ListOptions) -> ListOptions {
 impl View {
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// For a program that walks through trees of the present. If [`Client::publish`] replaces a tree meanwhile, or `eggsctl rm -r`
+    /// begins to remove one, [`View::list`] and [`View::list_inode`] list its directories as they were before. Otherwise they would list
+    /// what is left of them. This costs up to one more request for each directory.
+    #[must_use]
+    pub fn with_whole_trees(self) -> View {
+        View { removals: Some(Arc::new(Removals::since(self.client.now()))), ..self }
     }
 
     /// The instant; unset is now.
@@ -115,13 +128,17 @@ impl View {
         if !walked.inode.is_directory() {
             return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
         }
-        Ok(Listing::new(&self.client, walked.inode, options_at(self.at, options), what.into()))
+        Ok(self.listing(walked.inode, options, what))
     }
 
     /// Lists a directory by its inode. No request is made until the first page is asked for.
     pub fn list_inode(&self, directory: InodeId, options: ListOptions) -> Listing {
-        let what = format!("inode {directory}").into();
-        Listing::new(&self.client, directory, options_at(self.at, options), what)
+        self.listing(directory, options, format!("inode {directory}"))
+    }
+
+    fn listing(&self, directory: InodeId, options: ListOptions, what: String) -> Listing {
+        let removals = self.removals.clone().filter(|_| self.at.is_unset() && !options.dead);
+        Listing::new(&self.client, directory, options_at(self.at, options), what.into()).despite(removals)
     }
 
     /// The target of a symbolic link.

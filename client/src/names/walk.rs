@@ -2,6 +2,7 @@
 //! here.
 
 use std::iter;
+use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_proto::limits::WALK_COMPONENTS_MAX;
@@ -13,6 +14,7 @@ use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::moves::Moves;
 use crate::names::path::Path;
+use crate::names::replaced::PUBLISH_PAUSE;
 use crate::types::{Metadata, Policies, Resolved};
 
 /// Links in one path; as Linux has it.
@@ -107,7 +109,19 @@ impl Client {
         want: Want,
         what: &'a str,
     ) -> BoxFuture<'a, Result<Walked>> {
-        self.walk_on(start, path, want, what, None)
+        if path.names.len() < 2 || !want.at.is_unset() {
+            return self.walk_on(start, path, want, what, None);
+        }
+        Box::pin(async move {
+            let began = Instant::now();
+            match self.walk_on(start, path.clone(), want, what, None).await {
+                // Between two requests of so slow a walk, `publish` may have replaced and emptied a directory on the way.
+                Err(error) if error.is_not_found() && began.elapsed() >= PUBLISH_PAUSE => {
+                    self.walk_on(start, path, want, what, None).await
+                }
+                walked => walked,
+            }
+        })
     }
 
     /// Walks along two paths. If they begin on one shard, the first request is for both.

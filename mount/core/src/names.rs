@@ -22,8 +22,10 @@ mod make;
 mod nearby;
 mod nodes;
 mod open;
+mod past;
 mod recent;
 mod special;
+mod ways;
 mod writing;
 mod xattrs;
 
@@ -34,7 +36,7 @@ use crate::attributes::{Attributes, Found, View};
 use crate::errno::Errno;
 use crate::numbers::{Life, NodeId};
 use crate::request::{
-    Answer, Call, Event, HandleId, New, Output, Place, Question, Reply, Request, RequestId, Shown,
+    Answer, Call, Event, HandleId, Held, New, Output, Place, Question, Reply, Request, RequestId, Shown,
 };
 
 use expected::LookUp;
@@ -42,7 +44,10 @@ use listing::Listing;
 use nearby::Nearby;
 use nodes::Nodes;
 use open::Refused;
+use past::Instants;
 use recent::RecentNames;
+pub use ways::TRUSTED_FOR;
+use ways::Ways;
 
 /// The past does not change.
 const PAST_BELIEVED: Duration = Duration::from_secs(24 * 3600);
@@ -74,6 +79,8 @@ pub struct Names {
     changes: u64,
     changed_names: RecentNames,
     nearby: Nearby,
+    ways: Ways,
+    instants: Instants,
     /// By thread: opens that the kernel tries once more ([`open`]).
     refused: BTreeMap<u32, Refused>,
     /// By thread: look-ups that an open may follow ([`expected`]).
@@ -92,6 +99,8 @@ struct OpenFile {
 enum Next {
     Reply(Reply),
     Ask(Call),
+    /// Asks, and keeps an earlier answer until then.
+    Hold(Call, Box<Held>),
 }
 
 type Step = Result<Next, Errno>;
@@ -109,6 +118,8 @@ impl Names {
             changes: 0,
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
+            ways: Ways::default(),
+            instants: Instants::default(),
             refused: BTreeMap::new(),
             look_ups: BTreeMap::new(),
             more: Vec::new(),
@@ -119,12 +130,19 @@ impl Names {
     pub fn step(&mut self, event: Event, now: Duration) -> Vec<Output> {
         match event {
             Event::Asked { id, request } => {
-                let next = self.begin(&request, now);
-                self.go_on(id, request, next)
+                let next = match self.check_before(&request, now) {
+                    Some(call) => Ok(Next::Ask(call)),
+                    None => self.begin(&request, now),
+                };
+                self.go_on(id, request, next, now)
             }
             Event::Answered { id, question, answer } => {
-                let next = self.answered(&question, answer, now);
-                self.go_on(id, question.request, next)
+                let next = match question.call {
+                    Call::Mounted | Call::Way { .. } => self.have_checked(&question, answer, now),
+                    Call::MakeEggs { .. } => self.have_made_eggs(&question, answer, now),
+                    _ => self.check_after(&question, answer, now),
+                };
+                self.go_on(id, question.request, next, now)
             }
             Event::Forgotten { node, count } => {
                 self.nodes.forget(node, count);
@@ -150,19 +168,25 @@ impl Names {
         }
     }
 
-    fn go_on(&mut self, id: RequestId, request: Request, next: Step) -> Vec<Output> {
+    fn go_on(&mut self, id: RequestId, request: Request, next: Step, now: Duration) -> Vec<Output> {
         let mut outputs = std::mem::take(&mut self.more);
+        let ask = |call, held| {
+            let question = Question { request, call, asked: self.changes, asked_at: now, held };
+            Output::Ask { id, question: Box::new(question) }
+        };
         outputs.push(match next {
             Ok(Next::Reply(reply)) => Output::Reply { id, reply: Ok(reply) },
-            Ok(Next::Ask(call)) => {
-                Output::Ask { id, question: Box::new(Question { request, call, asked: self.changes }) }
-            }
+            Ok(Next::Ask(call)) => ask(call, None),
+            Ok(Next::Hold(call, held)) => ask(call, Some(held)),
             Err(errno) => Output::Reply { id, reply: Err(errno) },
         });
         outputs
     }
 
     fn begin(&mut self, request: &Request, now: Duration) -> Step {
+        if let Some(step) = self.make_eggs(request) {
+            return step;
+        }
         match request {
             Request::Lookup { parent, name, thread } => self.lookup(*parent, name, *thread, now),
             Request::Attributes { node } => self.attributes(*node, now),
@@ -181,9 +205,12 @@ impl Names {
                 self.make(*parent, name, New::File, *mode, *owner)
             }
             Request::Truncate { node, .. } => self.truncate(*node),
-            Request::OpenDirectory { node } => self.open_directory(*node),
+            Request::OpenDirectory { node } => self.open_directory(*node, now),
             Request::List { handle, wanted } => self.list(*handle, *wanted, now),
-            Request::Close { handle } => self.close(*handle),
+            Request::Close { handle } => {
+                self.have_read_past(*handle, now);
+                self.close(*handle)
+            }
         }
     }
 

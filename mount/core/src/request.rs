@@ -1,6 +1,7 @@
 //! All that goes into [`Names`](crate::Names) and comes out: requests of the kernel and their replies, calls to the cluster and their
 //! answers. Requests about contents ([`FileRequest`]) do not pass through it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -233,9 +234,23 @@ pub enum Call {
         place: Place,
         open: Option<HandleId>,
     },
-    /// The root of the mount at a time that people have typed. Answers `Root`.
+    /// The root of the mount at a time that people have typed, or in the snapshot of this name. Answers `Root`.
     Root {
         time: Bytes,
+    },
+    /// The root of the mount in a snapshot. Answers `Root`.
+    Snapshot {
+        name: Bytes,
+    },
+    /// Answers `Snapshots`.
+    Snapshots,
+    /// The directory that has the mounted path now. Answers `Found`, or ESTALE if there is none.
+    Mounted,
+    /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known. Answers `Done` if they
+    /// still do, or if it was only moved, and `Gone` if it was removed or is being removed.
+    Way {
+        names: Option<Vec<Bytes>>,
+        directory: InodeId,
     },
     /// Answers `Found`.
     Stat {
@@ -291,6 +306,12 @@ pub enum Call {
         after: Bytes,
         asked_at: Duration,
     },
+    /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
+    MakeEggs {
+        place: Place,
+        mode: u32,
+        owner: Owner,
+    },
     /// Answers `Made`.
     Make {
         place: Place,
@@ -332,7 +353,11 @@ pub enum Call {
 pub enum Answer {
     Found(Found),
     Opened(Found),
-    Root(Time, Found),
+    /// With the time of the cluster.
+    Root(Past, Time),
+    Snapshots(BTreeMap<Bytes, Past>),
+    /// With the time of the cluster.
+    Gone(Time),
     Target(Bytes),
     Page(Page),
     /// The new inode. `is_exact`: all its times are `at`. Otherwise it was made about then.
@@ -345,6 +370,13 @@ pub enum Answer {
     Changed(Option<Time>),
     /// About when it was done.
     Done(Time),
+}
+
+/// The root of the mount as it was at an instant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Past {
+    pub at: Time,
+    pub root: Found,
 }
 
 /// Part of a directory, in the order of the names.
@@ -370,6 +402,16 @@ pub struct Question {
     pub call: Call,
     /// How many changes had been made through this mount. An answer may be older than those that were made since.
     pub(crate) asked: u64,
+    pub(crate) asked_at: Duration,
+    /// What waits for the answer to [`Call::Mounted`] or [`Call::Way`].
+    pub(crate) held: Option<Box<Held>>,
+}
+
+/// An answer that is not used before it is known whether its directory is being removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Held {
+    pub question: Question,
+    pub answer: Result<Answer, Errno>,
 }
 
 /// What has happened.

@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::{InodeId, InodeType};
+use eggs_proto::{InodeId, InodeType, Time};
 
-use super::special::is_special;
+use super::special::{SNAPSHOTS, is_special, top};
 use super::{Names, Next, Step};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::{NodeId, number};
-use crate::request::{Answer, Call, HandleId, Listed, Named, Opened, Page, Place, Question, Reply, Wanted};
+use crate::request::{
+    Answer, Call, HandleId, Listed, Named, Opened, Page, Past, Place, Question, Reply, Wanted,
+};
 
 /// Of so many entries, the name of one is remembered.
 const REMEMBERED_EACH: u64 = 256;
@@ -26,11 +28,14 @@ const FIRST: u64 = DOTS.len() as u64;
 const ENTRY_BYTES: usize = 24;
 const ENTRY_PLUS_BYTES: usize = 152;
 const WORD: usize = 8;
+/// For this long after a directory was opened, its names of then are listed if it is being removed. Later they would be too old.
+const AS_OPENED_FOR: Duration = Duration::from_secs(10);
 
 /// What is known of an open directory.
 #[derive(Debug)]
 pub(super) struct Listing {
     pub node: NodeId,
+    opened_at: Duration,
     page: Page,
     /// The number of the page's first entry.
     first: u64,
@@ -42,18 +47,34 @@ pub(super) struct Listing {
     asked: u64,
     /// Names by their numbers.
     remembered: BTreeMap<u64, Bytes>,
+    /// For `.eggs/snapshots`: what the names of the page lead to.
+    snapshots: BTreeMap<Bytes, Past>,
 }
 
 impl Listing {
-    fn new(node: NodeId) -> Listing {
-        let (page, remembered) = (Page::default(), BTreeMap::new());
-        Listing { node, page, first: FIRST, plus: true, known_until: Duration::ZERO, asked: 0, remembered }
+    fn new(node: NodeId, opened_at: Duration) -> Listing {
+        Listing {
+            node,
+            opened_at,
+            page: Page::default(),
+            first: FIRST,
+            plus: true,
+            known_until: Duration::ZERO,
+            asked: 0,
+            remembered: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
+        }
     }
 
-    /// One of a directory that never has entries.
-    fn empty(node: NodeId) -> Listing {
-        let page = Page { entries: Vec::new(), ended: true };
-        Listing { page, known_until: Duration::MAX, ..Listing::new(node) }
+    /// Takes in all entries of a directory that is of no cluster. Only `.eggs/snapshots` has any.
+    fn load_special(&mut self, snapshots: BTreeMap<Bytes, Past>) {
+        let listed = |(name, past): (&Bytes, &Past)| Listed {
+            name: name.clone(),
+            inode: past.root.attributes.inode,
+            found: Some(past.root.clone()),
+        };
+        self.page = Page { entries: snapshots.iter().map(listed).collect(), ended: true };
+        (self.snapshots, self.known_until) = (snapshots, Duration::MAX);
     }
 
     /// Where an entry is in the page, if it is there or the directory ends there.
@@ -90,28 +111,44 @@ impl Listing {
 }
 
 impl Names {
-    pub(super) fn open_directory(&mut self, id: NodeId) -> Step {
-        let (_, inode) = self.directory(id)?;
+    pub(super) fn open_directory(&mut self, id: NodeId, now: Duration) -> Step {
+        self.directory(id)?;
         let handle = self.next_handle();
-        let listing = if is_special(inode) { Listing::empty(id) } else { Listing::new(id) };
-        self.listings.insert(handle, listing);
+        self.listings.insert(handle, Listing::new(id, now));
         self.nodes.open(id);
         Ok(Next::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
     }
 
     pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted, now: Duration) -> Step {
+        let (view, directory) = self.directory(self.listings.get(&handle).ok_or(Errno::BADF)?.node)?;
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
-        if wanted.offset == 0 && listing.known_until != Duration::MAX {
+        if wanted.offset == 0 {
             // rewinddir(3) shows what is there now.
-            *listing = Listing::new(listing.node);
+            *listing = Listing::new(listing.node, listing.opened_at);
+        }
+        if is_special(directory) && listing.known_until.is_zero() {
+            if directory == SNAPSHOTS {
+                return Ok(Next::Ask(Call::Snapshots));
+            }
+            listing.load_special(BTreeMap::new());
         }
         let number = wanted.offset.max(FIRST);
         if now < listing.known_until {
             return self.list_from(handle, number, wanted, now);
         }
-        let (node, (after, first)) = (listing.node, listing.before(number));
-        let (view, directory) = self.directory(node)?;
+        let (after, first) = listing.before(number);
         Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
+    }
+
+    /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`: now, in the cluster.
+    pub(super) fn list_as_opened(&self, handle: HandleId, call: &Call, time: Time, now: Duration) -> Step {
+        let Call::List { directory, after, first, plus, .. } = call.clone() else { return Err(Errno::IO) };
+        let ago = now.saturating_sub(self.listings.get(&handle).ok_or(Errno::BADF)?.opened_at);
+        if ago > AS_OPENED_FOR {
+            return Err(Errno::STALE);
+        }
+        let view = View::At(Time(time.0.saturating_sub(ago.as_nanos() as u64)));
+        Ok(Next::Ask(Call::List { view, directory, after, first, plus }))
     }
 
     /// Replies with entries from a number on, or asks for them.
@@ -141,8 +178,16 @@ impl Names {
         answer: Result<Answer, Errno>,
         now: Duration,
     ) -> Step {
-        let Call::List { view, first, plus, .. } = &question.call else { return Err(Errno::IO) };
-        let Answer::Page(page) = answer? else { return Err(Errno::IO) };
+        // The C library takes ENOENT for the end of the directory.
+        let answer = answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })?;
+        let (view, first, plus, page) = match (&question.call, answer) {
+            (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
+            (Call::Snapshots, Answer::Snapshots(snapshots)) => {
+                self.listings.get_mut(&handle).ok_or(Errno::BADF)?.load_special(snapshots);
+                return self.list_from(handle, wanted.offset.max(FIRST), wanted, now);
+            }
+            _ => return Err(Errno::IO),
+        };
         let known_until = now + self.believed(*view);
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         listing.load(*first, page, *plus);
@@ -180,7 +225,11 @@ impl Names {
             if !fits(&listed.name) {
                 break;
             }
-            names.push(self.named(node, listed, offset, wanted.plus, (asked, now)));
+            let past = self.listings.get(&handle).and_then(|listing| listing.snapshots.get(&listed.name));
+            names.push(match past.filter(|_| wanted.plus).cloned() {
+                Some(past) => self.named_snapshot(listed, past, offset, now),
+                None => self.named(node, listed, offset, wanted.plus, (asked, now)),
+            });
         }
         if let Some(listing) = self.listings.get_mut(&handle) {
             listing.page = page;
@@ -195,6 +244,12 @@ impl Names {
             self.nodes.of_inode(node.view, node.place.as_ref()?.directory)
         };
         if number == 0 { directory } else { parent().unwrap_or(NodeId::ROOT) }
+    }
+
+    fn named_snapshot(&mut self, listed: &Listed, past: Past, offset: u64, now: Duration) -> Named {
+        let entry = self.past_root(top(&[b"snapshots", &listed.name]), past, now);
+        let (name, node, kind) = (listed.name.clone(), entry.shown.node, InodeType::Directory);
+        Named { name, node, kind, special_file: None, offset, entry: Some(entry) }
     }
 
     fn named(

@@ -13,10 +13,10 @@ use crate::request::{Answer, Call, Entry, HandleId, Notice, Output, Place, Quest
 
 impl Names {
     pub(super) fn lookup(&mut self, parent: NodeId, name: &Bytes, thread: u32, now: Duration) -> Step {
-        if let Some(step) = self.lookup_special(parent, name, now) {
+        let (view, directory) = self.directory(parent)?;
+        if let Some(step) = self.lookup_special(directory, name, thread, now) {
             return step;
         }
-        let (view, directory) = self.directory(parent)?;
         let place = Place { directory, name: name.clone() };
         // Elsewhere than now, names are believed.
         let open = if view == View::Now { self.expect_open(thread, &place, now) } else { None };
@@ -62,11 +62,10 @@ impl Names {
                     None => Ok(Next::Ask(Call::Lookup { view, place, open: None })),
                 }
             }
-            Call::Root { time } => {
-                let Answer::Root(at, root) = answer? else { return Err(Errno::IO) };
-                Ok(Next::Reply(Reply::Entry(self.past_root(time, at, root, now))))
+            call => {
+                let Answer::Root(past, time) = answer? else { return Err(Errno::IO) };
+                self.have_past(call, *thread, (past, time), now)
             }
-            _ => Err(Errno::IO),
         }
     }
 
@@ -94,7 +93,10 @@ impl Names {
                 Ok(Next::Reply(Reply::Entry(entry)))
             }
             Ok(_) => Err(Errno::IO),
-            Err(Errno::NOENT) => Ok(Next::Reply(Reply::Missing(self.missing(view, place, asked)))),
+            Err(Errno::NOENT) => Ok(match self.stand_in(view, place, asked, now) {
+                Some(special) => special,
+                None => Next::Reply(Reply::Missing(self.missing(view, place, asked))),
+            }),
             Err(errno) => Err(errno),
         }
     }

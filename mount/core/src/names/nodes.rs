@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType};
 
 use crate::attributes::{Attributes, Found, View, Xattrs};
@@ -123,6 +124,30 @@ impl Nodes {
     pub fn root(&self) -> Found {
         let root = &self.nodes[&NodeId::ROOT];
         Found { attributes: root.attributes, xattrs: root.xattrs.clone() }
+    }
+
+    pub fn root_inode(&self) -> InodeId {
+        self.nodes[&NodeId::ROOT].inode()
+    }
+
+    /// The root stands for the directory that has the mounted path now.
+    pub fn move_root(&mut self, found: Found, asked: u64, until: Duration) {
+        let Some(root) = self.nodes.get_mut(&NodeId::ROOT) else { return };
+        let (before, after) = (root.inode(), found.attributes.inode);
+        if before != after {
+            // What was changed here was the directory before.
+            root.changed = 0;
+        }
+        root.learn(found, asked, until);
+        self.stand_for(NodeId::ROOT, self.view, before, after);
+    }
+
+    /// A directory that was of no cluster stands for one that was made just now.
+    pub fn make_real(&mut self, id: NodeId, inode: InodeId) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let (view, before) = (node.view, node.inode());
+        (node.attributes.inode, node.known_until) = (inode, Duration::ZERO);
+        self.stand_for(id, view, before, inode);
     }
 
     /// Of a file that was changed through this mount by then, an older answer may say how it was before.
@@ -373,6 +398,19 @@ impl Nodes {
             Some(Notice::Forget { parent, name: place.name.clone() })
         };
         some.iter().filter_map(notice).collect()
+    }
+
+    /// The names that led from the root to a node, if all of them are known.
+    pub fn way(&self, mut id: NodeId) -> Option<Vec<Bytes>> {
+        let mut names = Vec::new();
+        while id != NodeId::ROOT {
+            let node = self.nodes.get(&id).filter(|_| names.len() < PATH_NAMES_MAX)?;
+            let place = node.place.as_ref()?;
+            names.push(place.name.clone());
+            id = self.of_inode(node.view, place.directory)?;
+        }
+        names.reverse();
+        Some(names)
     }
 
     /// The path of a node below the mountpoint, for people.

@@ -1,69 +1,130 @@
-//! `.eggs` at the top of a mount: `.eggs/at/TIME` is the tree as it was then, `.eggs/dead` what was deleted.
+//! `.eggs` at the top of a mount: `.eggs/at/TIME` is the tree as it was then, `.eggs/snapshots` lists the instants that snapshots
+//! keep, and `.eggs/dead` has what was deleted.
 //!
-//! They are reached by name and never listed: otherwise `find`, `du` and `grep -r` would walk into every instant.
+//! They are reached by name and never listed: otherwise `find`, `du` and `grep -r` would walk into every instant. They stand in only
+//! for names that the cluster does not have, so a real `.eggs` works as any directory, and has the three names as well. The kernel
+//! cannot say that a look-up is for mkdir(2), so `.eggs` always exists. It becomes a real directory with the first change in it.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::InodeId;
 
 use super::{Names, Next, Step};
 use crate::attributes::{Attributes, Found, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Call, Entry, Place, Reply};
+use crate::request::{Answer, Call, Owner, Place, Question, Reply, Request};
 
 /// The directories that are of no cluster. No shard makes such ids.
 const EGGS: InodeId = InodeId(u64::MAX);
 const TIMES: InodeId = InodeId(u64::MAX - 1);
+pub(super) const SNAPSHOTS: InodeId = InodeId(u64::MAX - 2);
 
-const EGGS_NAME: &[u8] = b".eggs";
-/// `.eggs/at/10min` goes on leading to the same instant for this long after it was looked up.
-const TIME_BELIEVED: Duration = Duration::from_secs(600);
+pub(super) const EGGS_NAME: &[u8] = b".eggs";
 
 pub(super) fn is_special(inode: InodeId) -> bool {
-    inode == EGGS || inode == TIMES
+    [EGGS, TIMES, SNAPSHOTS].contains(&inode)
 }
 
 impl Names {
-    /// `None`: the name is looked up as all others are.
-    pub(super) fn lookup_special(&mut self, parent: NodeId, name: &Bytes, now: Duration) -> Option<Step> {
-        let directory = self.nodes.get(parent)?.inode();
-        let entry = match &name[..] {
-            EGGS_NAME if parent == NodeId::ROOT => self.special((directory, name), EGGS, now),
-            b"at" if directory == EGGS => self.special((directory, name), TIMES, now),
-            b"dead" if directory == EGGS => {
-                let root = self.nodes.root();
-                self.entry((View::Dead, top(name)), root, self.changes, now)
-            }
-            _ if directory == EGGS => return Some(Err(Errno::NOENT)),
-            _ if directory == TIMES => return Some(Ok(Next::Ask(Call::Root { time: name.clone() }))),
+    /// A look-up in a directory that is of no cluster. `None`: it is in another one.
+    pub(super) fn lookup_special(
+        &mut self,
+        directory: InodeId,
+        name: &Bytes,
+        thread: u32,
+        now: Duration,
+    ) -> Option<Step> {
+        match directory {
+            EGGS => Some(self.in_eggs(name, now).ok_or(Errno::NOENT)),
+            TIMES => Some(self.lookup_past(Call::Root { time: name.clone() }, thread, now)),
+            SNAPSHOTS => Some(self.lookup_past(Call::Snapshot { name: name.clone() }, thread, now)),
+            _ => None,
+        }
+    }
+
+    /// What stands in for a name that the cluster does not have.
+    pub(super) fn stand_in(&mut self, view: View, place: &Place, asked: u64, now: Duration) -> Option<Next> {
+        let eggs = self.eggs_place();
+        if view != self.settings.view {
+            return None;
+        }
+        if *place == eggs {
+            return Some(self.eggs(asked, now));
+        }
+        let real = self.nodes.get(self.nodes.at(view, &eggs)?)?.inode();
+        if place.directory == real { self.in_eggs(&place.name, now) } else { None }
+    }
+
+    fn eggs_place(&self) -> Place {
+        Place { directory: self.nodes.root_inode(), name: Bytes::from_static(EGGS_NAME) }
+    }
+
+    /// `.eggs` while there is no real one. It has the permissions of the root, in which it would be made.
+    pub(super) fn eggs(&mut self, asked: u64, now: Duration) -> Next {
+        let found = self.special(EGGS, self.nodes.root().attributes.mode);
+        Next::Reply(Reply::Entry(self.entry((self.settings.view, self.eggs_place()), found, asked, now)))
+    }
+
+    fn in_eggs(&mut self, name: &[u8], now: Duration) -> Option<Next> {
+        let (view, found) = match name {
+            b"at" => (self.settings.view, self.special(TIMES, 0o555)),
+            b"snapshots" => (self.settings.view, self.special(SNAPSHOTS, 0o555)),
+            b"dead" => (View::Dead, self.nodes.root()),
             _ => return None,
         };
-        Some(Ok(Next::Reply(Reply::Entry(entry))))
+        Some(Next::Reply(Reply::Entry(self.entry((view, top(&[name])), found, self.changes, now))))
     }
 
-    fn special(&mut self, (directory, name): (InodeId, &Bytes), inode: InodeId, now: Duration) -> Entry {
-        let root = self.nodes.root().attributes;
-        let attributes = Attributes { inode, identity: inode.0, mode: 0o555, ..root };
-        let (view, place) = (self.settings.view, Place { directory, name: name.clone() });
-        self.entry((view, place), Found { attributes, xattrs: Vec::new() }, self.changes, now)
+    fn special(&self, inode: InodeId, mode: u32) -> Found {
+        let attributes = Attributes { inode, identity: inode.0, mode, ..self.nodes.root().attributes };
+        Found { attributes, xattrs: Vec::new() }
     }
 
-    /// The entry of `.eggs/at/TIME`, which is the tree as it was at the instant `at`.
-    pub(super) fn past_root(&mut self, time: &Bytes, at: Time, root: Found, now: Duration) -> Entry {
-        // A directory has one place: that of the instant which the mountpoint itself shows is the mountpoint.
-        let at = if self.settings.view == View::At(at) { at.next() } else { at };
-        let place = top(&[b"at/", &time[..]].concat());
-        let entry = self.entry((View::At(at), place), root, self.changes, now);
-        Entry { believed: TIME_BELIEVED, ..entry }
+    /// The node of `.eggs`, if a request changes it or makes a name in it, and there is no real one.
+    fn changed_eggs(&self, request: &Request) -> Option<NodeId> {
+        let (Request::Make { parent: id, .. }
+        | Request::Create { parent: id, .. }
+        | Request::Rename { to: (id, _), .. }
+        | Request::SetAttributes { node: id, .. }
+        | Request::SetXattr { node: id, .. }) = request
+        else {
+            return None;
+        };
+        (self.nodes.get(*id)?.inode() == EGGS).then_some(*id)
+    }
+
+    /// Makes a real `.eggs` first, if the request needs one.
+    pub(super) fn make_eggs(&self, request: &Request) -> Option<Step> {
+        let Attributes { mode, uid, gid, .. } = self.nodes.get(self.changed_eggs(request)?)?.attributes;
+        let make = Call::MakeEggs { place: self.eggs_place(), mode, owner: Owner { uid, gid } };
+        Some(self.to_change(NodeId::ROOT).map(|_| Next::Ask(make)))
+    }
+
+    /// The node of `.eggs` stands for the real directory from now on, and the request begins again.
+    pub(super) fn have_made_eggs(
+        &mut self,
+        question: &Question,
+        answer: Result<Answer, Errno>,
+        now: Duration,
+    ) -> Step {
+        // Another program was faster, or the root is gone. The kernel looks the path up again.
+        let is_outdated = |errno| errno == Errno::EXIST || errno == Errno::NOENT;
+        let answer = answer.map_err(|errno| if is_outdated(errno) { Errno::STALE } else { errno })?;
+        let (Answer::Made { inode, .. }, Call::MakeEggs { place, .. }) = (answer, &question.call) else {
+            return Err(Errno::IO);
+        };
+        self.changes += 1;
+        self.changed_names.note(self.changes, place.clone());
+        self.nodes.outdate(NodeId::ROOT);
+        let id = self.changed_eggs(&question.request).ok_or(Errno::STALE)?;
+        self.nodes.make_real(id, inode);
+        self.begin(&question.request, now)
     }
 
     /// The place of a name that is to be made, removed or renamed.
     pub(super) fn place_to_change(&self, parent: NodeId, name: &Bytes) -> Result<Place, Errno> {
-        if parent == NodeId::ROOT && name[..] == *EGGS_NAME {
-            return Err(Errno::PERM);
-        }
         self.directory(parent)?;
         Ok(Place { directory: self.to_change(parent)?, name: name.clone() })
     }
@@ -76,7 +137,7 @@ impl Names {
     }
 }
 
-/// The place of the top of another view. No inode leads there, and the name is the path for people.
-fn top(name: &[u8]) -> Place {
-    Place { directory: InodeId::NULL, name: [EGGS_NAME, b"/", name].concat().into() }
+/// The place of something below `.eggs`. No inode leads there, and the name is the path for people.
+pub(super) fn top(names: &[&[u8]]) -> Place {
+    Place { directory: InodeId::NULL, name: [EGGS_NAME, &names.join(&b'/')].join(&b'/').into() }
 }

@@ -53,8 +53,23 @@ fn they_are_never_listed_and_cannot_be_changed() {
         let names = world.list(opened.handle, 0, 4096, true).0;
         assert_eq!(names.iter().map(|(name, _)| &name[..]).collect::<Vec<_>>(), [".", ".."]);
     }
-    assert_eq!(world.make(ROOT, ".eggs", New::File, 0o644).map(drop), Err(Errno::PERM));
-    assert_eq!(world.make(eggs, "f", New::File, 0o644).map(drop), Err(Errno::ROFS));
+    assert_eq!(world.make(at, "f", New::File, 0o644).map(drop), Err(Errno::ROFS));
+}
+
+#[test]
+fn a_thread_keeps_its_instant_while_it_reads_there() {
+    let mut world = World::new();
+    let eggs = world.lookup(ROOT, ".eggs");
+    let at = world.lookup(eggs, "at");
+    let asks = |world: &mut World, thread| {
+        let calls = world.calls;
+        let entry = world.ask(Request::Lookup { parent: at, name: "1".into(), thread });
+        assert!(matches!(entry, Ok(Reply::Entry(entry)) if entry.believed.is_zero()));
+        world.calls > calls
+    };
+    assert!(asks(&mut world, 7) && !asks(&mut world, 7) && asks(&mut world, 8));
+    world.now += Duration::from_secs(1);
+    assert!(asks(&mut world, 7));
 }
 
 #[test]

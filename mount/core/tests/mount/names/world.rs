@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::request::{
-    Entry, Listed, New, Opened, Opening, Owner, Page, Place, Renaming, Wanted, When, Writable,
+    Entry, Listed, New, Opened, Opening, Owner, Page, Past, Place, Renaming, Wanted, When, Writable,
 };
 use eggs_mount_core::{
     Answer, Attributes, Call, Errno, Event, Found, HandleId, Names, NodeId, Notice, Output, Question, Reply,
@@ -106,7 +106,17 @@ impl Cluster {
             }
             Call::Root { time } => {
                 let time = std::str::from_utf8(time).ok().and_then(|time| time.parse().ok());
-                Answer::Root(Time(time.ok_or(Errno::NOENT)?), found(&self.inodes, InodeId::ROOT)?)
+                let (at, root) = (Time(time.ok_or(Errno::NOENT)?), found(&self.inodes, InodeId::ROOT)?);
+                Answer::Root(Past { at, root }, Time(self.made))
+            }
+            Call::Snapshot { .. } => return Err(Errno::NOENT),
+            Call::Snapshots => Answer::Snapshots(BTreeMap::new()),
+            Call::Mounted => Answer::Found(found(&self.inodes, InodeId::ROOT)?),
+            Call::Way { directory, .. } if self.names.values().any(|inode| inode == directory) => done,
+            Call::Way { .. } => Answer::Gone(Time(self.made)),
+            Call::MakeEggs { place, mode, owner } => {
+                let (place, what) = (place.clone(), New::Directory);
+                self.answer(&Call::Make { place, what, mode: *mode, owner: *owner })?
             }
             Call::ReadLink { .. } => Answer::Target("target".into()),
             Call::List { directory, after, plus, .. } => Answer::Page(self.list(*directory, after, *plus)),

@@ -1,0 +1,119 @@
+//! Reading a tree while [`Client::publish`] replaces it (CL-17).
+//!
+//! The old tree is removed name by name, and a reader that has found one of its directories must not take the rest for the whole.
+//! So `publish` marks the top of the old tree ([`Client::begin_removal`]), and waits for [`PUBLISH_PAUSE`] before it removes
+//! anything. A reader that has seen no mark above a directory can trust all answers that arrive within that time. After a later
+//! answer, it looks for the mark again.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use eggs_proto::{InodeId, Time};
+
+use crate::Client;
+use crate::cluster::connection::lock;
+use crate::error::Result;
+use crate::names::dead::said_to_begin;
+use crate::upkeep::Upkeep;
+
+/// How long [`Client::publish`] leaves the old tree whole after it has replaced it.
+pub const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
+/// The most directories that a view remembers. When there are more, it begins again.
+const DIRECTORIES_MAX: usize = 1 << 16;
+
+/// Looks for removals of trees that have begun since an instant.
+#[derive(Debug)]
+pub(crate) struct Removals {
+    since: Time,
+    made: Instant,
+    /// When there was no mark on a directory or above it.
+    unmarked: Mutex<HashMap<InodeId, Instant>>,
+}
+
+impl Removals {
+    pub fn since(since: Time) -> Removals {
+        Removals { since, made: Instant::now(), unmarked: Mutex::default() }
+    }
+
+    /// When the directory was last seen without a mark above it, if `publish` cannot have removed anything in it since.
+    fn trusted(&self, directory: InodeId) -> Option<Instant> {
+        let seen = match directory {
+            InodeId::ROOT => Instant::now(),
+            _ => lock(&self.unmarked).get(&directory).copied().unwrap_or(self.made),
+        };
+        (seen.elapsed() < PUBLISH_PAUSE).then_some(seen)
+    }
+
+    fn note(&self, directories: impl IntoIterator<Item = InodeId>, seen: Instant) {
+        let mut unmarked = lock(&self.unmarked);
+        if unmarked.len() >= DIRECTORIES_MAX {
+            unmarked.clear();
+        }
+        unmarked.extend(directories.into_iter().map(|directory| (directory, seen)));
+    }
+
+    /// A request that was sent at `asked` has found these directories in `parent`, so they can be trusted as long as that.
+    pub fn have_found(&self, parent: InodeId, below: impl IntoIterator<Item = InodeId>, asked: Instant) {
+        if let Some(seen) = self.trusted(parent) {
+            self.note(below, seen.min(asked));
+        }
+    }
+
+    /// When the removal began of a tree that the directory is in. `None`: what was read of the directory so far is whole.
+    pub async fn above(&self, client: &Client, directory: InodeId) -> Result<Option<Time>> {
+        self.climb(client, directory, |directory| self.trusted(directory)).await
+    }
+
+    async fn climb(
+        &self,
+        client: &Client,
+        directory: InodeId,
+        trusted: impl Fn(InodeId) -> Option<Instant>,
+    ) -> Result<Option<Time>> {
+        let (asked, mut way, mut here) = (Instant::now(), Vec::new(), directory);
+        // Moves between two requests can lead in a circle.
+        while !here.is_null() && !way.contains(&here) {
+            if let Some(seen) = trusted(here) {
+                self.note(way, seen.min(asked));
+                break;
+            }
+            let metadata = match client.stat_inode(here).await {
+                Err(error) if error.is_not_found() => break,
+                metadata => metadata?,
+            };
+            if let Some(began) = said_to_begin(&metadata, self.since..=Time::MAX) {
+                return Ok(Some(began));
+            }
+            way.push(here);
+            here = match metadata.parent.filter(|parent| !parent.is_null()) {
+                Some(parent) => parent,
+                None => client.last_parent(here).await?,
+            };
+        }
+        Ok(None)
+    }
+}
+
+impl Client {
+    /// Whether a directory was removed, or is in a tree whose removal has begun ([`Client::begin_removal`]). If not,
+    /// [`Client::publish`] removes nothing in it until [`PUBLISH_PAUSE`] after this call began.
+    pub async fn is_being_removed(&self, directory: InodeId) -> Result<bool> {
+        let is_removed = match self.stat_inode(directory).await {
+            Err(error) if error.is_not_found() => true,
+            metadata => metadata?.parent.is_none_or(InodeId::is_null),
+        };
+        let is_root = |directory| (directory == InodeId::ROOT).then(Instant::now);
+        Ok(is_removed || Removals::since(Time::ZERO).climb(self, directory, is_root).await?.is_some())
+    }
+
+    /// The directory that a removed one was in. Null if that is not known.
+    async fn last_parent(&self, removed: InodeId) -> Result<InodeId> {
+        if !self.shared.map().has_level_past {
+            return Ok(InodeId::NULL);
+        }
+        let places = Upkeep::new(self).places(&[removed]).await?;
+        let last = places.first().and_then(|places| places.was_in.last());
+        Ok(last.map_or(InodeId::NULL, |last| InodeId(last.directory)))
+    }
+}

@@ -1,0 +1,93 @@
+//! Which instant a name in `.eggs/at` or `.eggs/snapshots` leads to.
+//!
+//! `10min` is ten minutes ago for each program that asks, so the kernel must not believe these names. But `cp -r` looks the name up
+//! for every file, and needs one tree: it refuses a file whose number changes between stat(2) and open(2), and it must not slide
+//! into the accident that it is undoing. So a thread keeps its instant while it goes on reading there.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_proto::Time;
+
+use super::special::top;
+use super::{Names, Next, Step};
+use crate::attributes::View;
+use crate::errno::Errno;
+use crate::request::{Call, Entry, HandleId, Past, Place, Reply};
+
+/// A thread that has not used its instant for this long gets a new one.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A thread that never pauses keeps its instant for as long as that was ago, but not longer than this.
+const KEPT_MAX: Duration = Duration::from_secs(3600);
+/// When more instants are kept, those that are not in use are forgotten.
+const INSTANTS_MAX: usize = 1024;
+
+/// The instants that threads have got, by thread and name.
+#[derive(Debug, Default)]
+pub(super) struct Instants(BTreeMap<(u32, Place), Kept>);
+
+#[derive(Debug)]
+struct Kept {
+    past: Past,
+    used_at: Duration,
+    until: Duration,
+}
+
+impl Kept {
+    fn is_in_use(&self, now: Duration) -> bool {
+        now < self.until.min(self.used_at + PAUSE_MAX)
+    }
+}
+
+/// The place of the name that a call asks for.
+fn place_of(call: &Call) -> Result<Place, Errno> {
+    match call {
+        Call::Root { time } => Ok(top(&[b"at", time])),
+        Call::Snapshot { name } => Ok(top(&[b"snapshots", name])),
+        _ => Err(Errno::IO),
+    }
+}
+
+impl Names {
+    /// `call` asks for the name, if the thread has no instant for it.
+    pub(super) fn lookup_past(&mut self, call: Call, thread: u32, now: Duration) -> Step {
+        let key = (thread, place_of(&call)?);
+        let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(now)) else {
+            return Ok(Next::Ask(call));
+        };
+        kept.used_at = now;
+        let past = kept.past.clone();
+        Ok(Next::Reply(Reply::Entry(self.past_root(key.1, past, now))))
+    }
+
+    /// The cluster has said what a name leads to. `time`: now, in the cluster.
+    pub(super) fn have_past(
+        &mut self,
+        call: &Call,
+        thread: u32,
+        (past, time): (Past, Time),
+        now: Duration,
+    ) -> Step {
+        let (place, instants) = (place_of(call)?, &mut self.instants.0);
+        if instants.len() >= INSTANTS_MAX {
+            instants.retain(|_, kept| kept.is_in_use(now));
+        }
+        let until = now + time.since(past.at).clamp(PAUSE_MAX, KEPT_MAX);
+        instants.insert((thread, place.clone()), Kept { past: past.clone(), used_at: now, until });
+        Ok(Next::Reply(Reply::Entry(self.past_root(place, past, now))))
+    }
+
+    /// A file is closed. However long it took to read it, that was no pause.
+    pub(super) fn have_read_past(&mut self, handle: HandleId, now: Duration) {
+        let node = self.opened.get(&handle).and_then(|open| self.nodes.get(open.node));
+        let Some(View::At(at)) = node.map(|node| node.view) else { return };
+        self.instants.0.values_mut().filter(|kept| kept.past.at == at).for_each(|kept| kept.used_at = now);
+    }
+
+    /// The entry of the mounted directory as it was at an instant.
+    pub(super) fn past_root(&mut self, place: Place, Past { at, root }: Past, now: Duration) -> Entry {
+        // A directory has one place: that of the instant which the mountpoint itself shows is the mountpoint.
+        let at = if self.settings.view == View::At(at) { at.next() } else { at };
+        Entry { believed: Duration::ZERO, ..self.entry((View::At(at), place), root, self.changes, now) }
+    }
+}

@@ -1,0 +1,201 @@
+//! Whether paths still lead to the directories that the kernel has (MT-20).
+//!
+//! The kernel keeps a directory after another host has replaced it, and `eggsctl publish` then empties it. A name that is missing
+//! there, or a listing of it, says nothing about the path that a program means. `publish` waits before it removes anything, so a
+//! directory that was seen at its path is trusted for a shorter time than that, and so are the directories that are found in it. An
+//! answer that comes later is held back until the cluster has said where the path leads now:
+//!
+//! - To the same directory, or the directory was only moved: the answer is right.
+//! - The directory is being removed: the request is refused with ESTALE, and the kernel looks the program's path up again. A program
+//!   that has no path, because this is its working directory, gets the error. One that has just opened the directory gets the names
+//!   that it had then.
+//!
+//! The kernel never looks the root of the mount up, so that node moves on to the directory that has the mounted path now.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_proto::InodeId;
+
+use super::special::{EGGS_NAME, is_special};
+use super::{Names, Next, Step};
+use crate::attributes::View;
+use crate::errno::Errno;
+use crate::numbers::NodeId;
+use crate::request::{Answer, Call, Held, Question, Reply, Request};
+
+/// How long a directory is trusted after it was seen at its path.
+pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
+/// The most directories that are remembered. When there are more, most of them are old, and all are forgotten.
+const DIRECTORIES_MAX: usize = 16_384;
+
+/// When directories were last seen at their paths.
+#[derive(Debug, Default)]
+pub(super) struct Ways(BTreeMap<InodeId, Duration>);
+
+impl Ways {
+    fn seen_at(&self, directory: InodeId, now: Duration) -> Option<Duration> {
+        if directory == InodeId::ROOT { Some(now) } else { self.0.get(&directory).copied() }
+    }
+
+    fn is_seen_within(&self, directory: InodeId, time: Duration, now: Duration) -> bool {
+        directory == InodeId::ROOT || self.seen_at(directory, now).is_some_and(|at| now < at + time)
+    }
+
+    fn note(&mut self, directory: InodeId, at: Duration) {
+        if self.0.len() >= DIRECTORIES_MAX {
+            self.0.clear();
+        }
+        let seen_at = self.0.entry(directory).or_insert(at);
+        *seen_at = at.max(*seen_at);
+    }
+
+    /// Directories that an answer shows in `parent` are trusted as long as that is.
+    fn have_found(&mut self, parent: InodeId, answer: &Answer, asked_at: Duration) {
+        let Some(at) = self.seen_at(parent, asked_at) else { return };
+        let mut note = |inode: InodeId| {
+            if inode.is_directory() {
+                self.note(inode, at.min(asked_at));
+            }
+        };
+        match answer {
+            Answer::Found(found) => note(found.attributes.inode),
+            Answer::Made { inode, .. } => note(*inode),
+            Answer::Page(page) => page.entries.iter().for_each(|listed| note(listed.inode)),
+            _ => {}
+        }
+    }
+}
+
+/// The directory of the present whose names a call asks for.
+fn directory_of(call: &Call) -> Option<InodeId> {
+    match call {
+        Call::Lookup { view: View::Now, place, .. } | Call::Make { place, .. } => Some(place.directory),
+        Call::List { view: View::Now, directory, .. } | Call::Nearby { directory, .. } => Some(*directory),
+        _ => None,
+    }
+}
+
+impl Names {
+    /// Asks first where the path leads, if a request is about the root or opens a directory, and that is not trusted any more.
+    pub(super) fn check_before(&self, request: &Request, now: Duration) -> Option<Call> {
+        let id = match request {
+            Request::Rename { to: (NodeId::ROOT, _), .. } => NodeId::ROOT,
+            request => request.about().1?.0,
+        };
+        let node = self.nodes.get(id).filter(|node| node.view == View::Now && !node.removed)?;
+        let time = match request {
+            Request::Attributes { .. } | Request::Xattr { .. } if now < node.known_until => return None,
+            _ if id == NodeId::ROOT => TRUSTED_FOR.min(self.settings.believed),
+            Request::OpenDirectory { .. } if !is_special(node.inode()) => TRUSTED_FOR,
+            _ => return None,
+        };
+        (!self.ways.is_seen_within(node.inode(), time, now)).then(|| self.way(id, node.inode()))
+    }
+
+    /// Holds an answer back that may lack names because its directory is being removed.
+    pub(super) fn check_after(
+        &mut self,
+        question: &Question,
+        answer: Result<Answer, Errno>,
+        now: Duration,
+    ) -> Step {
+        let Some(directory) = directory_of(&question.call) else {
+            return self.answered(question, answer, now);
+        };
+        let may_lack_names = match (&question.call, &answer) {
+            // The directory itself is gone.
+            (Call::List { .. } | Call::Nearby { .. } | Call::Make { .. }, Err(Errno::NOENT)) => {
+                self.ways.0.clear();
+                true
+            }
+            (_, Err(Errno::NOENT) | Ok(Answer::Page(_))) => true,
+            _ => false,
+        };
+        if may_lack_names
+            && !self.ways.is_seen_within(directory, TRUSTED_FOR, now)
+            && let Some(node) = self.directory_node(&question.request)
+        {
+            let held = Held { question: question.clone(), answer };
+            return Ok(Next::Hold(self.way(node, directory), Box::new(held)));
+        }
+        self.trust(question, answer, now)
+    }
+
+    fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Step {
+        if let (Some(directory), Ok(answer)) = (directory_of(&question.call), &answer) {
+            self.ways.have_found(directory, answer, question.asked_at);
+        }
+        self.answered(question, answer, now)
+    }
+
+    /// The node of the directory in which a request looks for names.
+    fn directory_node(&self, request: &Request) -> Option<NodeId> {
+        match request {
+            Request::List { handle, .. } => self.listings.get(handle).map(|listing| listing.node),
+            request => request.about().1.map(|(node, _)| node),
+        }
+    }
+
+    fn way(&self, node: NodeId, directory: InodeId) -> Call {
+        match node {
+            NodeId::ROOT => Call::Mounted,
+            node => Call::Way { names: self.nodes.way(node), directory },
+        }
+    }
+
+    /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held back.
+    pub(super) fn have_checked(
+        &mut self,
+        question: &Question,
+        answer: Result<Answer, Errno>,
+        now: Duration,
+    ) -> Step {
+        let request = &question.request;
+        let directory = match (answer, &question.call) {
+            (Ok(Answer::Found(root)), Call::Mounted) => {
+                let directory = root.attributes.inode;
+                self.nodes.move_root(root, question.asked, now + self.settings.believed);
+                directory
+            }
+            (Ok(Answer::Done(_)), Call::Way { directory, .. }) => *directory,
+            (Ok(Answer::Gone(time)), _) => {
+                // The kernel's second try must not trust the directories above.
+                self.ways.0.clear();
+                return match (question.held.as_ref().map(|held| &held.question.call), request) {
+                    (Some(list), Request::List { handle, .. }) => {
+                        self.list_as_opened(*handle, list, time, now)
+                    }
+                    _ => Err(Errno::STALE),
+                };
+            }
+            (Err(Errno::STALE), Call::Mounted) => return self.without_root(request, now),
+            (answer, _) => return Err(answer.err().unwrap_or(Errno::IO)),
+        };
+        self.ways.note(directory, question.asked_at);
+        match &question.held {
+            Some(held) if directory_of(&held.question.call) == Some(directory) => {
+                self.trust(&held.question, held.answer.clone(), now)
+            }
+            held => {
+                // The root has moved on, if an answer was held back. A page that was asked for in the former one never arrives.
+                let former = held.as_ref().and_then(|held| directory_of(&held.question.call));
+                former.into_iter().for_each(|former| self.nearby.forget(former));
+                self.begin(request, now)
+            }
+        }
+    }
+
+    /// The mounted path leads to no directory. The mountpoint can still be looked at, to unmount it, and so can the past.
+    fn without_root(&mut self, request: &Request, now: Duration) -> Step {
+        self.ways.0.clear();
+        match request {
+            Request::Attributes { node } => {
+                let shown = self.show(*node, self.nodes.root().attributes, Duration::ZERO);
+                Ok(Next::Reply(Reply::Attributes(shown)))
+            }
+            Request::Lookup { name, .. } if name == EGGS_NAME => Ok(self.eggs(self.changes, now)),
+            _ => Err(Errno::STALE),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Mounts of directories that are replaced: by `publish`, or by renaming and removing.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, can_mount, scratch, until};
+use rustix::io::Errno;
+
+/// A tree whose two files say which it is.
+fn tree(ctl: &Ctl, path: &str, which: &str) {
+    ctl.ok(&format!("mkdir -p {path}/below"));
+    for file in ["f", "below/f"] {
+        ctl.run_with(["put", "-", &format!("{path}/{file}")], which.as_bytes()).ok();
+    }
+}
+
+fn names(directory: &Path) -> io::Result<Vec<String>> {
+    let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().into_string().unwrap());
+    fs::read_dir(directory)?.map(name).collect()
+}
+
+fn is_stale<T>(result: io::Result<T>) -> bool {
+    result.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
+}
+
+/// A mount of one directory.
+fn mount_of(up: &Up, path: &str, mountpoint: &Path) -> MountedDirectory {
+    MountedDirectory::start_of(up.address(), mountpoint, path, &[])
+}
+
+#[test]
+fn a_mount_follows_its_path() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    tree(&ctl, "/a/site", "first");
+    let mount = mount_of(&up, "/a/site", &folder.path().join("m"));
+    let (root, at) = (mount.path(), |name: &str| mount.path().join(name));
+    let shows = |which: &str| {
+        let is_it = |file| fs::read(at(file)).is_ok_and(|read| read == which.as_bytes());
+        is_it("f") && is_it("below/f") && names(root).is_ok_and(|names| names == ["below", "f"])
+    };
+    assert!(shows("first"));
+    // When `publish` has returned, the next open finds the new tree.
+    for (staged, command) in [("/next", "publish /next /a/site"), ("/b/site", "publish /b /a")] {
+        tree(&ctl, staged, command);
+        ctl.ok(command);
+        assert!(shows(command), "{command}");
+    }
+    for command in ["mv /a/site /renamed", "mv /a /above", "rm -r /a/site", "rm -r /a"] {
+        let then = ctl.ok("stat --json /a/site/below/f").json()["created_at_ns"].to_string();
+        ctl.ok(command);
+        until("an error", TOO_LONG, || {
+            let listed = names(root);
+            assert!(listed.as_ref().map_or(true, |names| names.len() == 2), "{command}: {listed:?}");
+            is_stale(listed).then_some(())
+        });
+        assert!(is_stale(File::create(at("new"))) && is_stale(fs::metadata(at("missing"))), "{command}");
+        assert!(root.is_dir() && at(".eggs/at").join(then).join("below/f").exists(), "{command}");
+        tree(&ctl, "/a/site", command);
+        until(command, TOO_LONG, || shows(command).then_some(()));
+    }
+    tree(&ctl, "/other", "exchanged");
+    ctl.ok("mv --exchange /other /a/site");
+    until("the other tree", TOO_LONG, || shows("exchanged").then_some(()));
+    fs::write(at("written"), "here").unwrap();
+    assert_eq!(ctl.ok("cat /a/site/written").text(), "here");
+    // It can be unmounted while its path leads nowhere.
+    ctl.ok("rm -r /a");
+    assert!(is_stale(names(root)));
+    ctl.run([std::ffi::OsStr::new("umount"), root.as_os_str()]).ok();
+    up.stop();
+}
+
+#[test]
+fn a_directory_of_a_replaced_tree_is_never_empty() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    tree(&ctl, "/site", "old");
+    tree(&ctl, "/moved", "moved");
+    tree(&ctl, "/next", "new");
+    let mount = mount_of(&up, "/", &folder.path().join("m"));
+    // These paths lead to the directories as a working directory does.
+    let held = ["site/below", "moved/below"].map(|path| File::open(mount.path().join(path)).unwrap());
+    let [old, moved] = [0, 1].map(|n| Path::new("/proc/self/fd").join(held[n].as_raw_fd().to_string()));
+    let open = fs::read_dir(&old).unwrap();
+    ctl.ok("mv /moved /elsewhere");
+    let published = ctl.ok("publish --json /next /site").json();
+    let listed: io::Result<Vec<_>> = open.map(|entry| Ok(entry?.file_name())).collect();
+    assert!(listed.as_ref().is_ok_and(|names| names == &["f"]) || is_stale(listed));
+    assert!(is_stale(names(&old)) && is_stale(fs::read(old.join("f"))));
+    // A directory that was only moved goes on working.
+    assert_eq!(names(&moved).unwrap(), ["f"]);
+    fs::write(moved.join("g"), "").unwrap();
+    assert_eq!(ctl.names("/elsewhere/below"), ["f", "g"]);
+    drop(held);
+
+    // The path that `publish` has printed stays fixed.
+    tree(&ctl, "/next", "newest");
+    let said = ctl.ok("publish /next /site").text();
+    let printed = said.split([' ', '\'']).find(|word| word.starts_with(".eggs/at/")).unwrap();
+    for (fixed, which) in [(published["fixed_path"].as_str().unwrap(), "new"), (printed, "newest")] {
+        assert_eq!(fs::read_to_string(mount.path().join(fixed).join("f")).unwrap(), which);
+    }
+    mount.stop();
+    up.stop();
+}
+
+#[test]
+fn readers_always_find_one_of_the_trees() {
+    const PUBLISHES: usize = 6;
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    tree(&ctl, "/site", "tree");
+    let mounts =
+        [("/", "all"), ("/site", "one")].map(|(path, name)| mount_of(&up, path, &folder.path().join(name)));
+    let is_done = AtomicBool::new(false);
+    let repeat = |read: &dyn Fn()| {
+        while !is_done.load(Ordering::Relaxed) {
+            read();
+        }
+    };
+    std::thread::scope(|scope| {
+        for site in [mounts[0].path().join("site"), mounts[1].path().to_owned()] {
+            scope.spawn(move || {
+                repeat(&|| {
+                    for file in ["f", "below/f"] {
+                        assert_eq!(fs::read(site.join(file)).unwrap(), b"tree");
+                        assert_eq!(fs::metadata(site.join(file)).unwrap().len(), 4);
+                    }
+                    assert_eq!(names(&site).unwrap(), ["below", "f"]);
+                    assert_eq!(names(&site.join("below")).unwrap(), ["f"]);
+                });
+            });
+        }
+        scope.spawn(|| {
+            repeat(&|| {
+                assert_eq!(ctl.ok("cat /site/below/f").text(), "tree");
+                assert_eq!(ctl.ok("find /site").text().lines().count(), 4);
+            });
+        });
+        let publisher = scope.spawn(|| {
+            for n in 0..PUBLISHES {
+                let staging = ["/next", "/work/next"][n % 2];
+                tree(&ctl, staging, "tree");
+                ctl.ok(&format!("publish {staging} /site"));
+            }
+        });
+        let published = publisher.join();
+        is_done.store(true, Ordering::Relaxed);
+        published.unwrap();
+    });
+    mounts.into_iter().for_each(MountedDirectory::stop);
+    up.stop();
+}
