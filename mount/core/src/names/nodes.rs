@@ -42,7 +42,7 @@ pub(super) struct Node {
     pub written: Option<HandleId>,
     lookups: u64,
     /// A handle for writing counts until what was written through it is published.
-    handles: u64,
+    pub handles: u64,
 }
 
 impl Node {
