@@ -125,15 +125,15 @@ bugs! {
     /// The collector takes the names through which the directory of a snapshot was reached.
     ForgetWay = "forget-way", seed 1;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", seed 6;
+    OwnerFirst = "owner-first", seed 9;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 16;
+    OnlyTodaysPlace = "only-todays-place", seed 23;
     /// A name that has lost old versions says that it was not there.
     ThinnedIsAbsent = "thinned-is-absent", seed 1;
     /// An order to collect says that the snapshots were read later than they were.
     LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
-    LateLooks = "late-looks", seed 3;
+    LateLooks = "late-looks", seed 4;
     /// Blocks of what is dead are erased before the metadata has let go of them.
     BlocksFirst = "blocks-first", seed 1;
     /// What a replica says of the leader gets lost on its way to the client.
