@@ -2,7 +2,7 @@
 
 use eggs_client::{AttributeChanges, Client, ListOptions, PublishError, Replace};
 use eggs_proto::InodeId;
-use eggs_tests::{Ctl, Up, runtime, scratch};
+use eggs_tests::{Ctl, Up, runtime, scratch, write_private};
 
 /// A tree with one file that says which it is.
 fn tree(ctl: &Ctl, path: &str, which: &str) {
@@ -143,7 +143,8 @@ fn policies_stay_with_their_paths() {
     let own = |path: &str| ctl.ok(&format!("policy get --json {path}")).json()["own"].clone();
     let before = [own("/site"), own("/site/below"), own("/next/own")];
     assert_eq!(before[0]["retention"]["daily"], 3);
-    let ran = ctl.ok("publish --json /next /site");
+    let ran = ctl.run(["publish", "--json", "/next", "/site"]);
+    assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     assert_eq!([own("/site"), own("/site/below"), own("/site/own")], before);
     let dropped = ran.json()["dropped_policies"].clone();
     let mut paths: Vec<&str> =
@@ -151,6 +152,14 @@ fn policies_stay_with_their_paths() {
     paths.sort_unstable();
     assert_eq!(paths, ["/site/gone", "/site/own"]);
     assert!(ran.stderr.contains("/site/gone: the policy stripe is dropped"), "{}", ran.stderr);
+
+    // A writer publishes all the same, and is told what only an admin can set.
+    let login = folder.path().join("login");
+    write_private(&login, &ctl.add_user("walt", "writer"));
+    ctl.ok("mkdir /next");
+    let ran = ctl.with_login(&login).run(["publish", "/next", "/site"]).code(0);
+    assert!(ran.stderr.contains("/site: the policy keep is dropped: permission denied"), "{}", ran.stderr);
+    assert_eq!(own("/site")["span"], before[0]["span"]);
     up.stop();
 }
 

@@ -34,6 +34,7 @@
 //! - **CL-16** If both a shard and the coordinator can do an operation, the client asks only one of them. It asks
 //!   the other only after the shard's log has refused the operation: never after silence, nor after a refusal that
 //!   is not in the log.
+//! - **CL-17** `publish` removes nothing of the old tree until `PUBLISH_PAUSE` after it has marked its top.
 
 pub mod alone;
 pub mod code;

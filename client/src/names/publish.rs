@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::limits::NAME_BYTES_MAX;
+use eggs_proto::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use eggs_proto::{InodeId, ShardError, Time, retention};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -24,7 +24,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::path::Path;
 use crate::names::replaced::PUBLISH_PAUSE;
-use crate::types::{AttributeChanges, ListOptions, Policies, PolicyKind, Replace, Resolved};
+use crate::types::{AttributeChanges, Entry, ListOptions, Policies, PolicyKind, Replace, Resolved};
 use crate::{Client, KeptPast};
 
 const REPLACES: &[u8] = b"eggs.replaces";
@@ -85,21 +85,29 @@ pub enum PublishError {
 struct Old {
     inode: InodeId,
     parent: InodeId,
-    /// From the top of the tree. The last one is its name in `parent`.
-    path: Path,
+    name: Bytes,
+    /// From the top of the tree, with a slash before each name. It ends where it gets too long for a path.
+    path: Vec<u8>,
     policies: Policies,
 }
 
 impl Old {
-    fn new(inode: InodeId, parent: InodeId, path: Path) -> Old {
-        Old { inode, parent, path, policies: Policies::default() }
+    fn top(top: &Resolved) -> Old {
+        let (name, policies) = (Bytes::new(), Policies::default());
+        Old { inode: top.inode, parent: top.directory, name, path: Vec::new(), policies }
+    }
+
+    fn below(&self, Entry { name, target, .. }: Entry) -> Old {
+        let mut path = [&self.path[..], b"/", &name].concat();
+        path.truncate(PATH_BYTES_MAX);
+        Old { inode: target, parent: self.inode, name, path, policies: Policies::default() }
     }
 }
 
-/// The path of what is `below` the top of a tree.
-fn bytes(top: &Path, below: &Path) -> Vec<u8> {
-    let names = top.names.iter().chain(&below.names);
-    names.flat_map(|name| [b"/", &name[..]].concat()).collect()
+/// A path, and `below` after it.
+fn bytes(path: &Path, below: &[u8]) -> Vec<u8> {
+    let names = path.names.iter().flat_map(|name| [b"/", &name[..]].concat());
+    names.chain(below.iter().copied()).collect()
 }
 
 impl Client {
@@ -203,7 +211,11 @@ impl Client {
                 let reason = match self.carry(&bytes(staging, &old.path), policy, value).await {
                     Ok(None) => continue,
                     Ok(Some(reason)) => reason.to_owned(),
-                    Err(ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. }) => reason,
+                    Err(ClientError::Refused {
+                        kind: Refusal::PermissionDenied | Refusal::NameTooLong,
+                        reason,
+                        ..
+                    }) => reason,
                     Err(error) => return Err(error),
                 };
                 dropped.push(DroppedPolicy { path: bytes(destination, &old.path), policy, reason });
@@ -262,10 +274,8 @@ impl Client {
         let what = String::from_utf8_lossy(path).into_owned();
         let levels = self.levels(&top, true).await.map_err(|error| error.on(&what))?;
         for level in levels.into_iter().skip(1).rev() {
-            let removed = stream::iter(level).map(|old| async move {
-                let name = old.path.names.last().cloned().unwrap_or_default();
-                or_gone(self.names_in(old.parent, "")?.rmdir(name).await)
-            });
+            let removed = stream::iter(level)
+                .map(|old| async move { or_gone(self.names_in(old.parent, "")?.rmdir(old.name).await) });
             let removed = removed.buffer_unordered(DIRECTORIES_AT_ONCE).try_collect::<()>().await;
             removed.map_err(|error| error.on(&what))?;
         }
@@ -275,7 +285,7 @@ impl Client {
     /// The directories of a tree by their depth. With `empty`, everything else in them is removed.
     async fn levels(&self, top: &Resolved, empty: bool) -> Result<Vec<Vec<Old>>> {
         let (mut levels, mut waiting) = (Vec::new(), Vec::new());
-        waiting.extend(top.inode.is_directory().then(|| Old::new(top.inode, top.directory, Path::default())));
+        waiting.extend(top.inode.is_directory().then(|| Old::top(top)));
         while !waiting.is_empty() {
             let entered = stream::iter(std::mem::take(&mut waiting)).map(|old| self.enter_old(old, empty));
             let (mut entered, mut level) = (entered.buffer_unordered(DIRECTORIES_AT_ONCE), Vec::new());
@@ -305,7 +315,7 @@ impl Client {
                     let mut files = Vec::new();
                     for entry in page {
                         if entry.target.is_directory() {
-                            below.push(Old::new(entry.target, old.inode, old.path.join(&entry.name)));
+                            below.push(old.below(entry));
                         } else if empty {
                             files.push(entry.name);
                         }
@@ -337,7 +347,7 @@ fn check(new: &Resolved, old: &Resolved) -> Result<(), PublishError> {
 fn replaced_path(staging: &Path) -> Option<Vec<u8>> {
     let (parent, name) = staging.clone().split()?;
     let end = &name[name.len().saturating_sub(NAME_BYTES_MAX - REPLACED.len())..];
-    Some(bytes(&parent, &Path::default().join(&[end, REPLACED].concat())))
+    Some(bytes(&parent, &[b"/", end, REPLACED].concat()))
 }
 
 /// A name that another program has removed first is as good as removed.

@@ -6,10 +6,12 @@
 //! answer, it looks for the mark again.
 
 use std::collections::HashMap;
+use std::iter;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use eggs_proto::{InodeId, Time};
+use futures_util::future::join_all;
 
 use crate::Client;
 use crate::cluster::connection::lock;
@@ -21,14 +23,22 @@ use crate::upkeep::Upkeep;
 pub const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 /// The most directories that a view remembers. When there are more, it begins again.
 const DIRECTORIES_MAX: usize = 1 << 16;
+/// A mark that is more directories above is not found. Looking for it would take longer than the answer can be trusted.
+const LEVELS_MAX: usize = 64;
 
 /// Looks for removals of trees that have begun since an instant.
 #[derive(Debug)]
 pub(crate) struct Removals {
     since: Time,
     made: Instant,
-    /// When there was no mark on a directory or above it.
-    unmarked: Mutex<HashMap<InodeId, Instant>>,
+    unmarked: Mutex<HashMap<InodeId, Unmarked>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Unmarked {
+    /// When there was no mark on the directory or above it.
+    seen: Instant,
+    parent: InodeId,
 }
 
 impl Removals {
@@ -40,23 +50,26 @@ impl Removals {
     fn trusted(&self, directory: InodeId) -> Option<Instant> {
         let seen = match directory {
             InodeId::ROOT => Instant::now(),
-            _ => lock(&self.unmarked).get(&directory).copied().unwrap_or(self.made),
+            _ => lock(&self.unmarked).get(&directory).map_or(self.made, |known| known.seen),
         };
         (seen.elapsed() < PUBLISH_PAUSE).then_some(seen)
     }
 
-    fn note(&self, directories: impl IntoIterator<Item = InodeId>, seen: Instant) {
+    /// `directories`: each with its parent.
+    fn note(&self, directories: impl IntoIterator<Item = (InodeId, InodeId)>, seen: Instant) {
         let mut unmarked = lock(&self.unmarked);
         if unmarked.len() >= DIRECTORIES_MAX {
             unmarked.clear();
         }
-        unmarked.extend(directories.into_iter().map(|directory| (directory, seen)));
+        unmarked.extend(
+            directories.into_iter().map(|(directory, parent)| (directory, Unmarked { seen, parent })),
+        );
     }
 
     /// A request that was sent at `asked` has found these directories in `parent`, so they can be trusted as long as that.
     pub fn have_found(&self, parent: InodeId, below: impl IntoIterator<Item = InodeId>, asked: Instant) {
         if let Some(seen) = self.trusted(parent) {
-            self.note(below, seen.min(asked));
+            self.note(below.into_iter().map(|directory| (directory, parent)), seen.min(asked));
         }
     }
 
@@ -71,26 +84,36 @@ impl Removals {
         directory: InodeId,
         trusted: impl Fn(InodeId) -> Option<Instant>,
     ) -> Result<Option<Time>> {
-        let (asked, mut way, mut here) = (Instant::now(), Vec::new(), directory);
-        // Moves between two requests can lead in a circle.
-        while !here.is_null() && !way.contains(&here) {
-            if let Some(seen) = trusted(here) {
-                self.note(way, seen.min(asked));
-                break;
-            }
-            let metadata = match client.stat_inode(here).await {
+        // The directories that were above it are asked for together.
+        let parent = |below: &InodeId| lock(&self.unmarked).get(below).map(|known| known.parent);
+        let known = iter::successors(Some(directory), parent).take_while(|above| trusted(*above).is_none());
+        let known: Vec<InodeId> = known.take(LEVELS_MAX).filter(|above| !above.is_null()).collect();
+        let (mut seen, mut way, mut here) = (Instant::now(), Vec::new(), directory);
+        let answers = join_all(known.iter().map(|above| client.stat_inode(*above))).await;
+        let mut answers: HashMap<_, _> = known.into_iter().zip(answers).collect();
+        while !here.is_null() && way.len() < LEVELS_MAX {
+            let answer = match (answers.remove(&here), trusted(here)) {
+                (Some(answer), _) => answer,
+                (None, None) => client.stat_inode(here).await,
+                (None, Some(above)) => {
+                    seen = seen.min(above);
+                    break;
+                }
+            };
+            let metadata = match answer {
                 Err(error) if error.is_not_found() => break,
                 metadata => metadata?,
             };
             if let Some(began) = said_to_begin(&metadata, self.since..=Time::MAX) {
                 return Ok(Some(began));
             }
-            way.push(here);
-            here = match metadata.parent.filter(|parent| !parent.is_null()) {
+            let parent = match metadata.parent.filter(|parent| !parent.is_null()) {
                 Some(parent) => parent,
                 None => client.last_parent(here).await?,
             };
+            way.push((std::mem::replace(&mut here, parent), parent));
         }
+        self.note(way, seen);
         Ok(None)
     }
 }

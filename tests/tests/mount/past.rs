@@ -106,7 +106,7 @@ fn a_real_directory_can_be_called_eggs() {
         fs::remove_dir_all(directory).unwrap();
     }
     assert_eq!(ctl.names("/"), ["project"]);
-    assert!(eggs.join("at/now/project").is_dir());
+    assert!(eggs.join("dead/project").is_dir());
 
     // One that is renamed there, and one that another host has made. Real names come first.
     fs::write(mount.path().join("project/f"), "f").unwrap();

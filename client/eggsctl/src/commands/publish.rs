@@ -82,7 +82,7 @@ impl Publish {
             ));
         }
         let (at, destination) = (times::rfc3339(published.at), &self.destination);
-        let fixed_path = format!(".eggs/at/{at}{}", String::from_utf8_lossy(real.as_bytes()));
+        let fixed_path = [b".eggs/at/", at.as_bytes(), real.as_bytes()].concat();
         let mut out = context.out();
         if !self.json.json {
             let fixed = quoted(fixed_path);
@@ -101,7 +101,7 @@ impl Publish {
             inode: published.inode.to_string(),
             at_ns: published.at.0,
             at: json_time(published.at),
-            fixed_path,
+            fixed_path: String::from_utf8_lossy(&fixed_path).into_owned(),
             replaced: published.replaced.map(|inode| inode.to_string()),
             dropped_policies: published.dropped.iter().map(dropped).collect(),
         })?;

@@ -5,5 +5,6 @@ mod listings;
 mod nearby;
 mod schedules;
 mod special;
+mod ways;
 mod world;
 mod writers;
