@@ -19,8 +19,9 @@ use crate::error::Result;
 use crate::names::dead::said_to_begin;
 use crate::upkeep::Upkeep;
 
-/// How long [`Client::publish`] leaves the old tree whole after it has replaced it.
-pub const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
+/// How long [`Client::publish`] leaves the old tree whole after it has replaced it. By then, mounts with the default options
+/// have forgotten its names.
+pub const PUBLISH_PAUSE: Duration = Duration::from_millis(1500);
 /// The most directories that a view remembers. When there are more, it begins again.
 const DIRECTORIES_MAX: usize = 1 << 16;
 /// A mark that is more directories above is not found. Looking for it would take longer than the answer can be trusted.

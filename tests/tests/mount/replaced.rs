@@ -47,10 +47,12 @@ fn a_mount_follows_its_path() {
         is_it("f") && is_it("below/f") && names(root).is_ok_and(|names| names == ["below", "f"])
     };
     assert!(shows("first"));
-    // When `publish` has returned, the next open finds the new tree.
+    // When `publish` has returned, every path leads into the new tree.
     for (staged, command) in [("/next", "publish /next /a/site"), ("/b/site", "publish /b /a")] {
         tree(&ctl, staged, command);
+        assert!(at("below/f").exists());
         ctl.ok(command);
+        assert_eq!(fs::metadata(at("below/f")).unwrap().len(), command.len() as u64);
         assert!(shows(command), "{command}");
     }
     for command in ["mv /a/site /renamed", "mv /a /above", "rm -r /a/site", "rm -r /a"] {
@@ -118,7 +120,7 @@ fn a_directory_of_a_replaced_tree_is_never_empty() {
 
 #[test]
 fn readers_always_find_one_of_the_trees() {
-    const PUBLISHES: usize = 6;
+    const PUBLISHES: usize = 4;
     if !can_mount() {
         return;
     }

@@ -24,7 +24,8 @@ use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Held, Question, Reply, Request};
 
-/// How long a directory is trusted after it was seen at its path.
+/// How long a directory is trusted after it was seen at its path. `publish` waits for longer than this and the second for which the
+/// kernel believes a name, so that no path leads into the old tree when it returns.
 pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
 /// The most directories that are remembered. When there are more, most of them are old, and all are forgotten.
 const DIRECTORIES_MAX: usize = 16_384;
