@@ -218,10 +218,11 @@ impl Failures {
     /// The error that says most.
     fn worst(&self) -> Option<RegistryCallError> {
         let failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // A replica checks the secret before it says that it does not lead. One may have been moved to another cluster, and one may
-        // be of this process, and have its wrong secret, too. So most of them count.
+        // A replica checks the secret before it says that it does not lead, or has no cluster yet. One may have been moved to another
+        // cluster, and one may be of this process, and have its wrong secret, too. So most of them count.
         let count = |refusal| failures.iter().filter(|error| error.refusal() == Some(refusal)).count();
-        let is_accepted = count(RegistryError::NotLeader) >= count(RegistryError::Unauthorized);
+        let accepted = count(RegistryError::NotLeader) + count(RegistryError::Busy);
+        let is_accepted = accepted >= count(RegistryError::Unauthorized);
         let rank = |error: &&RegistryCallError| match error.refusal() {
             // The replicas that are unreachable would refuse the secret, too.
             Some(RegistryError::Unauthorized) if !is_accepted => 0,
@@ -324,6 +325,7 @@ mod tests {
         // A wrong secret is refused by all, and a right one by a replica that has another.
         assert_eq!(worst(&[None, Some(Unauthorized)]), (Some(Unauthorized), true));
         assert_eq!(worst(&[Some(Unauthorized), Some(NotLeader)]), (Some(NotLeader), false));
+        assert_eq!(worst(&[Some(Unauthorized), Some(Busy)]), (Some(Busy), false));
         // The last one is in this process.
         assert_eq!(
             worst(&[Some(Unauthorized), Some(Unauthorized), Some(NotLeader)]),
