@@ -118,9 +118,14 @@ fn a_hung_disk_does_not_starve_the_watchdog() {
     let (supervisor, blockd) = Supervisor::spawn(&socket, &mut daemons.command("blockd-slow"));
     blockd.wait_for("its registration", TOO_LONG, |line| line.contains("registered").then_some(()));
     disk.slow_down("20", "0");
+    let local = folder.path().join("local");
+    std::fs::write(&local, bytes(300_000, 1)).unwrap();
+    let put = || Process::spawn("put", daemons.ctl().command(["put"]).arg(&local).arg("/f"));
+    let mut putting = put();
     until("a write hangs", TOO_LONG, || {
-        supervisor.take();
-        daemons.ctl().run_with(["put", "--timeout", "1s", "-", "/f"], &bytes(300_000, 1));
+        if !putting.is_running() {
+            putting = put();
+        }
         has_frozen_thread(&blockd).then_some(())
     });
     supervisor.is_fed();
