@@ -297,7 +297,7 @@ impl Mount {
                 return Ok(Answer::Made { inode, at, is_exact });
             }
             Call::MakeEggs { place, mode, owner } => {
-                let inode = cluster.make(place, &New::Directory, *mode, *owner).await?.inode;
+                let inode = cluster.make(place, &New::Directory, (*mode, *owner), false).await?.inode;
                 return Ok(Answer::Made { inode, at: cluster.client.now(), is_exact: false });
             }
             Call::Write { file, handle, how, is_new } => {

@@ -38,7 +38,8 @@ const INTERRUPTED: &str = "interrupted before it was mounted";
 /// Mount a directory of the cluster
 ///
 /// Programs read and write the files as any others. Returns when the mount is ready; `eggsctl umount` ends it. If its process dies or hangs,
-/// another one takes over. Below MOUNTPOINT, .eggs/at/TIME has the tree as it was then, and .eggs/dead what was deleted.
+/// another one takes over. Below MOUNTPOINT, .eggs/at/TIME has the tree as it was then, .eggs/snapshots the snapshots, and .eggs/dead
+/// what was deleted.
 ///
 /// Users other than root need fusermount3 (of the package fuse3). In /etc/fstab a mount is a line like
 /// `127.0.0.1:5000:/PATH MOUNTPOINT eggsfs _netdev,allow_other 0 0`.
