@@ -503,7 +503,7 @@ mod tests {
     fn what_is_not_ours_is_refused_untouched() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path();
-        let newer = encode(&format("shard")).replacen("eggsfs 2", "eggsfs 4", 1);
+        let newer = encode(&format("shard")).replacen("eggsfs 2", "eggsfs 5", 1);
         let older = encode(&format("shard")).replacen("eggsfs 2", "eggsfs 1", 1);
         let damaged = encode(&format("shard")).replacen("07", "17", 1);
         let other_kind = encode(&format("crossdir"));
@@ -523,7 +523,7 @@ mod tests {
             assert_eq!(files(path), before, "{problem:?}");
             let expected = match (name, contents) {
                 ("holiday.jpg", _) => matches!(problem, Problem::Foreign { .. }),
-                (_, text) if text == newer => matches!(problem, Problem::NewerFormat { version: 4 }),
+                (_, text) if text == newer => matches!(problem, Problem::NewerFormat { version: 5 }),
                 (_, text) if text == older => matches!(problem, Problem::OlderFormat { version: 1 }),
                 (_, text) if text == damaged => matches!(problem, Problem::Damaged),
                 (_, text) if text == other_kind => matches!(problem, Problem::AnotherKind { .. }),
