@@ -109,6 +109,8 @@ impl ShardStore {
             let shard = ShardId::try_from(u32::from(id.0)).ok()?;
             Some(BuggyShard { machine: ShardMachine { shard }, bug, program: here.load(Ordering::Relaxed) })
         });
+        // A store that joins closes its directory below the level of the cluster before it registers.
+        let closed_below = cluster.founder.level();
         ShardStore {
             me,
             cluster,
@@ -121,7 +123,7 @@ impl ShardStore {
             settling: BTreeSet::new(),
             release,
             program,
-            closed_below: 0,
+            closed_below,
             fail_next_write: false,
             full: false,
         }
