@@ -32,8 +32,10 @@ impl Mount {
             (None, FileRequest::Seek { offset, to_data }) => {
                 self.seek(open, (offset, to_data), respond, caller);
             }
-            // Nothing was written.
-            (None, FileRequest::Flush | FileRequest::Sync) => respond.send(Ok(Reply::Done)),
+            // Nothing was written, unless the file was cut off.
+            (None, FileRequest::Flush | FileRequest::Sync) => {
+                respond.send(self.writable.check_not_cut_off().map(|()| Reply::Done))
+            }
             (None, FileRequest::Write { .. } | FileRequest::Resize { .. } | FileRequest::Allocate { .. }) => {
                 respond.send(Err(Errno::BADF));
             }

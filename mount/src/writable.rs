@@ -4,6 +4,7 @@
 //! core decides when that is. Names of such files are changed, and attributes too, together with that task.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use eggs_client::{AttributeChanges, MountWarnings, Policies};
@@ -26,11 +27,12 @@ pub(crate) struct WritableFiles {
     writing: Option<Arc<Writing>>,
     /// With the handle that each began with ([`Writable::first`]).
     files: Mutex<BTreeMap<NodeId, (HandleId, WritableFile)>>,
+    is_cut_off: AtomicBool,
 }
 
 impl WritableFiles {
     pub fn new(writing: Option<Arc<Writing>>) -> WritableFiles {
-        WritableFiles { writing, files: Mutex::default() }
+        WritableFiles { writing, files: Mutex::default(), is_cut_off: AtomicBool::new(false) }
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<NodeId, (HandleId, WritableFile)>> {
@@ -53,7 +55,13 @@ impl WritableFiles {
         }
     }
 
+    /// Refuses after [`WritableFiles::cut_off`]. Copies of the mount may still send requests, and must not hear that anything is stored.
+    pub fn check_not_cut_off(&self) -> Result<(), Errno> {
+        if self.is_cut_off.load(Ordering::SeqCst) { Err(Errno::IO) } else { Ok(()) }
+    }
+
     pub async fn wait_for_cluster(&self) -> Result<(), Failure> {
+        self.check_not_cut_off().map_err(Failure::Refused)?;
         let writing = self.writing.as_ref().ok_or(Failure::Refused(Errno::ROFS))?;
         writing.wait_for_cluster().await.map_err(Failure::Refused)
     }
@@ -87,6 +95,7 @@ impl WritableFiles {
 
     /// The kernel has let go of the mount. Programs that have not closed a file have lost it.
     pub async fn cut_off(&self) {
+        self.is_cut_off.store(true, Ordering::SeqCst);
         if let Some(writing) = &self.writing {
             writing.begin_end();
         }

@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::write::Blocked;
 use super::upload::{Ended, Given, Stream, Upload};
-use super::{Answer, NameChange, PathOf, Request, SetAttributes, State, Tell, errno};
+use super::{Answer, NameChange, PathOf, Request, SetAttributes, State, Tell, Write, errno};
 use crate::closer::Question;
 use crate::staging::{Base, Settled, Sources, Stage};
 use crate::writing::{Moved, Writing};
@@ -92,6 +92,8 @@ pub(super) struct Task {
     /// What was told last.
     told: Option<State>,
     must_reread: bool,
+    /// The mount has ended, and programs that still have the file get errors.
+    is_cut_off: bool,
     tell: Tell,
     path_of: PathOf,
     moved: Moved,
@@ -128,6 +130,7 @@ impl Task {
             later: Vec::new(),
             told: None,
             must_reread: false,
+            is_cut_off: false,
             tell,
             path_of,
             moved,
@@ -183,6 +186,16 @@ impl Task {
 
     async fn serve(&mut self, request: Request) {
         match request {
+            Request::Opened { answer, .. }
+            | Request::Write(Write { answer, .. })
+            | Request::Resize { answer, .. }
+            | Request::Zero { answer, .. }
+            | Request::Close { answer, .. }
+            | Request::Sync { answer }
+                if self.is_cut_off =>
+            {
+                reply(answer, Err(Errno::IO))
+            }
             Request::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
                 reply(answer, Err(Errno::STALE));
             }
@@ -216,6 +229,7 @@ impl Task {
             }
             Request::Delayed => self.step(Event::Delayed).await,
             Request::CutOff { answer } => {
+                self.is_cut_off = true;
                 self.step(Event::CutOff).await;
                 reply(answer, Ok(()));
             }
@@ -482,15 +496,26 @@ impl Task {
         }
         let SetAttributes { changes, with, without } = *set;
         let xattrs = self.changed_xattrs(&changes);
+        // Attributes of a new file come with its first contents: tar sets three for each file. What the cluster would refuse then is
+        // refused now.
+        let later = match size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
+            true => Err(Errno::FBIG),
+            false => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
+        };
         let set = match self.core.is_unfinished() {
-            // They come with the first contents: tar sets three for each file. What the cluster would refuse then is refused now.
-            true if size_of_xattrs(&xattrs) > XATTR_BYTES_MAX => Err(Errno::FBIG),
-            true => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
-            false => {
-                let client = &self.writing.client;
-                let set = client.set_attributes_if(self.base.inode, changes.clone(), with, without).await;
-                set.map_err(|error| errno(&error))
-            }
+            true => later,
+            false => match self
+                .writing
+                .client
+                .set_attributes_if(self.base.inode, changes.clone(), with, without)
+                .await
+            {
+                // It was a placeholder, which is gone with its name.
+                Err(error) if error.is_not_found() && (self.core.is_changed() || !self.core.is_named()) => {
+                    later
+                }
+                set => set.map_err(|error| errno(&error)),
+            },
         };
         if set.is_err() {
             return reply(answer, set);

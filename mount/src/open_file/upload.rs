@@ -190,20 +190,13 @@ impl Upload {
                 },
                 Err(failure) => failure,
             };
-            match (&publication.contents, &error) {
-                (Contents::Stream(_), error) => {
-                    tracing::error!(file = %self.name(), %error, "what was written is lost");
-                    return Ended::with(Event::StreamLost(error.errno()));
-                }
-                (Contents::Plan(_), Failure::Cluster(error)) if is_passing(error) || is_unwritten(error) => {
-                    self.wait(error).await;
-                    // To send the same once more is no progress: whoever waits for that gives up.
-                    self.moved = Moved::default();
-                }
-                (Contents::Plan(_), error) => {
-                    tracing::warn!(file = %self.name(), %error, "not published");
-                    return Ended::with(Event::Refused(error.errno()));
-                }
+            if publication.contents.is_stream() {
+                tracing::error!(file = %self.name(), %error, "what was written is lost");
+                return Ended::with(Event::StreamLost(error.errno()));
+            }
+            if !self.tries_again(&publication.contents, &error).await {
+                tracing::warn!(file = %self.name(), %error, "not published");
+                return Ended::with(Event::Refused(error.errno()));
             }
         }
     }
@@ -281,15 +274,20 @@ impl Upload {
     }
 
     /// `directory`: the path of the file's directory, with a slash at its end.
-    pub async fn bury_all(self, contents: Contents, stream: Option<Stream>, directory: String) {
+    pub async fn bury_all(mut self, contents: Contents, mut stream: Option<Stream>, directory: String) {
         let (Contents::Plan(plan) | Contents::Stream(plan)) = &contents;
-        let written = match plan.copied() > BURIED_COPY_MAX {
-            true => Err(Failure::Refused(Errno::FBIG)),
-            false => self.finish(&contents, stream).await,
-        };
-        let buried = match written {
-            Ok(mut written) => self.bury(&mut written).await.map_err(Failure::Cluster),
-            Err(failure) => Err(failure),
+        let buried = loop {
+            if plan.copied() > BURIED_COPY_MAX {
+                break Err(Failure::Refused(Errno::FBIG));
+            }
+            let buried = match self.finish(&contents, stream.take()).await {
+                Ok(mut written) => self.bury(&mut written).await.map_err(Failure::Cluster),
+                Err(failure) => Err(failure),
+            };
+            match buried {
+                Err(failure) if self.tries_again(&contents, &failure).await => {}
+                buried => break buried,
+            }
         };
         match buried {
             Ok(death) => {
@@ -298,8 +296,22 @@ impl Upload {
                 self.writing.keep(&self.place, &path);
             }
             Err(error) => {
-                tracing::info!(file = %self.name(), %error, "not published; what was written is gone");
+                tracing::error!(directory, file = %self.name(), %error, "not published; what was written is gone");
+                self.writing.warnings.send_modify(|warnings| warnings.unfinished_count += 1);
             }
+        }
+    }
+
+    /// Waits a moment, if writing the contents once more may work then. A stream cannot be written again.
+    async fn tries_again(&mut self, contents: &Contents, failure: &Failure) -> bool {
+        match (contents, failure) {
+            (Contents::Plan(_), Failure::Cluster(error)) if is_passing(error) || is_unwritten(error) => {
+                self.wait(error).await;
+                // To send the same once more is no progress: a request that waits for it gives up.
+                self.moved = Moved::default();
+                true
+            }
+            _ => false,
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, Watchdog, binary, can_mount, scratch, until};
@@ -167,5 +169,57 @@ fn a_new_file_has_no_empty_version_in_the_past() {
     ctl.assert_clean();
     other.stop();
     one.stop();
+    up.stop();
+}
+
+#[test]
+fn a_new_file_stays_usable_when_its_placeholder_is_gone() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let [one, other] = two_mounts(up.address(), folder.path(), &[]);
+    let append = |path: PathBuf| fs::OpenOptions::new().append(true).create(true).open(path).unwrap();
+    for (name, early, meanwhile, at_last) in [("silent", "", "b", "bc"), ("written", "a", "a", "bac")] {
+        let mut log = append(one.path().join(name));
+        log.write_all(early.as_bytes()).unwrap();
+        append(other.path().join(name)).write_all(b"b").unwrap();
+        let read = fs::read_to_string(one.path().join(name)).unwrap();
+        // A log is published every few seconds.
+        assert!(read.ends_with(meanwhile), "{read}");
+        log.write_all(b"c").unwrap();
+        drop(log);
+        assert_eq!(fs::read_to_string(other.path().join(name)).unwrap(), at_last);
+    }
+
+    let mut temporary = append(one.path().join("temporary"));
+    fs::remove_file(one.path().join("temporary")).unwrap();
+    temporary.write_all(b"kept").unwrap();
+    drop(temporary.try_clone().unwrap());
+    temporary.set_permissions(fs::Permissions::from_mode(0o600)).unwrap();
+    assert_eq!(fs::read(format!("/proc/self/fd/{}", temporary.as_raw_fd())).unwrap(), b"kept");
+    drop(temporary);
+    other.stop();
+    one.stop();
+    up.stop();
+}
+
+#[test]
+fn a_program_that_outlasts_its_mount_is_not_told_that_its_file_is_stored() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let mut mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "2s"]);
+    fs::write(mount.path().join("f"), "old").unwrap();
+    let mut file = fs::File::create(mount.path().join("f")).unwrap();
+    mount.process().signal(rustix::process::Signal::TERM);
+    until("a write that fails", TOO_LONG, || file.write_all(&[7; 1000]).err());
+    assert!(file.sync_all().is_err());
+    assert!(mount.process().wait(TOO_LONG).success());
+    assert_eq!(up.ctl().ok("cat /f").text(), "old");
+    drop((file, mount));
     up.stop();
 }

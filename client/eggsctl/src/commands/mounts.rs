@@ -124,7 +124,7 @@ impl JsonMount {
         let unfinished = (self.unfinished_count > 0).then(|| {
             let (count, commands) =
                 (self.unfinished_count, self.unfinished.iter().map(undelete).collect::<String>());
-            format!("files that were not published: {count}; to get the last of them back:{commands}")
+            format!("files that were not published: {count}; the mount's log names them{commands}")
         });
         let error = self.last_error.as_ref().map(|error| escape(error.as_bytes()));
         let closers = self.closers_unknown.then(|| format!("{CLOSERS_UNKNOWN}; {CLOSERS_ADVICE}"));
@@ -296,7 +296,7 @@ mod tests {
              a     /mnt        127.0.0.1:5000:/  alive                    -              7        0       1\n\
              b     /m\\x1b      a:5000:/          away, last seen 60s ago  0.1.0          8        0       0\n\
              a:/mnt: stat of /a: no answer\n\
-             a:/mnt: files that were not published: 3; to get the last of them back:\n  eggsctl undelete '/a b.unfinished'"
+             a:/mnt: files that were not published: 3; the mount's log names them\n  eggsctl undelete '/a b.unfinished'"
         );
     }
 

@@ -112,6 +112,11 @@ impl Draft {
         self.is_changed
     }
 
+    /// Whether it changes no byte and not the size, although it may be worth a version.
+    pub fn is_blank(&self) -> bool {
+        self.pieces.is_empty() && !self.is_sized
+    }
+
     /// Whether there are bytes in it, and not only another size.
     pub fn has_bytes(&self) -> bool {
         !self.pieces.is_empty()

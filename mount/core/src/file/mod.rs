@@ -353,7 +353,9 @@ impl FileCore {
             }
             Event::Seen(version) => {
                 let is_newer = self.version().is_some_and(|base| base != version);
-                if is_newer && self.layers.follow(version) {
+                if is_newer && self.waiters.is_empty() && self.layers.follow(version) {
+                    // If the file was made here, another mount has given it its first version.
+                    self.finish();
                     outputs.push(Output::Reread);
                 }
             }

@@ -347,7 +347,7 @@ impl Layers {
 
     /// A version that was published elsewhere while nothing was changed here. Returns whether it was taken.
     pub fn follow(&mut self, newest: Version) -> bool {
-        let is_clean = self.sealed.is_none() && !self.is_changed();
+        let is_clean = self.sealed.is_none() && self.draft.is_blank();
         if is_clean {
             self.base = Some(newest);
             self.draft = Draft::on(newest.size);

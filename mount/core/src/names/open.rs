@@ -107,6 +107,13 @@ impl Names {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
+            // Its inode was a placeholder that has lost the name. The task of the file has all of it.
+            Err(Errno::NOENT)
+                if place.is_none() && self.nodes.get(id).is_some_and(|node| node.written.is_some()) =>
+            {
+                self.begin_open(id, handle, how.changes());
+                return Ok(Newest::Open(handle));
+            }
             // Nothing has the name, or something that is no file.
             Err(Errno::NOENT | Errno::ISDIR | Errno::NOTDIR | Errno::LOOP) => {
                 return self.does_not_fit(id, place.as_ref(), handle, (how, now)).map(Newest::Not);
