@@ -55,7 +55,7 @@ bugs! {
     /// Shards do not remember the last reply of a session (C rows).
     NoSessionCheck = "no-session-check", seed 1;
     /// Whoever thinks that it leads answers reads without asking the others.
-    StaleReads = "stale-reads", seed 11;
+    StaleReads = "stale-reads", seed 5;
     /// Stores do not write down whom they voted for.
     ForgetVote = "forget-vote", seed 1;
     /// Stores that start again apply their last entries once more.
@@ -63,7 +63,7 @@ bugs! {
     /// Snapshots come without the sessions' last answers.
     SnapshotWithoutSessions = "snapshot-without-sessions", seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", seed 3;
+    DamagedLogKept = "damaged-log-kept", seed 1;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
     /// A log is refused because files are missing that an earlier version had purged.
@@ -83,7 +83,7 @@ bugs! {
     /// A death still owns what was undeleted from it.
     UndeleteKeepsDeath = "undelete-keeps-death", seed 1;
     /// A file is purged, and nobody knows its blocks any more.
-    PurgeForgetsBlocks = "purge-forgets-blocks", seed 2;
+    PurgeForgetsBlocks = "purge-forgets-blocks", seed 1;
     /// A purged name stays in the dead map.
     PurgeKeepsName = "purge-keeps-name", seed 1;
     /// Readers believe a name that a move has locked.
@@ -91,13 +91,13 @@ bugs! {
     /// Clients tell servers the time of their own clocks.
     ClientClocks = "client-clocks", seed 1;
     /// The coordinator takes every directory for one of the root's when it looks for loops.
-    UnclearedMoves = "uncleared-moves", seed 1;
+    UnclearedMoves = "uncleared-moves", seed 2;
     /// The coordinator does not take up what it had begun before it stopped.
     NoRecovery = "no-recovery", seed 1;
     /// A block service proves a block before it is durable.
     ProofBeforeSync = "proof-before-sync", seed 1;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", seed 1;
+    IgnoreCellCrc = "ignore-cell-crc", seed 4;
     /// Copies are swapped in whatever the span has by now.
     SwapBlindly = "swap-blindly", seed 1;
     /// Copies are swapped in that nobody has written.
@@ -127,9 +127,9 @@ bugs! {
     /// An inode is collected although an older name of it is still there.
     OwnerFirst = "owner-first", seed 9;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 23;
+    OnlyTodaysPlace = "only-todays-place", seed 3;
     /// A name that has lost old versions says that it was not there.
-    ThinnedIsAbsent = "thinned-is-absent", seed 1;
+    ThinnedIsAbsent = "thinned-is-absent", seed 2;
     /// An order to collect says that the snapshots were read later than they were.
     LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
@@ -149,13 +149,13 @@ bugs! {
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all", seed 1;
+    FullRefusesAll = "full-refuses-all", seed 5;
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", seed 1;
     /// A shard alone changes directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
-    LockedIsNotEmpty = "locked-is-not-empty", seed 2;
+    LockedIsNotEmpty = "locked-is-not-empty", seed 1;
     /// A shard alone removes a directory that still belongs to another one.
     RemoveNotOwned = "remove-not-owned", seed 1;
     /// A directory that a shard alone has removed is not owned by its death.
