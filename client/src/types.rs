@@ -62,11 +62,13 @@ impl Options {
 pub struct ClusterSecret {
     bytes: Bytes,
     is_closed: bool,
+    is_upgraded: bool,
+    owner: Option<u32>,
 }
 
 impl ClusterSecret {
     pub fn new(secret: impl Into<Bytes>) -> ClusterSecret {
-        ClusterSecret { bytes: secret.into(), is_closed: false }
+        ClusterSecret { bytes: secret.into(), is_closed: false, is_upgraded: false, owner: None }
     }
 
     /// Sets whether the cluster is known to be closed, which the file of the secret records (`docs/formats.md`). For a closed cluster,
@@ -76,13 +78,30 @@ impl ClusterSecret {
         ClusterSecret { is_closed, ..self }
     }
 
+    /// Sets whether the cluster is known to have no store of 0.1.0, which a file beside the secret records (`docs/formats.md`). The
+    /// client then sends the secret only to ports that prove that they belong to the cluster, from its first request on.
+    #[must_use]
+    pub fn upgraded(self, is_upgraded: bool) -> ClusterSecret {
+        ClusterSecret { is_upgraded, ..self }
+    }
+
+    /// Sets the id of the user who owns the file of the secret. A service of 0.1.0 on this host cannot prove that it belongs to the
+    /// cluster, so the client uses it only if that user, root or the user of this process runs it.
+    #[must_use]
+    pub fn owned_by(self, owner: Option<u32>) -> ClusterSecret {
+        ClusterSecret { owner, ..self }
+    }
+
     pub(crate) fn to_bytes(&self) -> Bytes {
         self.bytes.clone()
     }
 
     /// `None` if the secret does not have 32 bytes.
     pub(crate) fn trust(&self) -> Option<Trust> {
-        let trust = Trust::of_secret(<&[u8; 32]>::try_from(&self.bytes[..]).ok()?);
+        let trust = Trust::of_secret(<&[u8; 32]>::try_from(&self.bytes[..]).ok()?).owned_by(self.owner);
+        if self.is_upgraded {
+            trust.learn_level(eggs_proto::limits::LEVEL_PAST);
+        }
         if self.is_closed {
             trust.close();
         }

@@ -3,7 +3,7 @@
 //! All parts of a process share it through the cluster [`Secret`](crate::Secret). It follows what the registry says, and needs no
 //! registry and no clock to check a pass (WI-10).
 //!
-//! That the cluster is closed is remembered with the secret, so that a process does not begin open while the registry is away.
+//! That the cluster is closed or upgraded is remembered with the secret, so that a process knows it while the registry is away.
 
 use std::fmt;
 use std::path::Path;
@@ -15,7 +15,7 @@ use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb;
 use eggs_wire::Trust;
 
-use crate::secret::remember_closed;
+use crate::secret::{remember_closed, remember_upgraded};
 
 /// What a process knows of who may use its cluster.
 pub struct Gate {
@@ -37,8 +37,8 @@ struct Known {
 }
 
 impl Gate {
-    pub(crate) fn new(secret: &[u8; 32], file: Option<Arc<Path>>) -> Gate {
-        let (trust, key) = (Trust::of_secret(secret), pass::key(secret));
+    pub(crate) fn new(secret: &[u8; 32], file: Option<Arc<Path>>, owner: Option<u32>) -> Gate {
+        let (trust, key) = (Trust::of_secret(secret).owned_by(owner), pass::key(secret));
         Gate { trust, key, known: RwLock::default(), file, plain: Arc::default() }
     }
 
@@ -72,6 +72,17 @@ impl Gate {
     /// Takes in that the cluster is closed, where nothing else is known of it.
     pub fn learn_closed(&self) {
         self.learn(&pb::Access { closed: true, ..pb::Access::default() });
+    }
+
+    /// Takes in a level that the cluster has reached. From the first one on, a port that answers as 0.1.0 would gets no secret (WI-14).
+    pub fn learn_level(&self, level: u32) {
+        if self.trust.learn_level(level)
+            && let Some(file) = &self.file
+            && let Err(error) = remember_upgraded(file)
+        {
+            // This is no warning, because a store also knows it from its data directory, and a closed cluster does not need it.
+            tracing::info!(%error, file = %file.display(), "cannot record beside the secret that no store of 0.1.0 is left");
+        }
     }
 
     fn remember(&self) {
@@ -153,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_behind_takes_nothing_back() {
-        let gate = Gate::new(&SECRET, None);
+        let gate = Gate::new(&SECRET, None, None);
         assert_eq!(gate.access(), access(false, 0, &[]));
         gate.learn(&access(true, 5, &[1]));
         assert!(gate.trust().is_closed());
@@ -170,7 +181,7 @@ mod tests {
 
     #[test]
     fn passes_end_and_bring_newer_epochs() {
-        let gate = Gate::new(&SECRET, None);
+        let gate = Gate::new(&SECRET, None, None);
         gate.learn(&access(true, 5, &[1]));
         assert!(gate.open(&pass(1, 5)).is_none() && gate.open("ann").is_none());
         let old = gate.open(&pass(2, 2)).unwrap();

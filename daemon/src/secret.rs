@@ -5,7 +5,7 @@
 //! plain text (WI-11). To programs of 0.1.0 the digits are the same.
 //!
 //! An empty file beside it, with `.closed` after its name, says the same. It stays when people replace the secret by a new one, and it is
-//! enough where the secret cannot be written.
+//! enough where the secret cannot be written. Another one, with `.upgraded`, says that no store of 0.1.0 is left (WI-14).
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -15,11 +15,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use eggs_proto::limits::LEVEL_PAST;
 use eggs_wire::Trust;
 
 use crate::gate::Gate;
 
 const LENGTH: usize = 32;
+/// How the names of the empty files beside the secret end.
+const CLOSED: &str = ".closed";
+const UPGRADED: &str = ".upgraded";
 
 /// Sent with every request that only daemons may make.
 #[derive(Clone)]
@@ -27,6 +31,8 @@ pub struct Secret {
     bytes: [u8; LENGTH],
     /// The file that it was read from.
     file: Option<Arc<Path>>,
+    /// The user who owns that file, unless this process has made it.
+    owner: Option<u32>,
     /// All clones share it: what one part of a process learns of the cluster counts for the others.
     gate: Arc<OnceLock<Gate>>,
 }
@@ -41,7 +47,7 @@ impl Eq for Secret {}
 
 impl Secret {
     pub fn from_bytes(bytes: [u8; LENGTH]) -> Secret {
-        Secret { bytes, file: None, gate: Arc::default() }
+        Secret { bytes, file: None, owner: None, gate: Arc::default() }
     }
 
     /// Makes a new secret from the system's entropy.
@@ -56,12 +62,17 @@ impl Secret {
 
     /// Whether the cluster is closed, and whose passes are good.
     pub fn gate(&self) -> &Gate {
-        self.gate.get_or_init(|| Gate::new(&self.bytes, self.file.clone()))
+        self.gate.get_or_init(|| Gate::new(&self.bytes, self.file.clone(), self.owner))
     }
 
     /// By what the other hosts of the cluster are recognised, and what they are shown.
     pub fn trust(&self) -> &Trust {
         self.gate().trust()
+    }
+
+    /// The user who owns the file that it was read from.
+    pub fn owner(&self) -> Option<u32> {
+        self.owner
     }
 
     /// For what is derived from it.
@@ -79,7 +90,7 @@ impl Secret {
         shown.len() == LENGTH && self.bytes.iter().zip(shown).fold(0, |seen, (a, b)| seen | (a ^ b)) == 0
     }
 
-    /// Reads the secret from `path`, and whether its cluster is known to be closed.
+    /// Reads the secret from `path`, and whether its cluster is known to be closed or upgraded.
     ///
     /// # Errors
     /// One line each: no such file, readable by others, not a secret.
@@ -107,9 +118,12 @@ impl Secret {
             })
         })?;
         let secret = parse(text.trim()).ok_or_else(|| error(Problem::Malformed))?;
-        let secret = Secret { file: Some(path.into()), ..secret };
-        if is_marked(text.as_bytes()) || closed_file(path).exists() {
+        let secret = Secret { file: Some(path.into()), owner: Some(metadata.uid()), ..secret };
+        if is_marked(text.as_bytes()) || beside(path, CLOSED).exists() {
             secret.gate().learn_closed();
+        }
+        if beside(path, UPGRADED).exists() {
+            secret.trust().learn_level(LEVEL_PAST);
         }
         Ok(secret)
     }
@@ -134,10 +148,12 @@ impl Secret {
         }
     }
 
-    /// Forgets that the cluster of the secret in `path` is closed, before the file gets the secret of another one.
-    pub fn forget_closed(path: &Path) {
-        // Usually there is no such file, so an error means nothing.
-        let _ = std::fs::remove_file(closed_file(path));
+    /// Forgets that the cluster of the secret in `path` is closed or upgraded, before the file gets the secret of another one.
+    pub fn forget_cluster(path: &Path) {
+        for ending in [CLOSED, UPGRADED] {
+            // Usually there is no such file, so an error means nothing.
+            let _ = std::fs::remove_file(beside(path, ending));
+        }
     }
 
     /// Writes the file under another name first, so that no process ever reads half a secret. Then it is linked, so
@@ -153,7 +169,7 @@ impl Secret {
             file.sync_all()?;
             std::fs::hard_link(&temporary, path)?;
             // It was about the cluster of an earlier secret.
-            Secret::forget_closed(path);
+            Secret::forget_cluster(path);
             crate::directory::sync_parent(path)
         })();
         let _ = std::fs::remove_file(&temporary);
@@ -163,12 +179,22 @@ impl Secret {
 
 /// Remembers that the cluster of the secret in `path` is closed.
 pub(crate) fn remember_closed(path: &Path) -> io::Result<()> {
-    let (marked, beside) = (mark(path), closed_file(path));
-    if beside.exists() {
-        return Ok(());
-    }
+    let marked = mark(path);
     // One of the two is enough.
-    File::create(&beside).and_then(|_| crate::directory::sync_parent(&beside)).or(marked)
+    touch(&beside(path, CLOSED)).or(marked)
+}
+
+/// Remembers that the cluster of the secret in `path` has no store of 0.1.0.
+pub(crate) fn remember_upgraded(path: &Path) -> io::Result<()> {
+    touch(&beside(path, UPGRADED))
+}
+
+/// Makes an empty file durably, unless it exists.
+fn touch(path: &Path) -> io::Result<()> {
+    match File::create_new(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        made => made.and_then(|_| crate::directory::sync_parent(path)),
+    }
 }
 
 /// Lets the secret in `path` say that its cluster is closed. One byte is written in place, so no crash can lose the secret.
@@ -201,10 +227,10 @@ fn is_marked(text: &[u8]) -> bool {
     second.is_some() && first != second
 }
 
-/// The file that is there if the cluster of the secret in `path` is closed.
-fn closed_file(path: &Path) -> PathBuf {
+/// The file whose name is that of the secret in `path` with this ending.
+fn beside(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(".closed");
+    name.push(ending);
     PathBuf::from(name)
 }
 
@@ -343,6 +369,21 @@ mod tests {
         std::fs::write(&closed, "").unwrap();
         std::fs::remove_file(&path).unwrap();
         assert!(!Secret::load_or_create(&path).unwrap().gate().is_closed() && !closed.exists());
+    }
+
+    #[test]
+    fn an_upgraded_cluster_is_remembered_beside_the_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
+        let load = || Secret::load_or_create(&path).unwrap();
+        load().gate().learn_level(LEVEL_PAST - 1);
+        assert!(!load().trust().is_upgraded());
+        load().gate().learn_level(LEVEL_PAST);
+        assert!(load().trust().is_upgraded());
+        // A new secret is of another cluster.
+        std::fs::remove_file(&path).unwrap();
+        load();
+        assert!(!load().trust().is_upgraded());
     }
 
     #[test]

@@ -67,7 +67,10 @@ impl Service {
                 joined => joined?,
             };
             let boot = getrandom::u64().map_err(|error| Ended::Random(error.to_string()))?.max(1);
-            let shown = ClusterSecret::new(secret.to_bytes()).closed(secret.gate().is_closed());
+            let shown = ClusterSecret::new(secret.to_bytes())
+                .closed(secret.gate().is_closed())
+                .upgraded(secret.trust().is_upgraded())
+                .owned_by(secret.owner());
             let options = Options { shuckle, secret: Some(shown), ..Options::default() };
             let client = tokio::select! {
                 client = connect(options) => client?,

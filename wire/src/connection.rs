@@ -85,7 +85,7 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
             };
             let socket = open(trust.as_ref(), HTTP2, connect).await.inspect_err(|_| silence.note(began))?;
             Ok::<_, io::Error>(TokioIo::new(match (socket, trust) {
-                (Either::Left(stream), Some(trust)) => Either::Right(until_closed(stream, trust)),
+                (Either::Left(stream), Some(trust)) => Either::Right(plain(stream, trust)),
                 (socket, _) => Either::Left(socket),
             }))
         }
@@ -129,24 +129,20 @@ fn tcp_connector(purpose: &Purpose) -> HttpConnector {
     tcp
 }
 
-/// A connection in plain text, which ends when the cluster is closed (WI-11).
-struct UntilClosed {
+/// A connection in plain text, which ends when the cluster is closed (WI-11) or upgraded (WI-14).
+struct Plain {
     stream: TcpStream,
     trust: Trust,
-    closed: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ends: Pin<Box<dyn Future<Output = io::Error> + Send>>,
 }
 
-fn until_closed(stream: TcpStream, trust: Trust) -> UntilClosed {
+fn plain(stream: TcpStream, trust: Trust) -> Plain {
     let waits = trust.clone();
-    UntilClosed { stream, trust, closed: Box::pin(async move { waits.closed().await }) }
+    Plain { stream, trust, ends: Box::pin(async move { waits.plain_ends().await }) }
 }
 
-fn is_over() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "the cluster is closed")
-}
-
-/// HTTP/2 reads all the time, so this notices at once that the cluster is closed.
-impl AsyncRead for UntilClosed {
+/// HTTP/2 reads all the time, so this notices the end at once.
+impl AsyncRead for Plain {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -154,20 +150,19 @@ impl AsyncRead for UntilClosed {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // A future that has ended must not be polled again.
-        if this.trust.is_closed() || this.closed.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(is_over()));
+        this.trust.allows_plain()?;
+        if let Poll::Ready(why) = this.ends.as_mut().poll(context) {
+            return Poll::Ready(Err(why));
         }
         Pin::new(&mut this.stream).poll_read(context, buffer)
     }
 }
 
 /// Requests have a pass from the moment that the cluster is closed, and none of them may be written here.
-impl AsyncWrite for UntilClosed {
+impl AsyncWrite for Plain {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.trust.is_closed() {
-            return Poll::Ready(Err(is_over()));
-        }
+        this.trust.allows_plain()?;
         Pin::new(&mut this.stream).poll_write(context, bytes)
     }
 
@@ -177,9 +172,7 @@ impl AsyncWrite for UntilClosed {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.trust.is_closed() {
-            return Poll::Ready(Err(is_over()));
-        }
+        this.trust.allows_plain()?;
         Pin::new(&mut this.stream).poll_write_vectored(context, slices)
     }
 
@@ -198,6 +191,7 @@ impl AsyncWrite for UntilClosed {
 
 #[cfg(test)]
 mod tests {
+    use eggs_proto::limits::LEVEL_PAST;
     use http::Request;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpSocket};
@@ -207,24 +201,27 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn plain_text_ends_when_the_cluster_is_closed() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (mut other, _) = listener.accept().await.unwrap();
-        let trust = Trust::of_secret(&[0; 32]);
-        let mut stream = until_closed(stream, trust.clone());
-        let mut byte = [0];
-        for _ in 0..2 {
-            other.write_all(b"a").await.unwrap();
-            stream.read_exact(&mut byte).await.unwrap();
+    async fn plain_text_ends_when_the_cluster_is_closed_or_upgraded() {
+        let ends: [fn(&Trust); 2] = [Trust::close, |trust| assert!(trust.learn_level(LEVEL_PAST))];
+        for end in ends {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut other, _) = listener.accept().await.unwrap();
+            let trust = Trust::of_secret(&[0; 32]);
+            let mut stream = plain(stream, trust.clone());
+            let mut byte = [0];
+            for _ in 0..2 {
+                other.write_all(b"a").await.unwrap();
+                stream.read_exact(&mut byte).await.unwrap();
+            }
+            let (mut read, mut write) = tokio::io::split(stream);
+            write.write_all(b"a").await.unwrap();
+            let waits = tokio::spawn(async move { read.read(&mut byte).await });
+            tokio::task::yield_now().await;
+            end(&trust);
+            assert!(write.write_all(b"a").await.is_err());
+            assert!(waits.await.unwrap().is_err());
         }
-        let (mut read, mut write) = tokio::io::split(stream);
-        write.write_all(b"a").await.unwrap();
-        let waits = tokio::spawn(async move { read.read(&mut byte).await });
-        tokio::task::yield_now().await;
-        trust.close();
-        assert!(write.write_all(b"a").await.is_err());
-        assert!(waits.await.unwrap().is_err());
     }
 
     const PURPOSE: Purpose = Purpose {

@@ -4,31 +4,37 @@
 //! is asked who has accepted the connection. Its tables in `/proc` are slower than netlink, but the systemd units allow them.
 
 use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 
+use crate::trust::is_local;
+
 const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
 /// The states of a socket that is connected, and of one whose handshake is not finished.
 const CONNECTED: [&str; 2] = ["01", "03"];
-/// Lower ids are those of root and of the accounts that root makes for services, such as `eggsfs`.
-const FIRST_PERSON: u32 = 1000;
+const ROOT: u32 = 0;
 /// A socket has no owner until it is accepted. The pauses between the looks double, and add up to two seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 10;
 
-/// Checks that the other end of a connection within this host belongs to the user of this process, or to the system.
-pub(crate) async fn check(stream: &TcpStream) -> io::Result<()> {
-    let (own, other) = (stream.local_addr()?.port(), stream.peer_addr()?.port());
-    let me = rustix::process::geteuid().as_raw();
+/// Checks that the other end of a connection is on another host, or belongs to a user who can read the secret anyway: the user of this
+/// process, root, or the owner of the secret's file.
+pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::Result<()> {
+    let (own, other) = (stream.local_addr()?, stream.peer_addr()?);
+    let is_here = is_local(stream) || is_of_this_host(other);
+    let trusted = [Some(rustix::process::geteuid().as_raw()), Some(ROOT), secret_owner];
     let refused = |who: &str| {
         let why = format!("the program there does not encrypt, and {who} runs it");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     };
     for look in 0..LOOKS_MAX {
         let tables = TABLES.map(|table| std::fs::read_to_string(table).unwrap_or_default()).concat();
-        if let Some(owners) = owners(&tables, other, own) {
-            let stranger = owners.iter().find(|&&owner| owner != me && owner >= FIRST_PERSON);
+        // The tables leave out some sockets, so an empty list proves nothing about a port of this host.
+        let owners = owners(&tables, other.port(), own.port());
+        if let Some(owners) = owners.filter(|owners| !is_here || !owners.is_empty()) {
+            let stranger = owners.iter().find(|&&owner| !trusted.contains(&Some(owner)));
             return stranger.map_or(Ok(()), |owner| refused(&format!("user {owner}")));
         }
         tokio::time::sleep(PAUSE_MIN * (1 << look)).await;
@@ -36,7 +42,15 @@ pub(crate) async fn check(stream: &TcpStream) -> io::Result<()> {
     refused("an unknown user")
 }
 
-/// The owners of all sockets that connect these ports, at any address. `None`: there is no such socket, or one has no owner yet.
+/// Whether this is any of the host's addresses: the kernel finds a route only from those. No packet is sent. A bind alone would not tell,
+/// because `ip_nonlocal_bind` allows every address.
+fn is_of_this_host(address: SocketAddr) -> bool {
+    // A connection to an IPv6 address of this host comes from the same address, which `is_local` sees.
+    let ip = address.ip().to_canonical();
+    ip.is_ipv4() && UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, address.port()))).is_ok()
+}
+
+/// The owners of all sockets that connect these ports, at any address. `None`: one has no owner yet.
 fn owners(tables: &str, from: u16, to: u16) -> Option<Vec<u32>> {
     let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
     let mut owners = Vec::new();
@@ -50,7 +64,7 @@ fn owners(tables: &str, from: u16, to: u16) -> Option<Vec<u32>> {
             owners.push(owner.parse().ok().filter(|_| inode != "0")?);
         }
     }
-    (!owners.is_empty()).then_some(owners)
+    Some(owners)
 }
 
 #[cfg(test)]
@@ -66,7 +80,7 @@ mod tests {
         assert_eq!(owners(&[line("01", 7, 1), line("06", 0, 0), line("01", 8, 2)]), Some(vec![7, 8]));
         // The kernel says that these are root's.
         assert_eq!(owners(&[line("01", 7, 1), line("01", 0, 0)]), None);
-        assert_eq!(owners(&[line("06", 0, 0)]), None);
-        assert_eq!(super::owners(&line("01", 7, 1), 40_000, 5000), None);
+        assert_eq!(owners(&[line("06", 0, 0)]), Some(vec![]));
+        assert_eq!(super::owners(&line("01", 7, 1), 40_000, 5000), Some(vec![]));
     }
 }

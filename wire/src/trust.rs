@@ -55,6 +55,8 @@ pub struct Trust {
     known: watch::Sender<Known>,
     /// Whether it is used for block services only.
     is_for_blocks: bool,
+    /// The user who owns the file of the secret, and so may run a service of 0.1.0 on this host.
+    secret_owner: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -84,7 +86,13 @@ impl Trust {
 
     fn new(authority: [u8; 32], is_closed: bool) -> Trust {
         let known = watch::Sender::new(Known { is_closed, is_upgraded: false, pass: None });
-        Trust { authority, known, is_for_blocks: false }
+        Trust { authority, known, is_for_blocks: false, secret_owner: None }
+    }
+
+    /// The same for a secret from a file of this user.
+    #[must_use]
+    pub fn owned_by(self, user: Option<u32>) -> Trust {
+        Trust { secret_owner: user, ..self }
     }
 
     /// The same for connections to block services. An upgraded cluster may still have some of 0.1.0, and while it is open they are sent
@@ -96,12 +104,14 @@ impl Trust {
 
     /// Takes in the level that the cluster has switched to. After the first switch all stores speak TLS for good, so a port that does
     /// not is none of them.
-    pub fn learn_level(&self, level: u32) {
-        self.known.send_if_modified(|known| {
-            known.is_upgraded |= level >= LEVEL_PAST;
-            // Nothing waits for this.
-            false
-        });
+    /// Returns whether this is how the process learns that.
+    pub fn learn_level(&self, level: u32) -> bool {
+        level >= LEVEL_PAST
+            && self.known.send_if_modified(|known| !std::mem::replace(&mut known.is_upgraded, true))
+    }
+
+    pub fn is_upgraded(&self) -> bool {
+        self.known.borrow().is_upgraded
     }
 
     /// The hash by which hosts are recognised, for a login.
@@ -140,6 +150,18 @@ impl Trust {
         let mut known = self.known.subscribe();
         // This cannot fail, because the sender is in `self`.
         let _ = known.wait_for(|known| known.is_closed).await;
+    }
+
+    /// Waits until connections in plain text must end, and returns why.
+    pub async fn plain_ends(&self) -> io::Error {
+        let mut known = self.known.subscribe();
+        loop {
+            if let Err(why) = self.allows_plain() {
+                return why;
+            }
+            // This cannot fail, because the sender is in `self`.
+            let _ = known.changed().await;
+        }
     }
 
     /// Begins TLS on a connection, and agrees to speak `protocol` inside it, as ALPN names it.
@@ -185,9 +207,7 @@ impl Trust {
             Some(Error::InvalidMessage(_)) => {
                 self.allows_plain()?;
                 let stream = connect().await?;
-                if is_local(&stream) {
-                    owner::check(&stream).await?;
-                }
+                owner::check(&stream, self.secret_owner).await?;
                 Ok(Either::Left(stream))
             }
             Some(Error::InvalidCertificate(_)) => {
@@ -197,7 +217,7 @@ impl Trust {
         }
     }
 
-    fn allows_plain(&self) -> io::Result<()> {
+    pub(crate) fn allows_plain(&self) -> io::Result<()> {
         let cluster = match *self.known.borrow() {
             Known { is_closed: true, .. } => "is closed",
             Known { is_upgraded: true, .. } if !self.is_for_blocks => "was upgraded",

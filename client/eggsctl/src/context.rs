@@ -124,7 +124,10 @@ impl Context {
 
     async fn connect_with_secret(&self, path: &Path) -> Outcome<Client> {
         let secret = eggs_daemon::Secret::load(path).map_err(|error| Failure::refused("", error))?;
-        let shown = ClusterSecret::new(secret.to_bytes()).closed(secret.gate().is_closed());
+        let shown = ClusterSecret::new(secret.to_bytes())
+            .closed(secret.gate().is_closed())
+            .upgraded(secret.trust().is_upgraded())
+            .owned_by(secret.owner());
         self.connect(Some(shown)).await.map_err(|error| failure("", error))
     }
 

@@ -122,6 +122,7 @@ impl Store {
         let name = name(kind);
         let mut directory = DataDirectory::open(&data, name)?;
         let cluster = directory.cluster();
+        secret.gate().learn_level(directory.closed_below());
         let options = StoreOptions { name, read_lease, snapshot_bytes_per_second };
         let store = directory.store();
         let may_start_anew = || match &shuckle[..] {
@@ -226,6 +227,7 @@ impl Store {
     pub fn claim(&self, cluster: ClusterId, level: u32) -> Result<(), StartError> {
         self.directory().claim(cluster)?;
         self.directory().close_below(level)?;
+        self.secret.gate().learn_level(level);
         let _ = self.cluster.set(cluster);
         self.handle.join(cluster, self.secret.clone());
         Ok(())

@@ -152,10 +152,8 @@ impl Sender {
         let mut words = pin!(hear_farewell(reader));
         let error = tokio::select! {
             biased;
-            // This comes first, so that the secret is not written to a peer that may no longer see it (WI-11).
-            () = joined.secret.trust().closed(), if is_plain => {
-                return "the peer does not encrypt, and the cluster is closed".to_owned();
-            }
+            // This comes first, so that the secret is not written to a peer that may no longer see it (WI-11, WI-14).
+            why = joined.secret.trust().plain_ends(), if is_plain => return why.to_string(),
             words = &mut words => return match words {
                 Ok(Some(words)) => words,
                 Ok(None) => "the peer ended the stream".to_owned(),

@@ -146,7 +146,7 @@ impl Replicas {
             }
             Ok(answer) => {
                 if let Some(secret) = &self.secret {
-                    secret.trust().learn_level(level_in(&answer));
+                    secret.gate().learn_level(level_in(&answer));
                 }
                 // A registry of another cluster, at an address that was mistyped, must not close this one.
                 let is_ours = self.expected.is_some() || needs_secret;

@@ -108,7 +108,7 @@ impl SecretFile<'_> {
         writeln!(self.file, "{}", hex(secret))?;
         self.file.sync_all()?;
         // What was known of an earlier cluster does not hold for this one.
-        eggs_daemon::Secret::forget_closed(self.path);
+        eggs_daemon::Secret::forget_cluster(self.path);
         fs::hard_link(&self.temporary, self.path)?;
         let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
         File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
