@@ -256,13 +256,24 @@ impl Shared {
         op: registry_request::Op,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<registry_reply::Result>> {
-        Box::pin(async move {
-            let attempt = |peer: Peer| {
-                let header = self.authorized(self.header(), op.needs());
-                self.registry_try(peer, pb::RegistryRequest { header: Some(header), op: Some(op.clone()) })
-            };
-            self.ask(Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), attempt).await
-        })
+        Box::pin(async move { Ok(self.registry_and_peer(op, timeout).await?.0) })
+    }
+
+    /// The same, and also returns the replica that has answered.
+    async fn registry_and_peer(
+        self: &Arc<Self>,
+        op: registry_request::Op,
+        timeout: Duration,
+    ) -> Result<(registry_reply::Result, Peer)> {
+        let attempt = |peer: Peer| {
+            let header = self.authorized(self.header(), op.needs());
+            let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
+            async move {
+                let outcome = self.registry_try(peer.clone(), request).await;
+                outcome.map(|answer| answer.map(|answer| (answer, peer)))
+            }
+        };
+        self.ask(Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), attempt).await
     }
 
     pub async fn registry_try(
@@ -285,8 +296,12 @@ impl Shared {
     /// Fetches the map from shuckle.
     pub async fn fetch_map(self: &Arc<Self>, timeout: Duration) -> Result<pb::ClusterMapReply> {
         let op = registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 });
-        match self.registry(op, timeout).await? {
-            registry_reply::Result::Map(map) => Ok(map),
+        let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, timeout));
+        match asking.await? {
+            (registry_reply::Result::Map(map), peer) => {
+                self.keep_way_in(&map, peer);
+                Ok(map)
+            }
             _ => Err(ClientError::protocol("shuckle did not answer with a map")),
         }
     }
@@ -317,9 +332,6 @@ pub(crate) fn join(
         }
         shared.log_in(left()).await?;
         let map = shared.fetch_map(left()).await?;
-        if has_login {
-            shared.keep_way_in(&map)?;
-        }
         shared.learn(&map);
         Ok(shared)
     })
@@ -348,6 +360,9 @@ pub(crate) fn find(
         }
         let cluster = ClusterId::from_bytes(&hello.cluster_id)
             .ok_or_else(|| ClientError::protocol("shuckle's cluster id is invalid"))?;
+        if let Some(trust) = &trust {
+            trust.learn_level(hello.level);
+        }
         let shared = Arc::new(Shared::new(options, cluster, trust, login));
         shared.learn_access(hello.access.as_ref());
         Ok(shared)

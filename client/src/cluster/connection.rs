@@ -227,15 +227,18 @@ impl Shared {
         Ok(peer)
     }
 
-    /// If the whole cluster has one port, as that of `eggsctl up`, then the address that has answered leads there. It is used instead of
+    /// If the whole cluster has one port, as that of `eggsctl up`, then the peer that has sent the map leads there. It is used instead of
     /// the address in the map, which may mean nothing here if the port is forwarded.
-    pub fn keep_way_in(&self, map: &pb::ClusterMapReply) -> Result<()> {
-        let ports: BTreeSet<&str> = addresses(map).filter(|address| !address.is_empty()).collect();
-        if let ([typed], Some(&port), 1) = (&self.options.shuckle[..], ports.first(), ports.len()) {
-            let peer = Peer { address: port.into(), ..self.peer(typed)? };
-            lock(&self.peers).insert(port.to_owned(), peer);
+    pub fn keep_way_in(&self, map: &pb::ClusterMapReply, answered: Peer) {
+        // While a larger cluster starts, its map may have one port too, and come from another one.
+        let registry = map.stores.iter().find(|store| {
+            store.kind() == pb::StoreKind::StoreShuckle && store.replicas > 0 && map.replicas <= 1
+        });
+        if let Some(port) = registry.map(|store| store.address.as_str())
+            && addresses(map).all(|address| address.is_empty() || address == port)
+        {
+            lock(&self.peers).insert(port.to_owned(), Peer { address: port.into(), ..answered });
         }
-        Ok(())
     }
 
     /// Drops the connections to addresses that neither the map nor the settings name, such as those of hosts that were replaced. A request

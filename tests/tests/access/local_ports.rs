@@ -1,12 +1,15 @@
 //! A port of this host proves nothing: another program may have it, or forward it.
 
 use std::io::copy;
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
 use eggs_proto::limits::HEARTBEAT_INTERVAL;
 use eggs_tests::{
     Ctl, Daemons, Hosts, HostsConfig, Network, OtherUser, Process, TOO_LONG, Up, bytes, old_programs,
-    program, runtime, scratch, until, until_upgraded, write_private,
+    program, run, runtime, scratch, until, until_upgraded, write_private,
 };
 
 use super::NOT_LET_IN;
@@ -82,22 +85,63 @@ fn an_open_cluster_keeps_its_secret_once_it_is_upgraded() {
     });
 }
 
-/// A process that starts cannot know that its open cluster has no programs of 0.1.0.
+/// WI-14: before the registry has answered.
+#[test]
+fn a_process_knows_from_its_start_that_the_cluster_was_upgraded() {
+    let folder = scratch();
+    let mut daemons = Daemons::start(folder.path());
+    for name in Daemons::names() {
+        daemons.kill(name);
+    }
+    let forger = take_port(daemons.shuckle());
+    let is_careful = |name| {
+        let process = daemons.spawn(name);
+        let refuses = |line: &str| line.contains("the cluster was upgraded").then_some(());
+        until(name, TOO_LONG, || refuses(&process.said()).filter(|()| forger.count() > 0));
+    };
+    is_careful("blockd-a");
+    is_careful("janitor");
+    let ctl = Ctl::new(daemons.shuckle());
+    ctl.with("gc pause --timeout 500ms --secret-file", &[daemons.secret().as_os_str()])
+        .says(&["was upgraded"]);
+    // A store needs no file beside the secret.
+    std::fs::remove_file(daemons.secret().with_extension("upgraded")).unwrap();
+    is_careful("shard");
+    assert!(forger.count() > 3);
+}
+
+/// With a bare copy of the secret, a process cannot know that its open cluster has no programs of 0.1.0.
 #[test]
 fn the_port_of_another_user_gets_no_secret() {
+    /// A system account, such as that of a web server.
+    const SYSTEM: u32 = 333;
     let (Some(user), Some(old)) = (OtherUser::new(), old_programs("0.1.0")) else { return };
-    let (theirs, data) = (user.home().join("old"), user.home().join("data"));
+    let Some(network) = Network::new(1) else { return };
+    let theirs = user.home().join("old");
     std::fs::copy(old.join("eggsctl"), &theirs).unwrap();
-    let mut command = std::process::Command::new(theirs);
-    command.args(["up", "--listen", "127.0.0.1:0", "--data"]).arg(&data);
-    user.runs(&mut command);
-    let up = Up::ready(Process::spawn("up", &mut command), &data);
-    let words = "gc pause --timeout 1s --secret-file";
-    let secret = data.join("secret");
-    up.ctl().with(words, &[secret.as_os_str()]).says(&["does not encrypt", "user 54321 runs it"]);
-    // Its own user is served, as far as 0.1.0 can.
-    let said = up.ctl().run_by(&user).with(words, &[secret.as_os_str()]).stderr;
-    assert!(!said.contains("does not encrypt"), "{said}");
+    chown(user.home(), Some(SYSTEM), None).unwrap();
+    // Connections to it come from the host's first address.
+    let [a, b, c, _] = network.address(0).octets();
+    let second = Ipv4Addr::new(a, b, c, 199);
+    network.on_host(0, || {
+        let mut add = Command::new("ip");
+        assert!(
+            add.args(["address", "add", &format!("{second}/24"), "dev", "eth0"]).status().unwrap().success()
+        );
+        for ip in [Ipv4Addr::LOCALHOST, second] {
+            let (data, copy) = (user.home().join(ip.to_string()), user.home().join(format!("{ip}.secret")));
+            let mut command = Command::new(&theirs);
+            command.args(["up", "--listen", &format!("{ip}:0"), "--data"]).arg(&data);
+            user.runs(&mut command);
+            let up = Up::ready(Process::spawn("up", command.uid(SYSTEM)), &data);
+            let (words, secret) = ("gc pause --timeout 1s --secret-file", data.join("secret"));
+            std::fs::copy(&secret, &copy).unwrap();
+            up.ctl().with(words, &[copy.as_os_str()]).says(&["does not encrypt", "user 333 runs it"]);
+            // The owner of the file has the secret anyway, as `eggsfs` has where root runs a command.
+            let said = up.ctl().with(words, &[secret.as_os_str()]).stderr;
+            assert!(!said.contains("does not encrypt"), "{said}");
+        }
+    });
 }
 
 /// Forwards the connections of `listener` with `connect`, as `ssh -L` and `docker -p` do, for as long as `during` runs.
@@ -140,12 +184,26 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
         file
     });
     let (port, listener) = (up.address(), network.on_client(|| TcpListener::bind("127.0.0.1:0")).unwrap());
-    let ctl = Ctl::new(listener.local_addr().unwrap());
+    let forwarded = listener.local_addr().unwrap().to_string();
+    let (ctl, secret) = (Ctl::new(&forwarded), up.data().join("secret"));
     let connect = || network.on_host(0, || TcpStream::connect(port)).unwrap();
     forward(&listener, connect, || {
         network.on_client(|| {
             stores_and_reads(&ctl.with_login(&ann));
             ctl.with_login(&rita).refused("rm /f", &["rita is a reader"]);
+            ctl.with("gc pause --secret-file", &[secret.as_os_str()]).ok();
+            let with_secret = Ctl::new(format!("127.0.0.1:1,{forwarded}")).with_secret(&secret);
+            stores_and_reads(&with_secret);
+
+            // The login keeps the address.
+            let person = |words: &[&str]| {
+                let mut command = program("eggsctl");
+                command.env_remove("EGGS_SHUCKLE").env("XDG_CONFIG_HOME", folder.path());
+                run(command.args(words), b"", TOO_LONG)
+            };
+            let line = std::fs::read_to_string(&ann).unwrap();
+            assert!(person(&["login", &line, "--shuckle", &forwarded]).ok().text().contains(&forwarded));
+            assert_eq!(person(&["cat", "/f"]).ok().stdout.len(), 300_000);
         });
     });
 }
@@ -174,8 +232,18 @@ fn a_login_works_through_a_port_that_another_host_forwards() {
         network.on_client(|| {
             stores_and_reads(&ctl.with_login(&login));
             ctl.refused("ls /", &NOT_LET_IN);
+            stores_and_reads(&ctl.with_secret(data.join("secret")));
         });
     });
+}
+
+#[test]
+fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
+    let folder = scratch();
+    let (up, file) = (Up::start(&folder.path().join("data")), folder.path().join("login"));
+    let (line, stale) = (up.ctl().add_user("ann", "writer"), eggs_tests::reserve_port());
+    let said = Ctl::new(stale).with_login(&file).run(["login", &line, "--timeout", "1s"]).code(0).text();
+    assert!(said.ends_with(&format!(" at {}\n", up.address())), "{said}");
 }
 
 /// Services of 0.2.0 speak plain text within a host, and are upgraded one after the other.
@@ -189,9 +257,8 @@ fn the_services_of_one_host_may_be_of_both_versions() {
     let _running = ["shard", "blockd-a"].map(|name| {
         daemons.stop(name);
         let new = daemons.command(name);
-        let mut command = std::process::Command::new(
-            old.join(std::path::Path::new(new.get_program()).file_name().unwrap()),
-        );
+        let mut command =
+            Command::new(old.join(std::path::Path::new(new.get_program()).file_name().unwrap()));
         Process::spawn(name, command.args(new.get_args()))
     });
     let ctl = daemons.ctl().with_login(&login);

@@ -1,7 +1,7 @@
 //! `login`: keeps the login of this user, with which a closed cluster lets its commands and programs in.
 
 use clap::Args;
-use eggs_client::{Client, Options};
+use eggs_client::{Client, Options, UserRole};
 
 use super::user::role_name;
 use crate::context::{Context, failure};
@@ -12,7 +12,8 @@ use crate::prompt;
 ///
 /// Takes the line that `eggsctl user add` has printed for you. It also says where the cluster is: from then on your commands use that
 /// one, unless --shuckle or EGGS_SHUCKLE names another. The login is kept in ~/.config/eggsfs/login, or in the file that EGGS_LOGIN_FILE
-/// names, and replaces the one that is there.
+/// names, and replaces the one that is there. If the cluster answers at the address in --shuckle or EGGS_SHUCKLE, such as a forwarded
+/// port, the login keeps that address too.
 #[derive(Debug, Args)]
 pub struct Login {
     /// The line. Without it, it is read from standard input, so that it does not stay in the history of your shell
@@ -30,20 +31,28 @@ impl Login {
                 )
                 .await?,
             };
-        let login = eggs_client::Login::parse(&line).map_err(|error| failure("", error))?;
+        let mut login = eggs_client::Login::parse(&line).map_err(|error| failure("", error))?;
         let file = eggs_client::Login::file();
         let file = file.ok_or_else(|| {
             Failure::Usage("say with EGGS_LOGIN_FILE where to keep the login: HOME is not set".to_owned())
         })?;
-        let timeout = context.global.timeout();
-        let connecting = Client::connect_as(Options { timeout, ..Options::default() }, login.clone());
-        let client = context.patiently(&login.addresses, timeout, connecting).await;
-        // An open cluster answers everybody.
-        let Some(role) = client.map_err(|error| failure("", error))?.role() else {
-            return Err(Failure::refused(
-                "",
-                "permission denied: the cluster does not accept this login; ask whoever runs it for a new one",
-            ));
+        let named = context.global.named().unwrap_or_default();
+        let new: Vec<String> =
+            named.iter().filter(|address| !login.addresses.contains(address)).cloned().collect();
+        let role = if new.is_empty() {
+            role_at(context, &login, &login.addresses).await?
+        } else {
+            match role_at(context, &login, named).await {
+                Ok(role) => {
+                    login.addresses.splice(..0, new);
+                    role
+                }
+                // EGGS_SHUCKLE may still name the cluster that was used before.
+                Err(there) => {
+                    let role = role_at(context, &login, &login.addresses).await;
+                    role.inspect_err(|_| there.print(context.command))?
+                }
+            }
         };
         login.save(&file).map_err(|error| failure("", error))?;
         let mut out = context.out();
@@ -51,4 +60,18 @@ impl Login {
         out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role_name(role)))?;
         out.finish()
     }
+}
+
+/// Tries the login at these addresses.
+async fn role_at(context: &Context, login: &eggs_client::Login, addresses: &[String]) -> Outcome<UserRole> {
+    let (mut login, timeout) = (login.clone(), context.global.timeout());
+    login.addresses = addresses.to_vec();
+    let connecting = Client::connect_as(Options { timeout, ..Options::default() }, login);
+    let client = context.patiently(addresses, timeout, connecting).await;
+    // An open cluster answers everybody.
+    client.map_err(|error| failure("", error))?.role().ok_or_else(|| {
+        let why =
+            "permission denied: the cluster does not accept this login; ask whoever runs it for a new one";
+        Failure::refused("", why)
+    })
 }
