@@ -149,6 +149,12 @@ mod tests {
         for list in ["/a:HDD, /b:HDD", "a,b:HDD", "/a:HDD /b:HDD", "/a:HDD;/b:HDD", " /a:HDD", "~/a:HDD"] {
             assert!(list.parse::<DiskSpec>().is_err(), "{list}");
         }
+        for list in ["a:HDD b:HDD", "/a:flash,b:HDD", "/a,/b:HDD"] {
+            assert!(list.parse::<DiskSpec>().is_err(), "{list}");
+        }
+        for dead in ["/mnt/wd,1/eggs:HDD", "/mnt/a;b:HDD", "/mnt/my disk:HDD"] {
+            assert!(dead.parse::<DiskSpec>().is_ok(), "{dead}");
+        }
     }
 
     #[test]

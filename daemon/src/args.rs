@@ -141,20 +141,25 @@ pub fn host_name(text: &str) -> Result<String, String> {
 }
 
 /// Checks the path of a folder that a daemon makes if it is absent. A list, or a path that only a shell would complete, must not become
-/// the name of a new folder. A folder that exists may have any name.
+/// the name of a new folder. A folder that exists may have any name. One like `/mnt/wd,1/eggs` may also be absent, because a dead
+/// disk must not keep its service from starting.
 ///
 /// # Errors
 /// A message for people about what to write instead.
 pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     let text = path.to_string_lossy();
-    let advice = if text.contains([',', ';']) || text.contains(" /") {
+    // A class ends one disk of a list.
+    let marks = [", ", "; ", ",/", ";/", " /", ":hdd,", ":hdd;", ":hdd ", ":flash,", ":flash;", ":flash "];
+    let has_mark = marks.iter().any(|mark| text.to_ascii_lowercase().contains(mark));
+    let advice = if has_mark || (path.is_relative() && text.contains([',', ';'])) {
         "it looks like a list: where several are allowed, repeat the flag, or write [\"…\", \"…\"] in the file"
     } else if text.starts_with(['~', '$']) || text.trim() != text {
         "~, $ and spaces count as part of the name: write the whole path"
     } else {
         return Ok(path);
     };
-    if path.exists() {
+    // A disk that answers with an error may well have the folder.
+    if path.try_exists().unwrap_or(true) {
         return Ok(path);
     }
     Err(format!("there is no folder '{text}', and {advice}. If that is its name, make it first"))

@@ -67,7 +67,9 @@ fn directive(part: &str) -> Option<String> {
     }
     let module = |name: &str| {
         let name = name.trim().replace('-', "_");
-        name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':')).then_some(name)
+        // A single colon was meant as `=`.
+        let is_path = name.replace("::", "").chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        (is_path && !name.is_empty()).then_some(name)
     };
     match part.split_once('=') {
         Some((name, wanted)) => Some(format!("{}={}", module(name)?, level(wanted.trim())?)),
@@ -121,13 +123,23 @@ mod tests {
             ("off", "audit=info,off"),
             ("warn, eggs-shard = Warning,", "audit=info,eggs_shard=warn,warn"),
             ("sled", "audit=info,info,sled=trace"),
+            ("eggs_shard::handler=debug", "audit=info,eggs_shard::handler=debug,info"),
             ("debug,audit=off", "audit=off,debug"),
         ] {
             assert_eq!(read(typed), meant, "{typed}");
         }
-        for wrong in
-            ["verbose", "inf", "info debug", "info;sled=debug", "sled=loud", "sled=", "\"info\"", "9"]
-        {
+        for wrong in [
+            "verbose",
+            "inf",
+            "info debug",
+            "info;sled=debug",
+            "sled=loud",
+            "sled=",
+            "\"info\"",
+            "9",
+            "warn,eggs_shard:debug",
+            "=debug",
+        ] {
             assert!(parse(wrong, "info").is_err(), "{wrong}");
         }
     }

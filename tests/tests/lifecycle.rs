@@ -294,6 +294,22 @@ fn in_the_background() {
     down(&data).ok();
 }
 
+#[test]
+fn the_log_in_the_background_has_each_audit_line_once() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let _detached = Detached(&data);
+    let ready = up(&data, &["--detach"]).ok().text();
+    Ctl::new(ready.split("http://").nth(1).unwrap().split('/').next().unwrap()).add_user("ann", "reader");
+    run(program("eggsctl").arg("down").arg("--data").arg(&data), b"", TOO_LONG).ok();
+    let log = fs::read_to_string(data.join("log/eggsctl.log")).unwrap();
+    assert_eq!(
+        log.lines().filter(|line| line.contains("audit:") && line.contains("ann")).count(),
+        1,
+        "{log}"
+    );
+}
+
 /// A cluster has its directory open without a pid file while it starts, while it stops, and for a moment after a kill.
 #[test]
 fn down_waits_for_a_process_without_a_pid_file() {

@@ -28,8 +28,12 @@ fn up_reads_its_filter_as_the_services_do() {
     command.args(["up", "--listen", "127.0.0.1:0", "--data"]).arg(&data);
     run(command.env("EGGS_LOG", "verbose"), b"", TOO_LONG).code(2).says(&["EGGS_LOG", "'verbose'"]);
     assert!(!data.exists());
-    let up = Up::ready(Process::spawn("up", command.env("EGGS_LOG", "warning")), &data);
+    let mut up = Up::ready(Process::spawn("up", command.env("EGGS_LOG", "warning")), &data);
     up.ctl().add_user("ann", "reader");
+    assert!(!up.process().said().contains("audit:"), "the screen shows only warnings");
+    // Other commands go on, as they did in 0.2.0.
+    let listed = run(up.ctl().command(["ls", "/"]).env("EGGS_LOG", "verbose"), b"", TOO_LONG).code(0);
+    listed.says(&["warning", "EGGS_LOG", "'verbose'"]);
     up.stop();
     let log = fs::read_to_string(data.join("log/eggsctl.log")).unwrap();
     let infos: Vec<&str> = log.lines().filter(|line| line.contains(" INFO ")).collect();
@@ -43,6 +47,8 @@ fn what_cannot_be_meant_is_refused_before_a_folder_is_made() {
     for (name, setting, words) in [
         ("eggs-blockd", r#"disk = "a:HDD, b:HDD""#, "looks like a list"),
         ("eggs-blockd", r#"disk = ["a:HDD,b:HDD"]"#, "looks like a list"),
+        ("eggs-blockd", r#"disk = "a:HDD b:HDD""#, "looks like a list"),
+        ("eggs-shuckle", r#"log = "warn,eggs_shard:debug""#, "not a log filter"),
         ("eggs-blockd", r#"disk = "a, b""#, "PATH:CLASS"),
         ("eggs-blockd", "disk = []", "the list is empty"),
         ("eggs-shard", "shuckle = []", "the list is empty"),
@@ -68,4 +74,9 @@ fn what_cannot_be_meant_is_refused_before_a_folder_is_made() {
     // A disk that an earlier version has made under such a name is still served.
     fs::create_dir(folder.path().join("a,b")).unwrap();
     blockd().refused(&["secret file"]);
+    // A dead disk with a comma in its name does not stop the service.
+    let dead = format!("{}/wd,1/eggs:HDD", folder.path().display());
+    let mut command = program("eggs-blockd");
+    command.current_dir(folder.path()).args(["--secret-file", "none", "--disk", &dead]);
+    run(&mut command, b"", TOO_LONG).refused(&["secret file"]);
 }

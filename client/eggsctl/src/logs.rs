@@ -65,9 +65,9 @@ fn typed() -> String {
     std::env::var(LOG_VARIABLE).unwrap_or_default()
 }
 
-/// The filter in the environment, which [`check`] has accepted, and the level `usual` for all that it does not name.
+/// The filter in the environment, unless [`check`] refuses it, and the level `usual` for all that it does not name.
 fn filter_or(usual: &str) -> EnvFilter {
-    logging::parse(&typed(), usual).unwrap_or_default()
+    logging::parse(&typed(), usual).or_else(|_| logging::parse("", usual)).unwrap_or_default()
 }
 
 fn to_stderr() -> io::Stderr {

@@ -59,10 +59,15 @@ fn main() -> ExitCode {
     };
     let Cli { global, command } = Cli::parse_from(arguments);
     let name = command.name();
-    if let Err(why) = logs::check() {
-        let failure = Failure::Usage(why);
-        failure.print(name);
-        return ExitCode::from(failure.exit_code());
+    match logs::check() {
+        Err(why) if matches!(command, Command::Up(_)) => {
+            let failure = Failure::Usage(why);
+            failure.print(name);
+            return ExitCode::from(failure.exit_code());
+        }
+        // Scripts that set such a filter worked with 0.2.0.
+        Err(why) => output::complain(&format!("eggsctl: {name}: warning: ignoring {why}")),
+        Ok(()) => {}
     }
     if matches!(command, Command::Mount(_)) {
         eggs_mount::stay_alive();
