@@ -252,15 +252,25 @@ fn the_services_of_one_host_may_be_of_both_versions() {
     let Some(old) = old_programs("0.2.0") else { return };
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
-    let login = folder.path().join("login");
-    write_private(&login, &daemons.ctl().add_user("ann", "writer"));
-    let _running = ["shard", "blockd-a"].map(|name| {
-        daemons.stop(name);
+    // A cluster that this version has founded refuses stores of 0.2.0, so that version founds another one.
+    for name in Daemons::names() {
+        daemons.kill(name);
+        std::fs::remove_dir_all(daemons.data(name)).unwrap();
+    }
+    let [mut shuckle, _shard, _blockd] = ["shuckle", "shard", "blockd-a"].map(|name| {
         let new = daemons.command(name);
         let mut command =
             Command::new(old.join(std::path::Path::new(new.get_program()).file_name().unwrap()));
-        Process::spawn(name, command.args(new.get_args()))
+        let process = Process::spawn(name, command.args(new.get_args()));
+        process.wait_for("its registration", TOO_LONG, |line| line.contains("registered").then_some(()));
+        process
     });
+    shuckle.kill();
+    for name in ["shuckle", "crossdir", "blockd-b"] {
+        daemons.launch(name);
+    }
+    let login = folder.path().join("login");
+    write_private(&login, &daemons.ctl().add_user("ann", "writer"));
     let ctl = daemons.ctl().with_login(&login);
     for (ctl, directory) in [(ctl.with_programs(&old), "old"), (ctl, "new")] {
         ctl.ok(&format!("mkdir /{directory}"));
