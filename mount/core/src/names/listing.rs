@@ -3,6 +3,9 @@
 //! Entries are numbered in the order of their names: 0 and 1 are `.` and `..`. The kernel goes on from a number, and the cluster after
 //! a name. So a listing remembers names by their numbers: those of its page, and a few of the pages before. Names that are made or
 //! removed meanwhile move no others: each is listed at most once, and `rm -r` may remove what it reads.
+//!
+//! The root may move on to another directory while it is listed. Then the listing ends with ESTALE, unless it is complete: the kernel
+//! would take the rest of the former directory for names of the new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +38,8 @@ const AS_OPENED_FOR: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Listing {
     pub node: NodeId,
+    /// What the node stood for when the listing began.
+    directory: InodeId,
     opened_at: Duration,
     page: Page,
     /// The number of the page's first entry.
@@ -52,9 +57,10 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    fn new(node: NodeId, opened_at: Duration) -> Listing {
+    fn new(node: NodeId, directory: InodeId, opened_at: Duration) -> Listing {
         Listing {
             node,
+            directory,
             opened_at,
             page: Page::default(),
             first: FIRST,
@@ -82,6 +88,11 @@ impl Listing {
         let at = usize::try_from(number.checked_sub(self.first)?).unwrap_or(usize::MAX);
         let is_there = at < self.page.entries.len() || self.page.ended;
         (is_there && (self.plus || !plus)).then_some(at)
+    }
+
+    /// Whether the directory has no entry from this number on.
+    fn ends_before(&self, number: u64) -> bool {
+        self.page.ended && number >= self.first + self.page.entries.len() as u64
     }
 
     /// The nearest known name before an entry, and the number that follows it.
@@ -112,9 +123,9 @@ impl Listing {
 
 impl Names {
     pub(super) fn open_directory(&mut self, id: NodeId, now: Duration) -> Step {
-        self.directory(id)?;
+        let (_, directory) = self.directory(id)?;
         let handle = self.next_handle();
-        self.listings.insert(handle, Listing::new(id, now));
+        self.listings.insert(handle, Listing::new(id, directory, now));
         self.nodes.open(id);
         Ok(Next::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
     }
@@ -124,7 +135,11 @@ impl Names {
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if wanted.offset == 0 {
             // rewinddir(3) shows what is there now.
-            *listing = Listing::new(listing.node, listing.opened_at);
+            *listing = Listing::new(listing.node, directory, listing.opened_at);
+        }
+        if listing.directory != directory {
+            let is_whole = listing.ends_before(wanted.offset);
+            return if is_whole { Ok(Next::Reply(Reply::Names(Vec::new()))) } else { Err(Errno::STALE) };
         }
         if is_special(directory) && listing.known_until.is_zero() {
             if directory == SNAPSHOTS {
@@ -178,6 +193,10 @@ impl Names {
         answer: Result<Answer, Errno>,
         now: Duration,
     ) -> Step {
+        let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
+        if self.directory(listing.node)?.1 != listing.directory {
+            return self.list(handle, wanted, now);
+        }
         // The C library takes ENOENT for the end of the directory.
         let answer = answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })?;
         let (view, first, plus, page) = match (&question.call, answer) {
