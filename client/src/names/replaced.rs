@@ -17,6 +17,7 @@ use crate::Client;
 use crate::cluster::connection::lock;
 use crate::error::Result;
 use crate::names::dead::said_to_begin;
+use crate::types::{Entry, ListOptions};
 use crate::upkeep::Upkeep;
 
 /// How long [`Client::publish`] leaves the old tree whole after it has replaced it. By then, mounts with the default options
@@ -26,6 +27,10 @@ pub const PUBLISH_PAUSE: Duration = Duration::from_millis(1500);
 const DIRECTORIES_MAX: usize = 1 << 16;
 /// A mark that is more directories above is not found. Looking for it would take longer than the answer can be trusted.
 const LEVELS_MAX: usize = 64;
+/// The end of the old tree's name while it is removed.
+const REPLACED: &[u8] = b".replaced-by-publish";
+/// The mark of any other removal counts for this long. It stays for ever if the removal is interrupted.
+const OTHERS_COUNT_FOR: Duration = Duration::from_secs(60);
 
 /// Looks for removals of trees that have begun since an instant.
 #[derive(Debug)]
@@ -76,24 +81,16 @@ impl Removals {
 
     /// When the removal began of a tree that the directory is in. `None`: what was read of the directory so far is whole.
     pub async fn above(&self, client: &Client, directory: InodeId) -> Result<Option<Time>> {
-        self.climb(client, directory, |directory| self.trusted(directory)).await
-    }
-
-    async fn climb(
-        &self,
-        client: &Client,
-        directory: InodeId,
-        trusted: impl Fn(InodeId) -> Option<Instant>,
-    ) -> Result<Option<Time>> {
         // The directories that were above it are asked for together.
         let parent = |below: &InodeId| lock(&self.unmarked).get(below).map(|known| known.parent);
-        let known = iter::successors(Some(directory), parent).take_while(|above| trusted(*above).is_none());
+        let known =
+            iter::successors(Some(directory), parent).take_while(|above| self.trusted(*above).is_none());
         let known: Vec<InodeId> = known.take(LEVELS_MAX).filter(|above| !above.is_null()).collect();
         let (mut seen, mut way, mut here) = (Instant::now(), Vec::new(), directory);
         let answers = join_all(known.iter().map(|above| client.stat_inode(*above))).await;
         let mut answers: HashMap<_, _> = known.into_iter().zip(answers).collect();
         while !here.is_null() && way.len() < LEVELS_MAX {
-            let answer = match (answers.remove(&here), trusted(here)) {
+            let answer = match (answers.remove(&here), self.trusted(here)) {
                 (Some(answer), _) => answer,
                 (None, None) => client.stat_inode(here).await,
                 (None, Some(above)) => {
@@ -120,15 +117,45 @@ impl Removals {
 }
 
 impl Client {
-    /// Whether a directory was removed, or is in a tree whose removal has begun ([`Client::begin_removal`]). If not,
-    /// [`Client::publish`] removes nothing in it until [`PUBLISH_PAUSE`] after this call began.
-    pub async fn is_being_removed(&self, directory: InodeId) -> Result<bool> {
-        let is_removed = match self.stat_inode(directory).await {
-            Err(error) if error.is_not_found() => true,
-            metadata => metadata?.parent.is_none_or(InodeId::is_null),
-        };
-        let is_root = |directory| (directory == InodeId::ROOT).then(Instant::now);
-        Ok(is_removed || Removals::since(Time::ZERO).climb(self, directory, is_root).await?.is_some())
+    /// Whether a directory was removed, or is in a tree that [`Client::publish`] is removing, or in one whose removal has just begun
+    /// ([`Client::begin_removal`]). If not, `publish` removes nothing in it until [`PUBLISH_PAUSE`] after this call began.
+    pub async fn is_being_removed(&self, mut directory: InodeId) -> Result<bool> {
+        for _ in 0..LEVELS_MAX {
+            if directory == InodeId::ROOT {
+                break;
+            }
+            let metadata = match self.stat_inode(directory).await {
+                Err(error) if error.is_not_found() => return Ok(true),
+                metadata => metadata?,
+            };
+            let Some(parent) = metadata.parent.filter(|parent| !parent.is_null()) else { return Ok(true) };
+            if let Some(began) = said_to_begin(&metadata, Time::ZERO..=Time::MAX) {
+                let is_recent = self.now().since(began) < OTHERS_COUNT_FOR;
+                // A directory that got its name after the mark was undeleted, or rescued.
+                let goes_on =
+                    |entry: Entry| entry.created_at <= began && (is_recent || entry.name.ends_with(REPLACED));
+                if self.entry_of(parent, directory).await?.is_none_or(goes_on) {
+                    return Ok(true);
+                }
+            }
+            directory = parent;
+        }
+        Ok(false)
+    }
+
+    /// The entry of `parent` that leads to `inode`. This reads all entries before it. `None`: there is none, or `parent` was removed.
+    pub async fn entry_of(&self, parent: InodeId, inode: InodeId) -> Result<Option<Entry>> {
+        let mut listing = self.list_inode(parent, ListOptions::default());
+        loop {
+            let page = match listing.next_page().await {
+                Err(error) if error.is_not_found() => None,
+                page => page?,
+            };
+            let Some(page) = page else { return Ok(None) };
+            if let Some(entry) = page.into_iter().find(|entry| entry.target == inode) {
+                return Ok(Some(entry));
+            }
+        }
     }
 
     /// The directory that a removed one was in. Null if that is not known.

@@ -10,6 +10,8 @@
 //!   that has no path, because this is its working directory, gets the error. One that has just opened the directory gets the names
 //!   that it had then.
 //!
+//! The name that `publish` gives the old tree while it removes it is no path in this sense.
+//!
 //! The kernel never looks the root of the mount up, so that node moves on to the directory that has the mounted path now.
 
 use std::collections::BTreeMap;
@@ -29,6 +31,8 @@ use crate::request::{Answer, Call, Held, Question, Reply, Request};
 pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
 /// The most directories that are remembered. When there are more, most of them are old, and all are forgotten.
 const DIRECTORIES_MAX: usize = 16_384;
+/// The end of the name under which `publish` removes the old tree.
+const REPLACED: &[u8] = b".replaced-by-publish";
 
 /// When directories were last seen at their paths.
 #[derive(Debug, Default)]
@@ -51,18 +55,20 @@ impl Ways {
         *seen_at = at.max(*seen_at);
     }
 
-    /// Directories that an answer shows in `parent` are trusted as long as that is.
-    fn have_found(&mut self, parent: InodeId, answer: &Answer, asked_at: Duration) {
-        let Some(at) = self.seen_at(parent, asked_at) else { return };
-        let mut note = |inode: InodeId| {
-            if inode.is_directory() {
+    /// Directories that an answer shows in another one are trusted as long as that is.
+    fn have_found(&mut self, call: &Call, answer: &Answer, asked_at: Duration) {
+        let Some(at) = directory_of(call).and_then(|parent| self.seen_at(parent, asked_at)) else { return };
+        let mut note = |name: &[u8], inode: InodeId| {
+            if inode.is_directory() && !name.ends_with(REPLACED) {
                 self.note(inode, at.min(asked_at));
             }
         };
-        match answer {
-            Answer::Found(found) => note(found.attributes.inode),
-            Answer::Made { inode, .. } => note(*inode),
-            Answer::Page(page) => page.entries.iter().for_each(|listed| note(listed.inode)),
+        match (call, answer) {
+            (Call::Lookup { place, .. }, Answer::Found(found)) => note(&place.name, found.attributes.inode),
+            (Call::Make { place, .. }, Answer::Made { inode, .. }) => note(&place.name, *inode),
+            (_, Answer::Page(page)) => {
+                page.entries.iter().for_each(|listed| note(&listed.name, listed.inode))
+            }
             _ => {}
         }
     }
@@ -124,8 +130,8 @@ impl Names {
     }
 
     fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Step {
-        if let (Some(directory), Ok(answer)) = (directory_of(&question.call), &answer) {
-            self.ways.have_found(directory, answer, question.asked_at);
+        if let Ok(answer) = &answer {
+            self.ways.have_found(&question.call, answer, question.asked_at);
         }
         self.answered(question, answer, now)
     }
@@ -139,10 +145,11 @@ impl Names {
     }
 
     fn way(&self, node: NodeId, directory: InodeId) -> Call {
-        match node {
-            NodeId::ROOT => Call::Mounted,
-            node => Call::Way { names: self.nodes.way(node), directory },
+        if node == NodeId::ROOT {
+            return Call::Mounted;
         }
+        let names = self.nodes.way(node).filter(|names| !names.iter().any(|name| name.ends_with(REPLACED)));
+        Call::Way { names, directory }
     }
 
     /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held back.
