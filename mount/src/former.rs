@@ -1,9 +1,13 @@
 //! Directories that the kernel got from a former process of the mount: working directories, and the roots of bind mounts.
 //!
-//! The kernel never looks these up again, so the first request about one waits until the cluster has described it.
+//! The kernel never looks these up again, so the first request about one waits until the cluster has described it. Its name,
+//! and those of the directories above, are searched in their parents: paths for people need them, and so does MT-20.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use eggs_client::{ClientError, Metadata};
+use eggs_mount_core::request::Place;
 use eggs_mount_core::{Errno, Event, NodeId, Request, View};
 use eggs_proto::InodeId;
 
@@ -11,6 +15,9 @@ use crate::cluster::{found, instant};
 use crate::errors::Failure;
 use crate::kernel::Respond;
 use crate::turn::Mount;
+
+/// How long a program waits for the names above its directory. Parents may have millions of entries, and it works without them.
+const SEARCHED_FOR: Duration = Duration::from_secs(3);
 
 impl Mount {
     /// As [`Mount::ask`], for a process that has taken over a connection.
@@ -30,13 +37,39 @@ impl Mount {
     }
 
     async fn adopt(&self, directories: Vec<(NodeId, View, InodeId)>) -> Result<(), Errno> {
-        for (node, view, inode) in directories {
+        for (_, view, inode) in directories {
             let described = self.cluster.client.at(instant(view)).stat_inode(inode).await;
             let described = described.map_err(|error| match Failure::Cluster(error).errno() {
                 Errno::NOENT => Errno::STALE,
                 errno => errno,
             })?;
-            self.names().adopt(node, found(described));
+            if view == View::Now {
+                let searched =
+                    tokio::time::timeout(SEARCHED_FOR, self.adopt_in_place(described.clone())).await;
+                if !matches!(searched, Ok(Ok(()))) {
+                    tracing::warn!(%inode, ?searched, "the path of a directory that programs use is not known");
+                }
+            }
+            self.names().adopt(found(described), None);
+        }
+        Ok(())
+    }
+
+    /// Adopts a directory and those above it, from the top. Adopts nothing that was removed or has left the mounted directory.
+    async fn adopt_in_place(&self, mut here: Metadata) -> Result<(), ClientError> {
+        let (client, mut way) = (&self.cluster.client, Vec::new());
+        loop {
+            let parent = here.parent.filter(|parent| !parent.is_null() && *parent != here.inode);
+            let Some(parent) = parent else { return Ok(()) };
+            way.push((here, parent));
+            if self.names().knows(parent) {
+                break;
+            }
+            here = client.stat_inode(parent).await?;
+        }
+        for (below, directory) in way.into_iter().rev() {
+            let entry = client.entry_of(directory, below.inode).await?;
+            self.names().adopt(found(below), entry.map(|entry| Place { directory, name: entry.name }));
         }
         Ok(())
     }

@@ -25,9 +25,9 @@ pub fn prepare(mountpoint: &Path) -> Result<PathBuf, Unfit> {
     Ok(mountpoint)
 }
 
-/// Removes mounts whose processes have died from a place that was prepared. The next one must follow at once.
-pub(crate) fn clear(mountpoint: &Path) -> Result<(), Unfit> {
-    let mut was_mounted = false;
+/// Removes mounts whose processes have died from a place that was prepared. The next one must follow at once. `was_mounted`:
+/// a former process of the same mount had the place.
+pub(crate) fn clear(mountpoint: &Path, mut was_mounted: bool) -> Result<(), Unfit> {
     // Several may lie on each other.
     while is_left_behind(mountpoint)? {
         tracing::warn!(mountpoint = %mountpoint.display(), "removing the mount of a process that has died");

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use eggs_client::{Client, ClientError};
 use eggs_mount_core::file::Rules;
-use eggs_mount_core::{Names, NodeId, Settings, View};
+use eggs_mount_core::{Names, Settings, View};
 use eggs_mount_point::unmount;
+use eggs_proto::InodeId;
 use futures_util::future::LocalBoxFuture;
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::{Cluster, found};
+use crate::cluster::{Cluster, found, leads_nowhere};
 use crate::heartbeat::{first_report, heartbeat};
 use crate::kernel::{Connection, Session};
 use crate::life::{is_left_behind, prepare_stage};
@@ -86,7 +87,7 @@ pub fn serve_at<'a>(
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
         let (mountpoint, keeper) = (&site.mountpoint().to_owned(), Arc::clone(&site.keeper));
-        let mount = Arc::new(find(client, mountpoint, options, more).await?);
+        let mount = Arc::new(find(client, &site, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
         let session = blocking(move || site.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
         let Some(session) = session else { return Ok(()) };
@@ -151,7 +152,7 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
     }
 }
 
-/// Waits for the files that no program has open any more, as long as they make progress. Returns those that are not stored.
+/// Waits for the files that no program has open for writing any more, as long as they make progress. Returns those that are not stored.
 async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
     mount.writable.note_losses();
     let lost_before = mount.writable.lost().len();
@@ -159,11 +160,11 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
     let _ = tokio::time::timeout(LOOKED_EVERY * 5, until(|| !connection.has_unread())).await;
     tokio::time::sleep(LOOKED_EVERY).await;
     let closed = || {
-        let open: BTreeSet<NodeId> = mount.names().open_files().collect();
-        mount.writable.nodes().into_iter().filter(move |node| !open.contains(node))
+        let written = mount.writable.nodes();
+        mount.names().being_stored(written)
     };
-    let waited_for: BTreeSet<NodeId> = closed().collect();
-    let left = || closed().filter(|node| waited_for.contains(node));
+    let waited_for = closed();
+    let left = || closed().into_iter().filter(|node| waited_for.contains(node));
     while_moving(mount, grace, until(|| left().next().is_none())).await;
     let lost = mount.writable.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
     left().map(|node| mount.path(node)).chain(lost).collect::<BTreeSet<_>>().into_iter().collect()
@@ -195,17 +196,21 @@ fn named(files: &[String]) -> String {
     }
 }
 
-/// Finds what is to be mounted.
+/// Finds what is to be mounted. A mount that is in use goes on while its path leads nowhere, as it did before the restart.
 async fn find(
     client: Client,
-    mountpoint: &Path,
+    site: &Site,
     options: &Options,
     more: MoreOptions,
 ) -> Result<Mount, ServeError> {
     let view = if options.at.is_unset() { View::Now } else { View::At(options.at) };
     let tree = client.at(options.at);
-    let root = tree.directory(&options.path).await?.inode();
-    let root = found(tree.stat_inode(root).await?);
+    let can_lack_root = view == View::Now && site.is_awaited(client.cluster_id(), options);
+    let inode = match tree.directory(&options.path).await {
+        Err(error) if can_lack_root && leads_nowhere(&error) => None,
+        directory => Some(directory?.inode()),
+    };
+    let root = found(tree.stat_inode(inode.unwrap_or(InodeId::ROOT)).await?);
     let settings = Settings {
         view,
         read_only: options.read_only,
@@ -215,10 +220,15 @@ async fn find(
     };
     let writing = match options.read_only || view != View::Now {
         true => None,
-        false => Some(begin_writing(&client, mountpoint, options, more).await.map_err(ServeError::Stage)?),
+        false => {
+            Some(begin_writing(&client, site.mountpoint(), options, more).await.map_err(ServeError::Stage)?)
+        }
     };
     let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
-    let names = Names::new(settings, root, Duration::ZERO);
+    let mut names = Names::new(settings, root, Duration::ZERO);
+    if inode.is_none() {
+        names.begin_without_root();
+    }
     Ok(Mount::new(cluster, names, WritableFiles::new(writing), options.grace))
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use eggs_mount_core::numbers::Life;
 use eggs_mount_point::{Unfit, explained, full};
+use eggs_proto::ClusterId;
 use tokio_util::sync::CancellationToken;
 
 use crate::keeper::{KEEP, Keeper, LET_GO, STOPPING};
@@ -53,7 +54,11 @@ impl Site {
         match site.former.as_ref().filter(|former| former.is_alive()) {
             Some(former) => site.record = record(&site.mountpoint, former),
             None if site.was_unmounted() => {}
-            None => drop(prepare(mountpoint)?),
+            None => match prepare(mountpoint) {
+                // A program has written there during a restart. `clear` warns of it.
+                Err(Unfit::NotEmpty) if site.former.is_some() => {}
+                prepared => drop(prepared?),
+            },
         }
         let (keeper, stop) = (Arc::clone(&site.keeper), stop.clone());
         // This task is not joined: it waits as long as the process lives.
@@ -98,14 +103,14 @@ impl Site {
             return Ok(None);
         }
         let terms = terms(mount.cluster.client.cluster_id(), options);
-        let life = self.next_life(&terms, options);
+        let (life, was_mounted) = (self.next_life(&terms, options), self.former.is_some());
         let session = match self.former.take().zip(life) {
             Some((mut connection, life)) => {
                 connection.begin_life(life)?;
                 mount.names().begin_life(life);
                 Session::resume(Arc::clone(mount), connection, options)?
             }
-            None => self.mount(mount, &terms, options)?,
+            None => self.mount(mount, &terms, options, was_mounted)?,
         };
         if let Some(record) = self.record.take() {
             drop(mount.record.set(record));
@@ -113,13 +118,23 @@ impl Site {
         Ok(Some(session))
     }
 
+    /// The former connection, if programs still use it and it is of this mount.
+    fn in_use(&self, terms: &str) -> Option<&Connection> {
+        self.former.as_ref().filter(|former| former.is_alive() && former.terms == terms)
+    }
+
+    /// Whether programs wait for this process to take their mount over.
+    pub(crate) fn is_awaited(&self, cluster: ClusterId, options: &Options) -> bool {
+        self.in_use(&terms(cluster, options)).is_some()
+    }
+
     /// The life of this process on the former connection, if it can use that.
     fn next_life(&self, terms: &str, options: &Options) -> Option<Life> {
-        let former = self.former.as_ref().filter(|former| former.is_alive() && former.terms == terms)?;
+        let former = self.in_use(terms)?;
         let life = former.life.next()?;
         if !former.is_at(&self.mountpoint) && !self.keeper.is_supervisor() {
             // The unit was restarted, while containers had copies of the mount.
-            clear(&self.mountpoint).ok()?;
+            clear(&self.mountpoint, true).ok()?;
             let mounted = former.mount_again(&self.mountpoint, options);
             mounted
                 .inspect_err(|error| tracing::warn!(%error, "copies of the former mount are lost"))
@@ -129,11 +144,17 @@ impl Site {
     }
 
     /// Makes a new connection.
-    fn mount(&mut self, mount: &Arc<Mount>, terms: &str, options: &Options) -> io::Result<Session> {
+    fn mount(
+        &mut self,
+        mount: &Arc<Mount>,
+        terms: &str,
+        options: &Options,
+        was_mounted: bool,
+    ) -> io::Result<Session> {
         self.keeper.tell(LET_GO, &[]);
         self.record = None;
         // Not before all is found: a mount whose process has died keeps programs from the directory below it.
-        clear(&self.mountpoint).map_err(io::Error::other)?;
+        clear(&self.mountpoint, was_mounted).map_err(io::Error::other)?;
         let (session, can_be_kept) =
             Session::begin(Arc::clone(mount), &self.mountpoint, terms, options).map_err(explained)?;
         self.record = record(&self.mountpoint, &session.connection);

@@ -8,14 +8,19 @@ use eggs_proto::InodeId;
 
 use super::Names;
 use crate::attributes::{Found, View};
-use crate::numbers::{Life, NodeId};
-use crate::request::Request;
+use crate::numbers::{Life, NodeId, number};
+use crate::request::{Place, Request};
 
 impl Names {
     /// Must come before the first step.
     pub fn begin_life(&mut self, life: Life) {
         (self.life, self.last_handle) = (life, life.first());
         self.nodes.begin_life(life);
+    }
+
+    /// The mounted path leads nowhere, so the root stands for no directory until it does. Must come before the first step.
+    pub fn begin_without_root(&mut self) {
+        self.nodes.set_inode(NodeId::ROOT, InodeId::NULL);
     }
 
     /// The directories of a request that only a former process has known. The shell should [`adopt`](Names::adopt) them first.
@@ -26,8 +31,13 @@ impl Names {
         unknown.filter_map(|node| Some((node, self.settings.view, node.directory()?))).collect()
     }
 
-    /// Takes in what the cluster says of such a directory.
-    pub fn adopt(&mut self, node: NodeId, found: Found) {
-        self.nodes.adopt(node, found);
+    /// Whether a directory of the present has a node.
+    pub fn knows(&self, directory: InodeId) -> bool {
+        self.nodes.of_inode(View::Now, directory).is_some()
+    }
+
+    /// Takes in what the cluster says of such a directory, or of one above it. `place`: where it is, if that is known.
+    pub fn adopt(&mut self, found: Found, place: Option<Place>) {
+        self.nodes.adopt(number(found.attributes.inode, 0), found, place);
     }
 }

@@ -142,8 +142,8 @@ impl Nodes {
         self.stand_for(NodeId::ROOT, self.view, before, after);
     }
 
-    /// A directory that was of no cluster stands for one that was made just now.
-    pub fn make_real(&mut self, id: NodeId, inode: InodeId) {
+    /// A directory stands for another inode from now on, whose attributes are not known yet.
+    pub fn set_inode(&mut self, id: NodeId, inode: InodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let (view, before) = (node.view, node.inode());
         (node.attributes.inode, node.known_until) = (inode, Duration::ZERO);
@@ -295,8 +295,8 @@ impl Nodes {
         self.own = OwnNumbers::of(life);
     }
 
-    /// Takes in a directory that the kernel got from a former process, unless it has a node by now. Its place is not known.
-    pub fn adopt(&mut self, id: NodeId, found: Found) {
+    /// Takes in a directory that the kernel got from a former process, unless it has a node by now.
+    pub fn adopt(&mut self, id: NodeId, found: Found, place: Option<Place>) {
         let (view, inode) = (self.view, found.attributes.inode);
         if self.nodes.contains_key(&id) || self.of_inode(view, inode).is_some() {
             return;
@@ -304,6 +304,8 @@ impl Nodes {
         self.by_inode.insert((view, inode), id);
         self.insert(id, view, found, Duration::ZERO);
         self.nodes.entry(id).and_modify(|node| node.lookups = 1);
+        // A look-up since then knows better what has the place.
+        self.put(id, place.filter(|place| self.at(view, place).is_none()));
     }
 
     /// Notes where a node is. What was there before is there no more.
@@ -413,7 +415,7 @@ impl Nodes {
         Some(names)
     }
 
-    /// The path of a node below the mountpoint, for people.
+    /// The path of a node below the mountpoint, for people. `…` stands for directories whose names are not known.
     pub fn path(&self, id: NodeId) -> String {
         let (mut names, mut here) = (Vec::new(), self.nodes.get(&id));
         while let Some((node, place)) = here.and_then(|node| Some((node, node.place.as_ref()?))) {
@@ -422,6 +424,9 @@ impl Nodes {
             if names.len() >= PATH_NAMES_MAX {
                 break;
             }
+        }
+        if here.is_some_and(|top| top.attributes.is_directory() && top.inode() != self.root_inode()) {
+            names.push("…".to_owned());
         }
         names.push(String::new());
         names.reverse();

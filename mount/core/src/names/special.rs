@@ -119,7 +119,7 @@ impl Names {
         self.changed_names.note(self.changes, place.clone());
         self.nodes.outdate(NodeId::ROOT);
         let id = self.changed_eggs(&question.request).ok_or(Errno::STALE)?;
-        self.nodes.make_real(id, inode);
+        self.nodes.set_inode(id, inode);
         self.begin(&question.request, now)
     }
 

@@ -1,5 +1,6 @@
 //! Files that are open for writing: how they begin, and what the shell tells of them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Names, Next, Step};
@@ -117,6 +118,19 @@ impl Names {
         if let Some(parent) = parent {
             self.more.push(Output::Notice(Notice::Forget { parent, name: place.name }));
         }
+    }
+
+    /// Those of `files` whose writers have all closed them, while the last changes are not yet published. Readers make no difference.
+    pub fn being_stored(&self, files: Vec<NodeId>) -> BTreeSet<NodeId> {
+        let mut files: BTreeMap<NodeId, u64> =
+            files.into_iter().filter_map(|id| Some((id, self.nodes.get(id)?.handles))).collect();
+        // Handles that a node counts and that are not open any more wait for their publication.
+        for open in self.opened.values() {
+            if let Some(closed) = files.get_mut(&open.node) {
+                *closed = if open.writes { 0 } else { closed.saturating_sub(1) };
+            }
+        }
+        files.into_iter().filter(|(_, closed)| *closed > 0).map(|(id, _)| id).collect()
     }
 
     /// The file that is open for writing and has this name.
