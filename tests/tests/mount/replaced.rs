@@ -6,7 +6,8 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, can_mount, scratch, until};
+use eggs_proto::Time;
+use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, can_mount, runtime, scratch, until};
 use rustix::io::Errno;
 
 /// A tree whose two files say which it is.
@@ -22,7 +23,7 @@ fn names(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(name).collect()
 }
 
-fn is_stale<T>(result: io::Result<T>) -> bool {
+pub fn is_stale<T>(result: io::Result<T>) -> bool {
     result.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
 }
 
@@ -114,6 +115,81 @@ fn a_directory_of_a_replaced_tree_is_never_empty() {
     for (fixed, which) in [(published["fixed_path"].as_str().unwrap(), "new"), (printed, "newest")] {
         assert_eq!(fs::read_to_string(mount.path().join(fixed).join("f")).unwrap(), which);
     }
+    mount.stop();
+    up.stop();
+}
+
+#[test]
+fn a_listing_of_the_root_is_of_one_tree() {
+    const FILES: usize = 1000;
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    fs::create_dir(folder.path().join("many")).unwrap();
+    (0..FILES).for_each(|n| fs::write(folder.path().join(format!("many/b-{n}")), "").unwrap());
+    ctl.ok("put -r many /site");
+    ctl.ok("mkdir -p /next/a");
+    let mount = mount_of(&up, "/site", &folder.path().join("m"));
+    let mut long = fs::read_dir(mount.path()).unwrap();
+    long.next().unwrap().unwrap();
+    ctl.ok("publish /next /site");
+    let rest: io::Result<Vec<_>> = long.collect();
+    assert!(rest.as_ref().is_ok_and(|rest| rest.len() == FILES - 1) || is_stale(rest));
+
+    // A listing that has all its names ends as usual.
+    let mut short = fs::read_dir(mount.path()).unwrap();
+    assert_eq!(short.next().unwrap().unwrap().file_name(), "a");
+    ctl.ok("mkdir -p /next/z");
+    ctl.ok("publish /next /site");
+    assert_eq!(names(mount.path()).unwrap(), ["z"]);
+    assert!(short.next().is_none());
+    drop(short);
+    mount.stop();
+    up.stop();
+}
+
+/// Marks a directory as `rm -r` and `publish` do before they remove anything.
+pub fn begin_removal(up: &Up, path: &str) {
+    runtime().block_on(async {
+        let client = up.client().await;
+        let found = client.resolve_at(path, Time::ZERO).await.unwrap();
+        client.begin_removal(&found).await.unwrap();
+    });
+}
+
+#[test]
+fn the_name_of_a_replaced_tree_is_no_path_to_it() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    tree(&ctl, "/site", "old");
+    let mount = mount_of(&up, "/", &folder.path().join("m"));
+    let held = ["site", "site/below"].map(|path| File::open(mount.path().join(path)).unwrap());
+    let inside = [0, 1].map(|n| Path::new("/proc/self/fd").join(held[n].as_raw_fd().to_string()));
+    // `publish`, halfway through the removal.
+    let name = "next.replaced-by-publish";
+    ctl.ok(&format!("mv /site /{name}"));
+    begin_removal(&up, &format!("/{name}"));
+    ctl.ok(&format!("rm /{name}/f /{name}/below/f"));
+    for old in &inside {
+        until("an error", TOO_LONG, || {
+            // As `ls -l` does.
+            assert_eq!(names(mount.path()).unwrap(), [name]);
+            let _ = fs::metadata(mount.path().join(name).join("below")).unwrap();
+            (is_stale(names(old)) && is_stale(fs::metadata(old.join("missing")))).then_some(())
+        });
+    }
+    // What is undeleted can be read under that name.
+    ctl.ok(&format!("rm -r /{name}"));
+    ctl.ok(&format!("undelete -r /{name}"));
+    assert_eq!(names(&inside[1]).unwrap(), ["f"]);
+    drop(held);
     mount.stop();
     up.stop();
 }

@@ -20,6 +20,7 @@ use rustix::mount::UnmountFlags;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::replaced::{begin_removal, is_stale};
 use super::{InBackground, has, names};
 
 /// A bind mount, as the volume of a container is.
@@ -138,6 +139,92 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
         again.read_exact_at(&mut [0; 10], 50_000).unwrap();
     }
     up.stop();
+}
+
+#[test]
+fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /a/b/volume /undeleted");
+    ctl.run_with(["put", "-", "/a/b/volume/f"], b"old").ok();
+    ctl.ok("rm -r /undeleted");
+    ctl.ok("undelete -r /undeleted");
+    // An `rm -r` that was interrupted.
+    begin_removal(&up, "/a");
+    let mount = InBackground::new(&ctl, folder.path());
+    let _watchdog = mount.mount();
+    let volume = Bound::new(&mount.mountpoint.join("a/b/volume"), folder.path().join("volume"));
+    mount.kill();
+    assert_eq!(names(&volume.0), ["f"]);
+    let killed = r#"exec >"$0"; echo half; kill -9 $$"#;
+    Command::new("sh").args(["-c", killed]).arg(volume.0.join("f")).status().unwrap();
+    let said = until("an unfinished file", TOO_LONG, || {
+        Some(ctl.ok("mounts --here").text()).filter(|said| said.contains("f.unfinished"))
+    });
+    assert!(said.contains("undelete /a/b/volume/f.unfinished"), "{said}");
+
+    // The mount knows no path to it now.
+    ctl.ok("mv /a/b /undeleted/b");
+    std::thread::sleep(super::BELIEVED);
+    fs::write(volume.0.join("g"), "").unwrap();
+    assert_eq!(names(&volume.0), ["f", "g"]);
+    up.stop();
+}
+
+#[test]
+fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /site/volume");
+    let mount = InBackground::new(&ctl, folder.path());
+    let (log, root) = (&mount.log, &mount.mountpoint);
+    let command = format!("mount --log {log} --cache-dir {log}.cache {}", root.display());
+    ctl.refused(&format!("{command} /missing"), &["/missing"]);
+    ctl.ok(&format!("{command} /site"));
+    let _watchdog = Watchdog::over(root);
+    let volume = Bound::new(&root.join("volume"), folder.path().join("volume"));
+    ctl.ok("mv /site /renamed");
+    mount.kill();
+    assert!(is_stale(fs::read_dir(root)) && is_stale(File::create(root.join("f"))) && root.is_dir());
+    fs::write(volume.0.join("f"), "f").unwrap();
+    assert_eq!(ctl.names("/renamed/volume"), ["f"]);
+    ctl.ok("mv /renamed /site");
+    assert_eq!(names(root), ["volume"]);
+    assert_eq!(fs::read(root.join("volume/f")).unwrap(), b"f");
+    up.stop();
+}
+
+#[test]
+fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let [stored, lost] = ["stored", "lost"].map(|name| {
+        let mount = MountedDirectory::start(up.address(), &folder.path().join(name), &["--grace", "3s"]);
+        let copy = Bound::new(mount.path(), folder.path().join(format!("{name}-copy")));
+        let server = super::ends::Server::start(&mount.path().join(name));
+        (server, File::open(copy.0.join(name)).unwrap(), copy, mount)
+    });
+    let (server, _reader, _copy, mount) = stored;
+    server.stop();
+    ctl.ok(&format!("umount {}", mount.path().display()));
+    assert_eq!(ctl.ok("cat /stored").text(), "started\n");
+
+    let (server, _reader, _copy, mount) = lost;
+    up.kill();
+    server.stop();
+    ctl.refused(&format!("umount {}", mount.path().display()), &["not stored: /lost"]);
 }
 
 #[test]
@@ -420,6 +507,8 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
         process.signal(Signal::TERM);
         systemd.wait_for("STOPPING=1");
         assert!(process.wait(TOO_LONG).success() && !is_mounted(&mount.mountpoint));
+        // A program of the host writes to the mountpoint while it is uncovered.
+        fs::write(mount.mountpoint.join("hidden"), "").unwrap();
         *process = systemd.start(&up, directory);
     };
     restart(&mut process, &mut systemd, "/");
@@ -431,6 +520,9 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
     restart(&mut process, &mut systemd, "/volume");
     assert_eq!(names(&mount.mountpoint), all);
     assert!(fs::read_dir(&volume.0).is_err());
+    // No copy keeps the connection alive now.
+    restart(&mut process, &mut systemd, "/volume");
+    assert_eq!(names(&mount.mountpoint), all);
     up.stop();
 }
 
