@@ -213,18 +213,22 @@ pub fn typed_of_file(text: &str) -> Result<SystemTime, String> {
     typed.of_file()
 }
 
-/// For clap: a duration with its unit, as in `30s` or `500ms`. A bare number is seconds, and a warning says so: people who type
-/// `purge --older-than 30` may mean days.
+/// For clap: a duration with its unit, as in `30s` or `500ms`. A bare number is seconds.
 pub fn typed_duration(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse::<f64>();
-    let parsed = match seconds {
+    let parsed = match text.parse::<f64>() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?,
         Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string())?,
     };
     if parsed.is_zero() {
         return Err("must be more than zero".to_owned());
     }
-    if seconds.is_ok() {
+    Ok(parsed)
+}
+
+/// The same for how long data is kept. A bare number gets a warning: people who type `purge --older-than 30` may mean days.
+pub fn typed_age(text: &str) -> Result<Duration, String> {
+    let parsed = typed_duration(text)?;
+    if text.parse::<f64>().is_ok() {
         warn(&format!(
             "{text} has no unit, so it means {text} seconds; write {text}s, or {text}min, {text}h, {text}d"
         ));

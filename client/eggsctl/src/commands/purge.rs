@@ -36,7 +36,7 @@ const NAMES_AT_ONCE: usize = 256;
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Purge {
     /// Only what was deleted longer ago than this: 30d, 12h
-    #[arg(long, value_name = "AGE", value_parser = times::typed_duration, conflicts_with = "before")]
+    #[arg(long, value_name = "AGE", value_parser = times::typed_age, conflicts_with = "before")]
     older_than: Option<Duration>,
     /// Only what was deleted before this time
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]

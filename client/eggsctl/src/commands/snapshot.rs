@@ -174,7 +174,7 @@ impl SnapshotRemove {
 fn lifetime(text: &str) -> Result<Duration, String> {
     /// A hundred years. Times are printed up to the year 2262.
     const MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
-    match times::typed_duration(text)? {
+    match times::typed_age(text)? {
         lasts if lasts <= MAX => Ok(lasts),
         _ => Err("at most 100 years; without --for, a snapshot stays until you remove it".to_owned()),
     }
