@@ -243,9 +243,14 @@ impl<'a> Round<'a> {
     ) -> Result<collect::Sum, ClientError> {
         let began = Instant::now();
         self.learn(places, directory).await?;
-        let (pins, ways) = (self.keepers.pins(), self.keepers.ways(&self.context.upkeep).await?);
-        for (moved, former) in places.take_over(directory, pins, ways, self.now, self.grace_ns) {
-            self.context.upkeep.forget_parents(moved, former).await?;
+        let (pins, upkeep) = (self.keepers.pins(), &self.context.upkeep);
+        // While a shard on a way does not answer, the former parents stay, and the entries are collected all the same.
+        if places.has_former_parents(directory)
+            && let Ok(ways) = self.keepers.ways(upkeep).await
+        {
+            for (moved, former) in places.take_over(directory, pins, ways, self.now, self.grace_ns) {
+                upkeep.forget_parents(moved, former).await?;
+            }
         }
         let rule = places.rule(directory, pins, self.grace_ns);
         let mut look = Look {
@@ -373,8 +378,13 @@ impl Look<'_> {
             if self.stops() {
                 return Ok(());
             }
-            let behind = self.round.keepers.pin_behind(&self.round.context.upkeep, &entry).await?;
-            if behind.is_some() || self.has_older_name(&entry).await? {
+            let behind = self.round.keepers.pin_behind(&self.round.context.upkeep, &entry).await;
+            if let Ok(Some(pin)) = behind {
+                self.visit.pin(&entry, pin);
+            } else if let Err(error) = behind {
+                tracing::debug!(%error, directory = %self.directory, "the ways to snapshots are not known");
+                self.visit.postpone();
+            } else if self.has_older_name(&entry).await? {
                 self.visit.postpone();
             } else if takes_transaction(self.directory, &entry) {
                 self.remove_inode(entry).await?;

@@ -224,12 +224,15 @@ impl Visit {
         match &verdict {
             Verdict::Goes => {}
             Verdict::Stays(until) => self.next = self.next.min(*until),
-            Verdict::Pinned(pin) => {
-                self.changes_at = self.changes_at.min(pin_ends(pin));
-                self.pinned.add(size(&entry));
-            }
+            Verdict::Pinned(pin) => self.pin(&entry, pin),
         }
         (entry, verdict)
+    }
+
+    /// Notes that only a snapshot keeps an entry. The caller does this for the names on the way to a snapshot (GC-9).
+    pub fn pin(&mut self, entry: &Entry, pin: &Pin) {
+        self.changes_at = self.changes_at.min(pin_ends(pin));
+        self.pinned.add(size(entry));
     }
 
     /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older name.

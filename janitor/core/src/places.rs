@@ -166,6 +166,15 @@ impl Places {
         Rule { keep, versions, pins, grace_ns }
     }
 
+    /// Whether a directory or one above it remembers a former parent. If not, [`Places::take_over`] has nothing to do.
+    pub fn has_former_parents(&self, directory: InodeId) -> bool {
+        let mut found = false;
+        self.climb((directory, Time::MAX), &mut |_, place| {
+            found |= place.is_some_and(|place| !place.was_in.is_empty());
+        });
+        found
+    }
+
     /// Takes out the former parents that keep nothing any more, of a directory and of those above it, and returns them.
     /// The shards should forget them, too: they remember only a few.
     pub fn take_over(
@@ -402,6 +411,7 @@ mod tests {
         assert!(over(&places, inode(6), &[], 99).is_empty());
         // The way to a snapshot of the directory itself leads through the parents that it has left since.
         assert_eq!(over(&places, inode(1), &[pin(inode(1), 6 * HOUR)], 35), [(inode(1), vec![long, short])]);
+        assert!(places.has_former_parents(inode(2)) && !places.has_former_parents(inode(3)));
         // They are named once.
         assert_eq!(places.take_over(inode(2), &[], &Ways::default(), Time(9 * HOUR), HOUR).len(), 1);
         assert!(places.take_over(inode(2), &[], &Ways::default(), Time(9 * HOUR), HOUR).is_empty());

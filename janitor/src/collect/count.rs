@@ -127,14 +127,13 @@ impl Counter<'_> {
             return Ok(());
         }
         let (mut visit, mut entries) = (Visit::new(rule, *now), context.upkeep.dead_entries(directory));
-        let add = |judged: Vec<(pb::Entry, Verdict)>| {
-            let due = judged.iter().filter(|(_, verdict)| *verdict == Verdict::Goes);
-            due.for_each(|(entry, _)| context.backlog().found(size(entry)));
-        };
         loop {
             let began = self.begin_request()?;
             match entries.next_page(page_entries(self.pace.is_nearly_full())).await {
-                Ok(Some(page)) => page.into_iter().for_each(|entry| add(visit.entry(entry))),
+                Ok(Some(page)) => {
+                    let judged = page.into_iter().flat_map(|entry| visit.entry(entry)).collect();
+                    add(self.round, judged).await;
+                }
                 Ok(None) => break,
                 // The directory was removed meanwhile, for example.
                 Err(error) if error.refusal().is_some() => break,
@@ -142,7 +141,16 @@ impl Counter<'_> {
             }
             self.pace.rest(began).await;
         }
-        add(visit.end());
+        add(self.round, visit.end()).await;
         Ok(())
+    }
+}
+
+/// Counts the entries that go. Those that are, or may be, on the way to a snapshot stay (GC-9).
+async fn add(Round { context, keepers, .. }: &Round<'_>, judged: Vec<(pb::Entry, Verdict)>) {
+    for (entry, verdict) in judged {
+        if verdict == Verdict::Goes && matches!(keepers.pin_behind(&context.upkeep, &entry).await, Ok(None)) {
+            context.backlog().found(size(&entry));
+        }
     }
 }
