@@ -60,6 +60,8 @@ fn the_new_tree_takes_the_place_of_the_old_one() {
     ctl.ok("publish /file /other");
     assert_eq!(ctl.ok("cat /other").text(), "new");
     // A whole tree does not go for one file.
+    ctl.refused("publish /other/x /site", &["/other/x: not a directory"]);
+    ctl.refused("publish /site /other/x", &["/other/x: not a directory"]);
     ctl.refused("publish /other /site", &["/site", "only a directory", "moves /other into it"]);
     assert_is(&ctl, "/site", "four");
     assert_eq!(ctl.names("/"), ["old", "other", "site", "work"]);
@@ -160,6 +162,48 @@ fn policies_stay_with_their_paths() {
     let ran = ctl.with_login(&login).run(["publish", "/next", "/site"]).code(0);
     assert!(ran.stderr.contains("/site: the policy keep is dropped: permission denied"), "{}", ran.stderr);
     assert_eq!(own("/site")["span"], before[0]["span"]);
+    up.stop();
+}
+
+#[test]
+fn no_policy_is_set_through_a_link() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /site/data/cache /shared/cache /next");
+    ctl.ok("ln -s /shared /next/data");
+    ctl.ok("policy set /site/data/cache versions=1");
+    let own = || ctl.ok("policy get --json /shared/cache").json()["own"].clone();
+    let before = own();
+    let ran = ctl.run(["publish", "/next", "/site"]).code(0);
+    ran.says(&["/site/data/cache: the policy versions is dropped: the new tree has no such directory"]);
+    assert_eq!(own(), before);
+    up.stop();
+}
+
+#[test]
+fn an_old_tree_that_is_rescued_in_the_pause_stays() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    tree(&ctl, "/site", "old");
+    tree(&ctl, "/next", "new");
+    runtime().block_on(async {
+        let client = up.client().await;
+        let old = client.resolve("/site").await.unwrap();
+        let rescued = {
+            let mut publish = std::pin::pin!(client.publish("/next", "/site"));
+            tokio::select! {
+                published = &mut publish => panic!("there was no pause: {published:?}"),
+                () = async { while !client.is_being_removed(old).await.unwrap() {} } => {}
+            }
+            // The call stands still meanwhile, so its pause is long enough.
+            client.rename("/next.replaced-by-publish", "/rescued", Replace::Refuse).await.unwrap();
+            publish.await.unwrap()
+        };
+        assert!(rescued.not_removed.is_none() && !client.is_being_removed(old).await.unwrap());
+    });
+    assert_is(&ctl, "/rescued", "old");
     up.stop();
 }
 

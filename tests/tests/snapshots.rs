@@ -191,9 +191,7 @@ fn a_snapshot_is_named_wherever_a_time_is() {
     ctl.run(["snapshot", "create", "now", "/a"]).code(0).says(&["warning", "snapshot:now"]);
     ctl.ok("snapshot create 20261201 /a");
     put(&ctl, "/a/f", "third");
-    let read = ctl.run(["cat", "--at", "now", "/a/f"]).code(0);
-    read.says(&["warning", "snapshot:now"]);
-    assert_eq!(read.text(), "third");
+    assert_eq!(ctl.ok("cat --at now /a/f").text(), "third");
     for name in ["snapshot:now", "20261201"] {
         assert_eq!(ctl.ok(&format!("cat --at {name} /a/f")).text(), "second");
     }
@@ -205,6 +203,44 @@ fn a_snapshot_is_named_wherever_a_time_is() {
 }
 
 #[test]
+fn a_name_never_means_the_snapshot_of_another_directory() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /p/a/below /b /c /q");
+    let at = ctl.ok("snapshot create --json nightly /p/a").json()["at_ns"].to_string();
+    put(&ctl, "/b/f", "new");
+    for command in [
+        "sync --at nightly --delete eggs:/b eggs:/b",
+        "purge /b --before nightly --yes",
+        "ls --at nightly /b /c",
+        "ls --at nightly /p/a /b",
+    ] {
+        ctl.refused(command, &["not a snapshot of /b", &format!("{at} (/p/a)")]);
+    }
+    ctl.ok("mv /p/a /q/moved");
+    for path in ["/", "/p", "/q", "/q/moved", "/q/moved/below"] {
+        ctl.ok(&format!("ls --dead --since nightly {path}"));
+    }
+    up.stop();
+}
+
+#[test]
+fn the_janitor_counts_the_way_as_pinned() {
+    let folder = scratch();
+    let up = Up::start_to_collect_after(&folder.path().join("data"), 2);
+    let ctl = up.ctl();
+    ctl.ok("mkdir /u");
+    ctl.ok("snapshot create s /u");
+    ctl.ok("mv /u /old");
+    ctl.ok("policy set / keep=0s --now");
+    until("the old name is pinned", LIMIT, || {
+        (ctl.ok("gc status --json").json()["pinned_names"] == 1).then_some(())
+    });
+    up.stop();
+}
+
+#[test]
 fn a_number_without_a_unit_says_what_it_means() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
@@ -212,13 +248,13 @@ fn a_number_without_a_unit_says_what_it_means() {
     for (command, words) in [
         ("purge / --older-than 30 --yes", "means 30 seconds"),
         ("snapshot create s --for 30", "means 30 seconds"),
-        ("ls / --timeout 30", "means 30 seconds"),
         ("purge / --before 30 --yes", "means 30 nanoseconds"),
         ("touch -d 30 /f", "means 30 nanoseconds"),
     ] {
         ctl.run(command.split(' ')).code(0).says(&["warning", words]);
     }
     ctl.ok("purge / --older-than 30s --yes");
+    assert_eq!(ctl.ok("ls / --timeout 30").stderr, "", "this destroys nothing");
     ctl.ok("touch -d 1700000000 /f");
     assert_eq!(ctl.ok("stat --json /f").json()["mtime_ns"], 1_700_000_000_000_000_000_u64);
     ctl.run(["purge", "/", "--before", "1700000000000", "--yes"]).code(2).says(&["@SECONDS"]);

@@ -9,7 +9,6 @@ use eggs_proto::Time;
 
 use crate::context::failure;
 use crate::failure::{Failure, Outcome};
-use crate::output::warn;
 use crate::paths::{ClusterPath, quoted};
 use crate::times::Typed;
 
@@ -44,7 +43,7 @@ impl Moment {
         &self.text
     }
 
-    /// An instant that is not in the future. If several snapshots have the name, `paths` say which is meant.
+    /// An instant that is not in the future. `paths` say which snapshot a name means.
     pub async fn past(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
         self.read(client, paths, Typed::past, |instant| instant).await
     }
@@ -66,30 +65,28 @@ impl Moment {
         of_time: fn(&Typed, Time) -> Result<T, String>,
         of_instant: fn(Time) -> T,
     ) -> Outcome<T> {
-        let name = self.text.strip_prefix(SNAPSHOT).unwrap_or(&self.text);
-        let snapshot = client.snapshot(name, above_all(paths).as_bytes()).await;
-        let time = match (&self.time, snapshot) {
-            (Ok(time), snapshot) => {
-                if snapshot.is_ok() {
-                    warn(&is_a_time(name));
-                }
-                time
-            }
-            (Err(_), Ok(snapshot)) => return Ok(of_instant(snapshot.instant)),
-            (Err(why), Err(error)) if error.is_not_found() => {
-                let none = format!("there is no snapshot {}: `eggsctl snapshot ls` lists them", quoted(name));
-                return Err(Failure::Usage(if name == self.text {
-                    format!("{why}; and {none}")
-                } else {
-                    none
-                }));
-            }
-            (Err(_), Err(error)) => return Err(failure(format_args!("snapshot {}", quoted(name)), error)),
+        let time = match &self.time {
+            Ok(time) => time,
+            Err(why) => return self.snapshot(client, paths, why).await.map(of_instant),
         };
         time.warn();
         // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
         client.resolve("/").await.map_err(|error| failure("/", error))?;
         of_time(time, client.now()).map_err(Failure::Usage)
+    }
+
+    /// The instant of the snapshot that the text names. `why` says why the text is not a time.
+    async fn snapshot(&self, client: &Client, paths: &[ClusterPath], why: &str) -> Outcome<Time> {
+        let name = self.text.strip_prefix(SNAPSHOT).unwrap_or(&self.text);
+        let paths: Vec<&[u8]> = paths.iter().map(ClusterPath::as_bytes).collect();
+        match client.snapshot_for_all(name, &paths).await {
+            Ok(snapshot) => Ok(snapshot.instant),
+            Err(error) if error.is_not_found() => {
+                let none = format!("there is no snapshot {}: `eggsctl snapshot ls` lists them", quoted(name));
+                Err(Failure::Usage(if name == self.text { format!("{why}; and {none}") } else { none }))
+            }
+            Err(error) => Err(failure(format_args!("snapshot {}", quoted(name)), error)),
+        }
     }
 }
 
@@ -100,13 +97,4 @@ pub fn is_a_time(name: &str) -> String {
         quoted(name),
         quoted(Moment::of_snapshot(name))
     )
-}
-
-/// The longest path that all of them begin with.
-fn above_all(paths: &[ClusterPath]) -> ClusterPath {
-    let mut above = paths.first().cloned().unwrap_or_else(ClusterPath::root);
-    while !paths.iter().all(|path| path.is_within(&above)) {
-        above = above.parent();
-    }
-    above
 }

@@ -469,8 +469,19 @@ impl Client {
             policy::validate(value).map_err(ClientError::Invalid)?;
         }
         let directory = self.directory(path).await?;
-        let op = pb::SetPolicy { directory: directory.inode.0, kind: kind as i32, value };
-        let result = self.write_one(directory.inode, write_op::Op::SetPolicy(op)).await?;
-        done(result, &directory.text)
+        self.set_policy_inode(directory.inode, kind, value).await.map_err(|error| error.on(&directory.text))
+    }
+
+    pub(crate) async fn set_policy_inode(
+        &self,
+        directory: InodeId,
+        kind: PolicyKind,
+        value: Option<Policies>,
+    ) -> Result<()> {
+        let op = pb::SetPolicy { directory: directory.0, kind: kind as i32, value };
+        done(
+            self.write_one(directory, write_op::Op::SetPolicy(op)).await?,
+            &format_args!("inode {directory}"),
+        )
     }
 }

@@ -323,6 +323,22 @@ impl Client {
         self.set_attributes_inode(directory.inode, changes).await
     }
 
+    /// Takes back a removal that began no later than `began`, unless the directory is gone by now.
+    pub(crate) async fn cancel_removal(&self, directory: InodeId, began: Time) -> Result<()> {
+        let metadata = self.stat_inode(directory).await?;
+        if metadata.parent.is_none_or(InodeId::is_null)
+            || said_to_begin(&metadata, Time::ZERO..=began).is_none()
+        {
+            return Ok(());
+        }
+        let remove_xattrs = vec![Bytes::from_static(REMOVAL_BEGAN)];
+        self.set_attributes_inode(
+            directory,
+            AttributeChanges { remove_xattrs, ..AttributeChanges::default() },
+        )
+        .await
+    }
+
     /// When the removal began that ended with this death of a directory. If that was not recorded
     /// ([`Client::begin_removal`]), it is guessed: going back from that death, the last deaths of names in
     /// the directory and below that follow one another within a minute belong to one removal.

@@ -5,7 +5,8 @@
 //! 3. The two names are exchanged, if they still lead where they did.
 //! 4. The old tree, which has the name of the new one now, gets a name of its own, so that it is not taken for what is
 //!    staged next.
-//! 5. After a pause for its readers (`replaced`), the old tree is removed. If that is cut short, the next call does it.
+//! 5. After a pause for its readers (`replaced`), the old tree is removed, unless it was moved away meanwhile. If the removal is cut
+//!    short, the next call does it.
 //!
 //! A call succeeds only if it has published what it found at the staging path. If there is nothing, it cannot know whether that was
 //! published before or never made, so it fails and says how old the destination is.
@@ -24,7 +25,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::path::Path;
 use crate::names::replaced::PUBLISH_PAUSE;
-use crate::types::{AttributeChanges, Entry, ListOptions, Policies, PolicyKind, Replace, Resolved};
+use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Policies, PolicyKind, Replace, Resolved};
 use crate::{Client, KeptPast};
 
 const REPLACES: &[u8] = b"eggs.replaces";
@@ -47,6 +48,8 @@ pub struct Publication {
     pub replaced: Option<InodeId>,
     /// Policies of the old tree that the new one has not got.
     pub dropped: Vec<DroppedPolicy>,
+    /// Why a part of the old tree could not be read. Policies in that part are dropped, too, and are not in `dropped`.
+    pub not_read: Option<ClientError>,
     /// Why the old tree, or a part of it, is still there. The next call with the same staging path removes it.
     pub not_removed: Option<ClientError>,
 }
@@ -141,6 +144,8 @@ impl Client {
             };
             // An earlier call may have left an old tree.
             self.remove_replaced(&replaced).await?;
+            // The old tree is read once: if another call replaces it meanwhile, that one leaves the same policies.
+            let (mut levels, mut not_read) = (Vec::new(), None);
             for _ in 0..TRIES {
                 let old = self.found(destination).await?;
                 let since = old.as_ref().map(|old| old.created_at);
@@ -153,9 +158,14 @@ impl Client {
                         // The exchange refuses a tree that is in the other one, and then no policy may have changed.
                         let (one, other) = (&paths.0.names, &paths.1.names);
                         if !one.starts_with(other) && !other.starts_with(one) {
-                            dropped = self.carry_policies(old, &paths).await?;
+                            if levels.is_empty() {
+                                not_read = self.read_levels(old, false, &mut levels).await.err();
+                            }
+                            let carried = self.carry_policies(&levels, new.inode, &paths.1).await;
+                            dropped = carried.map_err(|error| error.on(&paths.0))?;
                         }
-                        self.replace((staging, new.inode), (destination, old.inode)).await
+                        self.note(new.inode, old.inode).await.map_err(|error| error.on(&paths.0))?;
+                        self.exchange_expected(staging, destination, (new.inode, old.inode)).await
                     }
                 };
                 match placed {
@@ -168,7 +178,7 @@ impl Client {
                             Some(old) => self.remove_old(staging, &replaced, old).await.err(),
                             None => None,
                         };
-                        return Ok(Publication { inode, at, replaced: old, dropped, not_removed });
+                        return Ok(Publication { inode, at, replaced: old, dropped, not_read, not_removed });
                     }
                 }
             }
@@ -192,30 +202,26 @@ impl Client {
         found.filter(|found| found.inode == inode).map_or(about, |found| found.created_at)
     }
 
-    async fn replace(&self, new: (&[u8], InodeId), old: (&[u8], InodeId)) -> Result<()> {
-        let note = vec![(REPLACES.into(), old.1.to_string().into())];
+    async fn note(&self, new: InodeId, old: InodeId) -> Result<()> {
+        let note = vec![(REPLACES.into(), old.to_string().into())];
         let changes = AttributeChanges { set_xattrs: note, ..AttributeChanges::default() };
-        self.set_attributes_inode(new.1, changes).await?;
-        self.exchange_expected(new.0, old.0, (new.1, old.1)).await
+        self.set_attributes_inode(new, changes).await
     }
 
     /// Gives the policies of the old tree's directories to the new one's. Returns those for which that is not possible.
     async fn carry_policies(
         &self,
-        old: &Resolved,
-        (staging, destination): &(Path, Path),
+        levels: &[Vec<Old>],
+        new: InodeId,
+        destination: &Path,
     ) -> Result<Vec<DroppedPolicy>> {
         let mut dropped = Vec::new();
-        for old in self.levels(old, false).await?.into_iter().flatten() {
+        for old in levels.iter().flatten() {
             for (policy, value) in words(&old.policies) {
-                let reason = match self.carry(&bytes(staging, &old.path), policy, value).await {
+                let reason = match self.carry(new, &old.path, policy, value).await {
                     Ok(None) => continue,
                     Ok(Some(reason)) => reason.to_owned(),
-                    Err(ClientError::Refused {
-                        kind: Refusal::PermissionDenied | Refusal::NameTooLong,
-                        reason,
-                        ..
-                    }) => reason,
+                    Err(ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. }) => reason,
                     Err(error) => return Err(error),
                 };
                 dropped.push(DroppedPolicy { path: bytes(destination, &old.path), policy, reason });
@@ -224,23 +230,41 @@ impl Client {
         Ok(dropped)
     }
 
-    /// Sets one policy on a directory of the new tree, or says why not.
-    async fn carry(&self, path: &[u8], policy: &str, value: Value) -> Result<Option<&'static str>> {
-        let found = match self.found(path).await {
-            Err(error) if error.refusal() == Some(Refusal::NotDirectory) => None,
-            found => found?,
+    /// Sets one policy on the directory at `path` below `new`, or says why not.
+    async fn carry(
+        &self,
+        new: InodeId,
+        path: &[u8],
+        policy: &str,
+        value: Value,
+    ) -> Result<Option<&'static str>> {
+        if path.len() >= PATH_BYTES_MAX {
+            return Ok(Some("its path is too long"));
+        }
+        let found = match self.stat_below(new, path).await {
+            Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => None,
+            found => Some(found?),
         };
-        let Some(own) = found.and_then(|found| found.metadata.policies) else {
+        let Some(Metadata { inode, policies: Some(own), .. }) = found else {
             return Ok(Some("the new tree has no such directory"));
         };
         if let Some((_, own)) = words(&own).into_iter().find(|(name, _)| *name == policy) {
             return Ok((own != value).then_some("the new directory has its own"));
         }
         match value {
-            Value::Stored(kind, value) => self.set_policy(path, kind, Some(value)).await?,
-            Value::Kept(kept) => self.set_retention(path, kept, &[], false).await?,
+            Value::Stored(kind, value) => self.set_policy_inode(inode, kind, Some(value)).await?,
+            Value::Kept(kept) => self.set_retention_inode(inode, kept, &[], false).await?,
         }
         Ok(None)
+    }
+
+    /// Follows no link, because a link may lead out of the tree.
+    async fn stat_below(&self, top: InodeId, path: &[u8]) -> Result<Metadata> {
+        let mut here = self.stat_inode(top).await?;
+        for name in path.split(|&byte| byte == b'/').skip(1) {
+            here = self.names_in(here.inode, "")?.lookup(name).await?.metadata;
+        }
+        Ok(here)
     }
 
     /// Removes the old tree, which has the name of the new one now.
@@ -267,12 +291,18 @@ impl Client {
         }
         let Some(top) = self.found(path).await? else { return Ok(()) };
         // A full disk refuses the mark, and the removal is what makes room.
-        match self.begin_removal(&top).await {
+        let began = match self.begin_removal(&top).await {
             Err(error) if error.refusal().is_none() => return Err(error),
-            _ => tokio::time::sleep(PUBLISH_PAUSE).await,
+            _ => self.now(),
+        };
+        tokio::time::sleep(PUBLISH_PAUSE).await;
+        if self.found(path).await?.is_none_or(|found| found.inode != top.inode) {
+            // It was rescued, or another call has removed it.
+            return or_gone(self.cancel_removal(top.inode, began).await);
         }
         let what = String::from_utf8_lossy(path).into_owned();
-        let levels = self.levels(&top, true).await.map_err(|error| error.on(&what))?;
+        let mut levels = Vec::new();
+        self.read_levels(&top, true, &mut levels).await.map_err(|error| error.on(&what))?;
         for level in levels.into_iter().skip(1).rev() {
             let removed = stream::iter(level)
                 .map(|old| async move { or_gone(self.names_in(old.parent, "")?.rmdir(old.name).await) });
@@ -282,20 +312,23 @@ impl Client {
         or_gone(self.rmdir(path).await)
     }
 
-    /// The directories of a tree by their depth. With `empty`, everything else in them is removed.
-    async fn levels(&self, top: &Resolved, empty: bool) -> Result<Vec<Vec<Old>>> {
-        let (mut levels, mut waiting) = (Vec::new(), Vec::new());
-        waiting.extend(top.inode.is_directory().then(|| Old::top(top)));
+    /// Adds the directories of a tree by their depth. After an error, `levels` has those that were read before it. With `empty`,
+    /// everything else in them is removed.
+    async fn read_levels(&self, top: &Resolved, empty: bool, levels: &mut Vec<Vec<Old>>) -> Result<()> {
+        let mut waiting = Vec::from_iter(top.inode.is_directory().then(|| Old::top(top)));
         while !waiting.is_empty() {
             let entered = stream::iter(std::mem::take(&mut waiting)).map(|old| self.enter_old(old, empty));
-            let (mut entered, mut level) = (entered.buffer_unordered(DIRECTORIES_AT_ONCE), Vec::new());
-            while let Some((old, below)) = entered.try_next().await? {
+            let mut level = Vec::new();
+            let read = entered.buffer_unordered(DIRECTORIES_AT_ONCE).try_for_each(|(old, below)| {
                 level.push(old);
                 waiting.extend(below);
-            }
+                std::future::ready(Ok(()))
+            });
+            let read = read.await;
             levels.push(level);
+            read?;
         }
-        Ok(levels)
+        Ok(())
     }
 
     /// Returns the directory with its policies, and the directories in it.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use eggs_janitor_core::places::Places;
 use eggs_proto::pb::{registry_reply, registry_request, write_op};
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, Time, pb};
@@ -13,7 +14,7 @@ use crate::Client;
 use crate::cluster::connection::lock;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::done;
-use crate::upkeep::Keepers;
+use crate::upkeep::{Keepers, Upkeep};
 
 /// Purges that follow within this time use the same list of snapshots.
 const PINS_FRESH: Duration = Duration::from_secs(1);
@@ -53,53 +54,98 @@ impl Client {
         Ok(self.pins().await?.pins.into_iter().map(Snapshot::from_wire).collect())
     }
 
-    /// The snapshot with a name. Pass its instant to [`Client::at`] to read it.
+    /// The snapshot with a name, for reading `path`. Pass its instant to [`Client::at`].
     ///
-    /// Names are unique only in a directory. If snapshots of different instants have the name, the one that has `path` in it is
-    /// returned. Otherwise `path` may be anywhere.
+    /// Names are unique only in a directory, so the path says which is meant: the snapshot that has the path in it. If there is none,
+    /// it is one of a directory that the path leads through now, or that is or was below the path.
     ///
     /// # Errors
-    /// `NotFound`: no snapshot has the name. `Other`: `path` does not tell which is meant; the reason lists their instants.
+    /// `NotFound`: no snapshot has the name. `Other`: only snapshots of other directories have it, or the path does not tell which is
+    /// meant; the reason lists their instants.
     pub async fn snapshot(&self, name: &str, path: impl AsRef<[u8]>) -> Result<Snapshot> {
-        self.find_snapshot(name, path.as_ref()).await
+        self.snapshot_for_all(name, &[path.as_ref()]).await
     }
 
-    fn find_snapshot<'a>(&'a self, name: &'a str, path: &'a [u8]) -> BoxFuture<'a, Result<Snapshot>> {
+    /// As [`Client::snapshot`], for several paths. The name must mean the same instant for all of them. No path counts as `/`.
+    pub fn snapshot_for_all<'a>(
+        &'a self,
+        name: &'a str,
+        paths: &'a [&'a [u8]],
+    ) -> BoxFuture<'a, Result<Snapshot>> {
         Box::pin(async move {
+            let refused =
+                |kind, reason: &str| ClientError::refused(kind, reason, format_args!("snapshot {name}"));
             // There are no snapshots before all hosts are upgraded.
-            let all = if self.shared.map().has_level_past { self.snapshots().await? } else { Vec::new() };
-            let mut named = BTreeMap::<Time, Vec<Snapshot>>::new();
-            for snapshot in all.into_iter().filter(|snapshot| snapshot.name == name) {
-                named.entry(snapshot.instant).or_default().push(snapshot);
+            let mut named =
+                if self.shared.map().has_level_past { self.snapshots().await? } else { Vec::new() };
+            named.retain(|snapshot| snapshot.name == name);
+            if named.is_empty() {
+                return Err(refused(Refusal::NotFound, "no snapshot has this name"));
             }
-            let mut meant = Vec::new();
-            for (&instant, snapshots) in &named {
-                let above = self.directories_on(path, instant).await?;
-                meant.extend(snapshots.iter().find(|snapshot| above.contains(&snapshot.directory)));
+            named.sort_by_key(|snapshot| snapshot.instant);
+            let mut meant = BTreeMap::new();
+            for path in paths.iter().copied().chain(paths.is_empty().then_some(&b"/"[..])) {
+                let found = self.snapshots_for(&named, path).await?;
+                if found.is_empty() {
+                    let (path, others) = (String::from_utf8_lossy(path), instants(named.iter()));
+                    let reason = format!(
+                        "it is not a snapshot of {path}; if you mean it all the same, use its time: {others}"
+                    );
+                    return Err(refused(Refusal::Other, &reason));
+                }
+                meant.extend(found.into_iter().map(|snapshot| (snapshot.instant, snapshot)));
             }
-            if meant.is_empty() {
-                meant.extend(named.values().filter_map(|snapshots| snapshots.first()));
-            }
-            let what = format!("snapshot {name}");
-            match meant[..] {
-                [] => Err(ClientError::refused(Refusal::NotFound, "no snapshot has this name", what)),
-                [snapshot] => Ok(snapshot.clone()),
-                _ => Err(ClientError::refused(Refusal::Other, which(&meant), what)),
+            match meant.first_key_value() {
+                Some((_, &snapshot)) if meant.len() == 1 => Ok(snapshot.clone()),
+                _ => {
+                    let (count, all) = (meant.len(), instants(meant.into_values()));
+                    let reason = format!(
+                        "snapshots of {count} different times have this name; use the time of one: {all}"
+                    );
+                    Err(refused(Refusal::Other, &reason))
+                }
             }
         })
     }
 
-    /// The directories that a path led through at an instant, as far as it led.
-    async fn directories_on(&self, path: &[u8], at: Time) -> Result<BTreeSet<InodeId>> {
-        let (view, mut here, mut found) = (self.at(at), Vec::new(), BTreeSet::from([InodeId::ROOT]));
+    /// Those of the snapshots that a path may mean. They are in the order of their instants.
+    async fn snapshots_for<'a>(&self, named: &'a [Snapshot], path: &[u8]) -> Result<Vec<&'a Snapshot>> {
+        let (mut meant, mut ends) = (Vec::new(), BTreeSet::new());
+        for together in named.chunk_by(|one, other| one.instant == other.instant) {
+            let (above, end) = self.directories_on(path, together[0].instant).await?;
+            meant.extend(together.iter().find(|snapshot| above.contains(&snapshot.directory)));
+            ends.extend(end);
+        }
+        if !meant.is_empty() {
+            return Ok(meant);
+        }
+        let (above, end) = self.directories_on(path, Time::ZERO).await?;
+        ends.extend(end);
+        let (keepers, upkeep) = (Keepers::default(), Upkeep::new(self));
+        for snapshot in named {
+            let is_below = |places: &Places| ends.iter().any(|&end| places.is_below(snapshot.directory, end));
+            if above.contains(&snapshot.directory)
+                || ends.contains(&InodeId::ROOT)
+                || keepers.with_places(&upkeep, snapshot.directory, is_below).await?
+            {
+                meant.push(snapshot);
+            }
+        }
+        Ok(meant)
+    }
+
+    /// The directories that a path led through at an instant, as far as it led, and the one at its end.
+    async fn directories_on(&self, path: &[u8], at: Time) -> Result<(Vec<InodeId>, Option<InodeId>)> {
+        let (view, mut here, mut found) = (self.at(at), Vec::new(), vec![InodeId::ROOT]);
         for name in path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()) {
             here.extend([b"/", name].concat());
             match view.directory(&here).await {
-                Err(error) if error.refusal().is_some() => break,
-                directory => found.insert(directory?.inode()),
-            };
+                Err(error) if error.refusal().is_some() => return Ok((found, None)),
+                directory => found.push(directory?.inode()),
+            }
         }
-        Ok(found)
+        let end = found.last().copied();
+        Ok((found, end))
     }
 
     /// Keeps a directory, with everything below it, readable as it is at `snapshot.instant`, which may be at most 45
@@ -153,27 +199,51 @@ impl Client {
         unset: &[Word],
         now: bool,
     ) -> Result<()> {
-        let set = set.to_wire();
-        retention::validate(&set).map_err(ClientError::Invalid)?;
-        if !self.shared.map().has_level_past && set.daily.or(set.weekly).is_none() {
-            return self.set_retention_as_before(path.as_ref(), &set, unset).await;
-        }
+        retention::validate(&set.to_wire()).map_err(ClientError::Invalid)?;
         let what = String::from_utf8_lossy(path.as_ref()).into_owned();
         let directory = self.directory(path).await?.inode();
+        self.set_retention_inode(directory, set, unset, now).await.map_err(|error| error.on(what))
+    }
+
+    pub(crate) async fn set_retention_inode(
+        &self,
+        directory: InodeId,
+        set: KeptPast,
+        unset: &[Word],
+        now: bool,
+    ) -> Result<()> {
+        let set = set.to_wire();
+        if !self.shared.map().has_level_past && set.daily.or(set.weekly).is_none() {
+            return self.set_retention_as_before(directory, &set, unset).await;
+        }
         let unset = unset.iter().map(|&word| word as u32).collect();
         let op = pb::SetRetention { directory: directory.0, set: Some(set), unset, now };
-        done(self.write_one(directory, write_op::Op::SetRetention(op)).await?, &what)
+        done(
+            self.write_one(directory, write_op::Op::SetRetention(op)).await?,
+            &format_args!("inode {directory}"),
+        )
     }
 
     /// Until all hosts are upgraded, the policy is stored in its old form and has no effect.
-    async fn set_retention_as_before(&self, path: &[u8], set: &pb::Kept, unset: &[Word]) -> Result<()> {
-        let own = self.policies(path).await?.own.snapshot.map(retention::of_snapshot);
+    async fn set_retention_as_before(
+        &self,
+        directory: InodeId,
+        set: &pb::Kept,
+        unset: &[Word],
+    ) -> Result<()> {
+        let own = self
+            .stat_inode(directory)
+            .await?
+            .policies
+            .unwrap_or_default()
+            .snapshot
+            .map(retention::of_snapshot);
         let own = own.map(|kept| pb::Retention { kept: Some(kept), before: Vec::new() });
         let changed = retention::changed(own, set, unset, self.now(), true).map_err(ClientError::Invalid)?;
         let kept = changed.and_then(|retention| retention.kept).unwrap_or_default();
         let value = retention::to_snapshot(&kept)
             .map(|snapshot| pb::Policies { snapshot: Some(snapshot), ..pb::Policies::default() });
-        self.set_policy(path, pb::PolicyKind::PolicySnapshot, value).await
+        self.set_policy_inode(directory, pb::PolicyKind::PolicySnapshot, value).await
     }
 
     /// Pauses or continues collection. Needs [`crate::Options::secret`].
@@ -203,28 +273,24 @@ impl Client {
             return Ok(Arc::default());
         }
         let known = lock(&self.shared.pinned).clone();
-        if let Some((_, keepers)) = known.filter(|(since, _)| since.elapsed() < PINS_FRESH) {
-            return Ok(keepers);
+        if let Some((_, keepers)) = known.as_ref().filter(|(since, _)| since.elapsed() < PINS_FRESH) {
+            return Ok(keepers.clone());
         }
         let asked = Instant::now();
-        let keepers = Arc::new(Keepers::new(self.pins().await?));
+        let before = known.map(|(_, keepers)| keepers).unwrap_or_default();
+        let keepers = Arc::new(before.renewed(self.pins().await?));
         *lock(&self.shared.pinned) = Some((asked, keepers.clone()));
         Ok(keepers)
     }
 }
 
-/// Asks which of several snapshots is meant. They are in the order of their instants.
-fn which(snapshots: &[&Snapshot]) -> String {
-    let words = |snapshot: &&Snapshot| match snapshot.path.as_str() {
+/// The instants and directories of the newest snapshots, for people. They are passed oldest first.
+fn instants<'a>(snapshots: impl DoubleEndedIterator<Item = &'a Snapshot>) -> String {
+    let words = |snapshot: &Snapshot| match snapshot.path.as_str() {
         "" => format!("{} (inode {})", snapshot.instant.0, snapshot.directory),
         path => format!("{} ({path})", snapshot.instant.0),
     };
-    let newest: Vec<String> = snapshots.iter().rev().take(NAMED_MAX).map(words).collect();
-    format!(
-        "snapshots of {} different times have this name; use the time of one: {}",
-        snapshots.len(),
-        newest.join(", ")
-    )
+    snapshots.rev().take(NAMED_MAX).map(words).collect::<Vec<_>>().join(", ")
 }
 
 impl Snapshot {

@@ -1,8 +1,8 @@
 //! What keeps dead entries: snapshots, and the policies of the places where directories are and were. The rules are those of the
 //! collector itself (`janitor/core`).
 
-use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use eggs_janitor_core::places::{Places, Rule};
 use eggs_janitor_core::ways::Ways;
@@ -11,27 +11,56 @@ use futures_util::future::BoxFuture;
 use tokio::sync::OnceCell;
 
 use crate::cluster::connection::lock;
-use crate::error::Result;
+use crate::error::{ClientError, Result};
 use crate::types::Death;
 use crate::upkeep::Upkeep;
 
 /// All snapshots as of one reading, and the directories that were asked for since.
 #[derive(Debug, Default)]
 pub struct Keepers {
-    pins: Vec<pb::Pin>,
+    snapshots: Arc<Snapshots>,
     read_at: Time,
     places: Mutex<Places>,
+    /// Why a way is unknown. The shards are not asked again for this reading, since each try may take the whole timeout.
+    failed: OnceLock<ClientError>,
+}
+
+/// Snapshots, and how they are reached. That is in the past, so it holds as long as the list is the same.
+#[derive(Debug, Default)]
+struct Snapshots {
+    pins: Vec<pb::Pin>,
     ways: OnceCell<Ways>,
+    /// The names in the paths under which the snapshots were made.
+    names: OnceLock<BTreeMap<Vec<u8>, Vec<PathName>>>,
+}
+
+/// A name in the path of a snapshot.
+#[derive(Debug)]
+struct PathName {
+    pin: usize,
+    /// Where it ends in the path.
+    end: usize,
+    /// What had the name at the instant of the snapshot.
+    target: OnceCell<Option<InodeId>>,
 }
 
 impl Keepers {
     pub(crate) fn new(pins: pb::ListPinsReply) -> Keepers {
-        Keepers { pins: pins.pins, read_at: Time(pins.read_at), ..Keepers::default() }
+        Keepers::default().renewed(pins)
+    }
+
+    /// For a later reading. If it has the same snapshots, their ways are not asked for again.
+    pub(crate) fn renewed(&self, pb::ListPinsReply { pins, read_at }: pb::ListPinsReply) -> Keepers {
+        let snapshots = match self.pins() == pins {
+            true => self.snapshots.clone(),
+            false => Arc::new(Snapshots { pins, ..Snapshots::default() }),
+        };
+        Keepers { snapshots, read_at: Time(read_at), ..Keepers::default() }
     }
 
     /// All snapshots, by directory and name.
     pub fn pins(&self) -> &[pb::Pin] {
-        &self.pins
+        &self.snapshots.pins
     }
 
     /// When the snapshots were read.
@@ -42,19 +71,29 @@ impl Keepers {
     /// What a removal says of the snapshots, so that their instants stay readable.
     pub(crate) fn removal(&self) -> Option<pb::Removal> {
         // Many snapshots have the same instant.
-        let instants: BTreeSet<u64> = self.pins.iter().map(|pin| pin.instant).collect();
+        let instants: BTreeSet<u64> = self.pins().iter().map(|pin| pin.instant).collect();
         let pinned: Vec<u64> = instants.into_iter().collect();
         (!pinned.is_empty()).then(|| pb::Removal { pinned, ..pb::Removal::default() })
     }
 
     /// The rule for the dead entries of a directory. `grace_ns` is how long everything is kept after its death.
     pub async fn rule(&self, upkeep: &Upkeep, directory: InodeId, grace_ns: u64) -> Result<Rule> {
+        self.with_places(upkeep, directory, |places| places.rule(directory, self.pins(), grace_ns)).await
+    }
+
+    /// Calls `look` when all places of a directory are known.
+    pub(crate) async fn with_places<T>(
+        &self,
+        upkeep: &Upkeep,
+        directory: InodeId,
+        look: impl FnOnce(&Places) -> T,
+    ) -> Result<T> {
         loop {
             let missing = {
                 let places = lock(&self.places);
                 let missing = places.missing(directory);
                 if missing.is_empty() {
-                    return Ok(places.rule(directory, &self.pins, grace_ns));
+                    return Ok(look(&places));
                 }
                 missing
             };
@@ -65,8 +104,8 @@ impl Keepers {
 
     /// The ways from the root to all snapshots. The first call asks the shards for them.
     pub fn ways<'a>(&'a self, upkeep: &'a Upkeep) -> BoxFuture<'a, Result<&'a Ways>> {
-        Box::pin(self.ways.get_or_try_init(move || async move {
-            let mut ways = Ways::new(&self.pins);
+        Box::pin(self.once(&self.snapshots.ways, async move {
+            let mut ways = Ways::new(self.pins());
             loop {
                 let missing = ways.missing();
                 if missing.is_empty() {
@@ -75,6 +114,21 @@ impl Keepers {
                 ways.learn(&upkeep.places(&missing).await?);
             }
         }))
+    }
+
+    /// Fills `cell` with the answer to `ask`, unless an earlier question has failed.
+    async fn once<'a, T>(
+        &self,
+        cell: &'a OnceCell<T>,
+        ask: impl Future<Output = Result<T>>,
+    ) -> Result<&'a T> {
+        cell.get_or_try_init(|| async {
+            match self.failed.get() {
+                Some(error) => Err(error.clone()),
+                None => ask.await.map_err(|error| self.failed.get_or_init(|| error).clone()),
+            }
+        })
+        .await
     }
 
     /// The snapshot that is reached through a dead entry (GC-9).
@@ -92,14 +146,19 @@ impl Keepers {
                 return Ok(Some(pin));
             }
             // The path under which a snapshot was made is another way if it leads through a link.
-            for pin in self.pins.iter().filter(|pin| (entry.created_at..entry.died_at).contains(&pin.instant))
-            {
-                for path in paths_to(&pin.path, &entry.name) {
-                    match upkeep.client.at(Time(pin.instant)).resolve(path).await {
-                        Ok(inode) if inode == target => return Ok(Some(pin)),
-                        Err(error) if error.refusal().is_none() => return Err(error),
-                        _ => {}
+            let names = self.snapshots.names.get_or_init(|| path_names(self.pins()));
+            for name in names.get(&entry.name[..]).into_iter().flatten() {
+                let pin = &self.pins()[name.pin];
+                let resolve = async {
+                    match upkeep.client.at(Time(pin.instant)).resolve(&pin.path[..name.end]).await {
+                        Err(error) if error.refusal().is_some() => Ok(None),
+                        resolved => resolved.map(Some),
                     }
+                };
+                if (entry.created_at..entry.died_at).contains(&pin.instant)
+                    && *self.once(&name.target, resolve).await? == Some(target)
+                {
+                    return Ok(Some(pin));
                 }
             }
             Ok(None)
@@ -109,7 +168,7 @@ impl Keepers {
     /// The snapshot that needs a dead entry, or one that the inode had before it was moved. The last name owns the inode, and the names
     /// between lead from there to the one that the snapshot has.
     pub(crate) async fn pin(&self, upkeep: &Upkeep, death: &Death) -> Result<Option<pb::Pin>> {
-        if self.pins.is_empty() {
+        if self.pins().is_empty() {
             return Ok(None);
         }
         let entry = pb::Entry {
@@ -121,7 +180,7 @@ impl Keepers {
             ..pb::Entry::default()
         };
         let pin = self.pin_of_name(upkeep, death.directory, &entry).await?;
-        if pin.is_some() || self.pins.iter().all(|pin| pin.instant >= entry.created_at) {
+        if pin.is_some() || self.pins().iter().all(|pin| pin.instant >= entry.created_at) {
             return Ok(pin);
         }
         let mut newer = upkeep.dead_entry(death.directory, &death.name, death.died_at, death.target).await?;
@@ -149,9 +208,37 @@ impl Keepers {
     }
 }
 
-/// The beginnings of an absolute path that end with a name.
-fn paths_to<'a>(path: &'a str, name: &[u8]) -> Vec<&'a str> {
-    let above = path.match_indices('/').map(|(slash, _)| &path[..slash]);
-    let ends_with_it = |path: &&str| path.rsplit('/').next().is_some_and(|last| last.as_bytes() == name);
-    above.chain([path]).filter(|path| path.starts_with('/')).filter(ends_with_it).collect()
+fn path_names(pins: &[pb::Pin]) -> BTreeMap<Vec<u8>, Vec<PathName>> {
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    for (pin, pb::Pin { path, .. }) in pins.iter().enumerate() {
+        let mut end = 0;
+        for name in path.strip_prefix('/').into_iter().flat_map(|path| path.split('/')) {
+            end += 1 + name.len();
+            names.entry(name.into()).or_default().push(PathName { pin, end, target: OnceCell::new() });
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(path: &str) -> pb::ListPinsReply {
+        pb::ListPinsReply { pins: vec![pb::Pin { path: path.to_owned(), ..pb::Pin::default() }], read_at: 1 }
+    }
+
+    #[tokio::test]
+    async fn ways_last_while_the_snapshots_are_the_same_and_a_failure_for_one_reading() {
+        let has_ways = async |keepers: &Keepers, answers: bool| {
+            let answer = answers.then(Ways::default).ok_or(ClientError::protocol("no answer"));
+            keepers.once(&keepers.snapshots.ways, async { answer }).await.is_ok()
+        };
+        let first = Keepers::new(reading("/a"));
+        assert!(!has_ways(&first, false).await && !has_ways(&first, true).await);
+        let second = first.renewed(reading("/a"));
+        assert!(has_ways(&second, true).await);
+        assert!(has_ways(&second.renewed(reading("/a")), false).await);
+        assert!(!has_ways(&second.renewed(reading("/b")), false).await);
+    }
 }

@@ -82,6 +82,10 @@ impl Publish {
             ));
         }
         let (at, destination) = (times::rfc3339(published.at), &self.destination);
+        if let Some(error) = &published.not_read {
+            let what = "policies may be dropped, since a part of the old tree could not be read";
+            complain(&format!("eggsctl: {}: warning: {destination}: {what}: {error}", context.command));
+        }
         let fixed_path = [b".eggs/at/", at.as_bytes(), real.as_bytes()].concat();
         let mut out = context.out();
         if !self.json.json {
