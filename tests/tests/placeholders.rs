@@ -1,6 +1,6 @@
 //! Placeholders: empty files that hold a name for their writer, and that the past never has (SH-23).
 
-use eggs_client::{Client, CreateOptions, Directory, ListOptions, Replace};
+use eggs_client::{Client, CreateOptions, Directory, ListOptions, NewAttributes, Replace};
 use eggs_proto::{InodeId, Time};
 use eggs_tests::{Up, runtime, scratch, until_upgraded};
 
@@ -121,6 +121,34 @@ fn a_copy_has_the_files_that_are_finished_while_it_runs() {
         }
         assert_eq!(ctl.ok("ls /copy").text().lines().count(), FILES);
         assert_eq!(std::fs::read_dir(local.path().join("copy")).unwrap().count(), 2 * FILES);
+    });
+}
+
+#[test]
+fn a_copy_has_the_attributes_of_the_file_that_it_has_read() {
+    const FILES: usize = 300;
+    with_cluster(async |up, client, directory| {
+        let with_mode = |mode| {
+            let attributes = Some(NewAttributes { mode, uid: 0, gid: 0, mtime: None });
+            CreateOptions { attributes, ..CreateOptions::default() }
+        };
+        let names: Vec<String> = (0..FILES).map(|n| format!("{n:03}")).collect();
+        let mut finished = Vec::new();
+        for name in &names {
+            let placeholder = directory.put_placeholder(name, &with_mode(0o644)).await.unwrap();
+            let mut writer = directory.create(name, &with_mode(0o600)).await.unwrap();
+            writer.write(b"secret").await.unwrap();
+            finished.push(async move { writer.publish(placeholder.inode).await.unwrap() });
+        }
+        let ctl = up.ctl();
+        let copy = std::thread::spawn(move || drop(ctl.ok("cp -r /d /copy")));
+        while client.resolve("/copy/000").await.is_err() && !copy.is_finished() {}
+        finished.into_iter().rev().collect::<tokio::task::JoinSet<_>>().join_all().await;
+        copy.join().unwrap();
+        for name in &names {
+            let found = client.stat(format!("/copy/{name}")).await.unwrap();
+            assert!(found.size == 0 || found.mode & 0o777 == 0o600, "{found:?}");
+        }
     });
 }
 

@@ -111,6 +111,8 @@ pub struct NotKept {
     links: AtomicU64,
     /// Files and directories with extended attributes that this user may not read or set.
     attributes: AtomicU64,
+    /// Files and directories whose owners or permissions the disk refuses.
+    access: AtomicU64,
     /// Files with times that the cluster cannot store.
     times: AtomicU64,
 }
@@ -137,6 +139,7 @@ impl NotKept {
     pub fn add(&self, other: &NotKept) {
         self.links.fetch_add(other.links.load(Relaxed), Relaxed);
         self.attributes.fetch_add(other.attributes.load(Relaxed), Relaxed);
+        self.access.fetch_add(other.access.load(Relaxed), Relaxed);
         self.times.fetch_add(other.times.load(Relaxed), Relaxed);
     }
 
@@ -145,6 +148,7 @@ impl NotKept {
         let what = [
             ("the hard links of", &self.links),
             ("some extended attributes of", &self.attributes),
+            ("the owners or permissions of", &self.access),
             ("the times before 1678 or after 2261 of", &self.times),
         ];
         let what = what.into_iter().filter_map(|(what, files)| match files.load(Relaxed) {
@@ -174,6 +178,14 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
+/// Whether the disk has accepted an owner or permissions. Disks that have neither, such as FAT, refuse them, and that is no failure.
+fn is_taken(set: std::io::Result<()>) -> std::io::Result<bool> {
+    match set.as_ref().err().and_then(Errno::from_io_error) {
+        Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP) => Ok(false),
+        _ => set.map(|()| true),
+    }
+}
+
 impl Attributes {
     pub fn of(metadata: &Metadata) -> Attributes {
         let &Metadata { mode, uid, gid, mtime, .. } = metadata;
@@ -188,22 +200,24 @@ impl Attributes {
 
     /// Keeps the setuid and setgid bits only if the file has the owner and group of the original.
     pub fn give_to(&self, file: &File, not_kept: &NotKept) -> std::io::Result<()> {
-        if is_root() {
-            rustix::fs::fchown(file, Some(Uid::from_raw(self.uid)), Some(Gid::from_raw(self.gid)))?;
-        }
+        let has_owner =
+            !is_root() || is_taken(std::os::unix::fs::fchown(file, Some(self.uid), Some(self.gid)))?;
         let has = file.metadata()?;
         let (owner, group) = (has.uid() == self.uid, has.gid() == self.gid);
         let unsafe_bits = if owner { 0 } else { 0o6000 } | if group { 0 } else { 0o2000 };
         if !self.xattrs.is_empty() && has.mode() & 0o200 == 0 {
             // Only a file that its owner may write takes extended attributes.
-            file.set_permissions(Permissions::from_mode(has.mode() & 0o777 | 0o200))?;
+            is_taken(file.set_permissions(Permissions::from_mode(has.mode() & 0o777 | 0o200)))?;
         }
         not_kept.xattrs(xattrs::give(file, &self.xattrs));
         if let Some(modified) = system_time(self.mtime) {
             // File systems on libfuse 2, such as exfat-fuse, ignore a modification time that comes without an access time.
             file.set_times(FileTimes::new().set_modified(modified).set_accessed(has.accessed()?))?;
         }
-        file.set_permissions(Permissions::from_mode(self.mode & 0o7777 & !unsafe_bits))
+        let has_mode =
+            is_taken(file.set_permissions(Permissions::from_mode(self.mode & 0o7777 & !unsafe_bits)))?;
+        not_kept.access.fetch_add(u64::from(!has_owner || !has_mode), Relaxed);
+        Ok(())
     }
 
     /// Sets the attributes of a file or directory, not of the target of a link.

@@ -19,15 +19,29 @@ use crate::failure::{Failure, Outcome};
 /// Directories worked on at the same time.
 const DIRECTORIES_AT_ONCE: usize = 16;
 
-/// Opens a file that was listed at `path`. If that was a placeholder, its inode may be gone by now: then this opens what has replaced
-/// it. `None`: it was removed.
-pub async fn open_listed(view: &View, path: &[u8], file: InodeId) -> Result<Option<FileReader>, ClientError> {
-    match view.open_inode(file).await {
-        Err(error) if error.is_not_found() && view.time().is_unset() => match view.open(path).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            opened => opened.map(Some),
-        },
-        opened => opened.map(Some),
+/// Opens a file that was listed in `directory`. If that was a placeholder, its inode may be gone by now: then this opens the file that
+/// has its name. `None`: no file has it. A link is not followed.
+pub async fn open_listed(
+    view: &View,
+    directory: InodeId,
+    entry: &Entry,
+) -> Result<Option<FileReader>, ClientError> {
+    let mut file = entry.target;
+    loop {
+        match view.open_inode(file).await {
+            Err(error) if error.is_not_found() && view.time().is_unset() => {}
+            opened => return opened.map(Some),
+        }
+        file = match view
+            .client()
+            .names_in(directory, format!("inode {directory}"))?
+            .lookup(&entry.name)
+            .await
+        {
+            Ok(found) if found.inode.is_file() && found.inode != file => found.inode,
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => return Ok(None),
+        };
     }
 }
 

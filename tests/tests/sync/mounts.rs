@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use eggs_tests::{Ctl, MountedDirectory, Up, can_mount, scratch};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -153,5 +154,36 @@ fn a_copy_stays_in_one_file_system() {
     sync(&ctl, "-x --delete eggs:/d tree");
     let left = files.map(|name| fs::read_to_string(at(name)).unwrap_or_default());
     assert_eq!(left, ["local", "local", "", "local"]);
+    up.stop();
+}
+
+#[test]
+fn disks_without_owners_and_permissions_take_a_copy() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().in_folder(folder.path());
+    ctl.ok("mkdir /d");
+    ctl.run_with(["put", "-", "/d/f"], b"contents").ok();
+    ctl.ok("chmod 640 /d/f");
+    // The first one ignores owners and permissions, and the second one refuses them.
+    for (name, format, mount) in [("ntfs", "mkntfs -FQq", "ntfs-3g"), ("fat", "mkfs.vfat", "fusefat -o rw+")]
+    {
+        let script = format!(
+            "truncate -s 16M {name}.img && mkdir {name} && {format} {name}.img && {mount} {name}.img {name}"
+        );
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).current_dir(folder.path()).stdout(Stdio::null()).stderr(Stdio::null());
+        if !shell.status().unwrap().success() {
+            eggs_testkit::skip(&format!("`{format}` or `{mount}` does not work here"));
+            continue;
+        }
+        let disk = Mount(folder.path().join(name));
+        let copy = || counts(&ctl.run(["sync", "--json", "eggs:/d", &format!("{name}/copy")]).code(0).json());
+        assert_eq!([copy(), copy()], [[1, 0, 0, 0], [0, 1, 0, 0]], "{name}");
+        assert_eq!(fs::read(disk.0.join("copy/f")).unwrap(), b"contents");
+    }
     up.stop();
 }

@@ -184,10 +184,10 @@ impl CopyTree {
         CopyTree { keeps_access_times: true, ..self }
     }
 
-    /// Copies an entry, with everything in it, into a directory under its own name. `path` is the path of the entry.
+    /// Copies an entry of the past, with everything in it, into a directory under its own name. `path` is the path of the entry.
     pub async fn copy_into(self: &Arc<Self>, into: Directory, entry: Entry, path: TreePath) -> Outcome {
         if !entry.target.is_directory() {
-            return self.copy_entry(path.clone(), path, &into, entry).await;
+            return self.copy_entry(InodeId::NULL, path.clone(), path, &into, entry).await;
         }
         let found = entry.metadata.as_ref();
         let (attributes, more) = (self.attributes(found, 0o755), self.more(found));
@@ -299,8 +299,15 @@ impl CopyTree {
         Ok(())
     }
 
-    /// A file, link, pipe, socket or device of a directory that is copied.
-    pub async fn copy_entry(&self, from: TreePath, to: TreePath, into: &Directory, entry: Entry) -> Outcome {
+    /// A file, link, pipe, socket or device of a directory that is copied. `listed_in` is that directory; the past does not need it.
+    pub async fn copy_entry(
+        &self,
+        listed_in: InodeId,
+        from: TreePath,
+        to: TreePath,
+        into: &Directory,
+        entry: Entry,
+    ) -> Outcome {
         let size = entry.metadata.as_ref().map_or(0, |found| found.size);
         let attributes = Some(self.attributes(entry.metadata.as_ref(), 0o644));
         let options = CreateOptions { attributes, replace: self.replace, size_hint: None };
@@ -323,8 +330,16 @@ impl CopyTree {
         } else {
             let _room = self.budget.room(size).await?;
             self.progress.expect_bytes(size);
-            let opened = tree::open_listed(&self.view, &from.to_bytes(), entry.target).await;
+            let opened = tree::open_listed(&self.view, listed_in, &entry).await;
             let Some(file) = opened.map_err(|error| failure(&from, error))? else { return Ok(()) };
+            // The file may have replaced the one that was listed.
+            let options = match file.inode() == entry.target {
+                true => options,
+                false => CreateOptions {
+                    attributes: Some(self.attributes(Some(file.metadata()), 0o644)),
+                    ..options
+                },
+            };
             self.put(into, &entry.name, &file, options, &from, &to).await?;
         }
         self.progress.copied(if entry.target.is_symlink() { 0 } else { size });
@@ -361,7 +376,7 @@ impl Visitor for CopyTree {
             }));
             let copy = |entry: Entry| {
                 let (from, to) = (node.from.join(&entry.name), node.to.join(&entry.name));
-                self.copy_entry(from, to, &directory, entry)
+                self.copy_entry(node.source, from, to, &directory, entry)
             };
             entered.broken |= each(files, self.command, copy).await?;
         }

@@ -270,11 +270,12 @@ impl GetTree {
         }
         let size = entry.metadata.as_ref().map_or(0, |found| found.size);
         let _room = self.budget.room(size).await?;
-        self.fetch_listed(&path, entry.target, local).await
+        self.fetch_listed(node, &entry, local).await
     }
 
-    async fn fetch_listed(&self, path: &ClusterPath, file: InodeId, local: PathBuf) -> Outcome {
-        let opened = tree::open_listed(&self.view, path.as_bytes(), file).await;
+    async fn fetch_listed(&self, node: &Node, entry: &Entry, local: PathBuf) -> Outcome {
+        let path = &node.path.join(&entry.name);
+        let opened = tree::open_listed(&self.view, node.inode, entry).await;
         let Some(file) = opened.map_err(|error| failure(path, error))? else { return Ok(()) };
         self.fetch(path, file, local).await
     }
@@ -318,7 +319,7 @@ impl GetTree {
                     operands.note(self.fetch(&path, file, local).await)?;
                 }
                 Err(error) if error.is_not_found() && self.view.time().is_unset() => {
-                    operands.note(self.fetch_listed(&path, entry.target, local).await)?;
+                    operands.note(self.fetch_listed(node, &entry, local).await)?;
                 }
                 Err(error) => {
                     let failure = contents_failure(self.view.client(), entry.target, &path, error).await;

@@ -26,6 +26,7 @@ use crate::output::{Out, complain, size};
 use crate::paths::ClusterPath;
 use crate::progress::Progress;
 use crate::sizes;
+use crate::transfer::each;
 use crate::transfer::partial::is_partial;
 use crate::tree::{self, Entered, Visitor};
 use crate::tree_path::TreePath;
@@ -64,7 +65,7 @@ pub struct Sync {
     #[arg(long, value_name = "PATTERN", value_parser = Rule::typed)]
     include: Vec<Rule>,
     /// Neither read nor change other file systems that are mounted below the local directory. The mountpoints of SRC
-    /// are copied as empty directories
+    /// are copied as empty directories, and --delete keeps what DST has below them
     #[arg(short = 'x', long)]
     one_file_system: bool,
     /// Change nothing: print what would be copied (+ new, ~ changed) and removed (-)
@@ -324,9 +325,7 @@ impl SyncTree {
             if self.has_to_wait(there, &item) {
                 continue;
             }
-            if difference == Difference::Attributes {
-                self.counts.attributes.fetch_add(1, Relaxed);
-            } else {
+            if difference != Difference::Attributes {
                 self.counts.planned_files.fetch_add(1, Relaxed);
                 self.counts.planned_bytes.fetch_add(item.state.bytes(), Relaxed);
             }
@@ -339,7 +338,12 @@ impl SyncTree {
         }
         node.touched.store(true, Relaxed);
         self.copier.open_up(to)?;
-        broken |= self.copier.give(to, given).await?;
+        let give = |item| async move {
+            let is_changed = self.copier.give(to, &item).await?;
+            if is_changed { &self.counts.attributes } else { &self.counts.same }.fetch_add(1, Relaxed);
+            Ok(())
+        };
+        broken |= each(given, self.command, give).await?;
         if matches!(node.from, From::Local(_)) {
             // What comes out of the cluster is expected where it is copied.
             self.progress.expect_bytes(copied.iter().map(|item| item.state.bytes()).sum());

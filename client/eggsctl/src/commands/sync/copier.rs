@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -209,10 +209,16 @@ impl Copier {
                     get::Node { path: path.clone(), inode: *inode, local: local.clone(), attributes: None };
                 self.get.get_files(&node, near.path(), entries).await
             }
-            (From::Cluster(_, path), To::Cluster(directory, to)) => {
+            (From::Cluster(inode, path), To::Cluster(directory, to)) => {
                 let (path, to) = (TreePath::from(path), TreePath::from(to));
                 each(entries, self.command, |entry| {
-                    self.copy.copy_entry(path.join(&entry.name), to.join(&entry.name), directory, entry)
+                    self.copy.copy_entry(
+                        *inode,
+                        path.join(&entry.name),
+                        to.join(&entry.name),
+                        directory,
+                        entry,
+                    )
                 })
                 .await
             }
@@ -220,20 +226,26 @@ impl Copier {
         }
     }
 
-    /// Sets only permissions and owners. Returns true if some were refused.
-    pub async fn give(&self, to: &To, items: Vec<Item>) -> Outcome<bool> {
-        each(items, self.command, |item| async move {
-            match to {
-                To::Local(path) => self.give_to(&path.join(OsStr::from_bytes(&item.name)), &item.state),
-                To::Cluster(directory, path) => {
-                    let path = path.join(&item.name);
-                    let found = directory.lookup(&item.name).await.map_err(|error| failure(&path, error))?;
-                    self.set(found.inode, &path, &item.state, None).await
-                }
-                To::Nothing | To::Named(..) => Ok(()),
+    /// Sets only permissions and owners. Returns false if that changes nothing, as on disks that keep neither.
+    pub async fn give(&self, to: &To, item: &Item) -> Outcome<bool> {
+        match to {
+            To::Local(path) => {
+                let path = path.join(OsStr::from_bytes(&item.name));
+                let read = || {
+                    let near = Near::to(&path).ok()?;
+                    let found = near.path().symlink_metadata().ok()?;
+                    Some((found.mode(), found.uid(), found.gid(), xattrs::of_local(near.path()).0))
+                };
+                let before = read();
+                self.give_to(&path, &item.state).map(|()| read() != before)
             }
-        })
-        .await
+            To::Cluster(directory, path) => {
+                let path = path.join(&item.name);
+                let found = directory.lookup(&item.name).await.map_err(|error| failure(&path, error))?;
+                self.set(found.inode, &path, &item.state, None).await.map(|()| true)
+            }
+            To::Nothing | To::Named(..) => Ok(false),
+        }
     }
 
     /// Sets the attributes of a directory whose contents are complete.
