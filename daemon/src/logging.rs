@@ -112,7 +112,7 @@ mod tests {
         let read = |filter: &str| {
             let text = parse(filter, "info").unwrap().to_string();
             let mut parts: Vec<&str> =
-                text.split(',').filter(|part| !part.starts_with("eggs_daemon")).collect();
+                text.split(',').filter(|part| !part.starts_with(env!("CARGO_CRATE_NAME"))).collect();
             parts.sort_unstable();
             parts.join(",")
         };

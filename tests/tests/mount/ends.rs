@@ -87,7 +87,7 @@ fn what_is_not_stored_at_the_end_is_said() {
     let start =
         |name: &str| MountedDirectory::start(up.address(), &folder.path().join(name), &["--grace", "3s"]);
 
-    // A program that does not finish its file keeps no mount from ending. What it has written can be undeleted, and so nothing is lost.
+    // A program that does not finish its file keeps no mount from ending. What it has written is published or can be undeleted, and so nothing is lost.
     ctl.run_with(["put", "-", "/output"], b"old").ok();
     let mount = start("healthy");
     let file = unfinished(&mount.path().join("unfinished"));
@@ -98,8 +98,8 @@ fn what_is_not_stored_at_the_end_is_said() {
     mount.stop();
     drop((file, server));
     assert_eq!(ctl.ok("cat /output").text(), "old");
+    ctl.ok("undelete /output.unfinished");
     for (name, contents) in [("/unfinished", "half"), ("/output.unfinished", "started\n")] {
-        ctl.ok(&format!("undelete {name}"));
         assert_eq!(ctl.ok(&format!("cat {name}")).text(), contents);
     }
 
