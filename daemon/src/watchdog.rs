@@ -71,7 +71,7 @@ pub fn feed() {
             match stuck_threads().first() {
                 None => systemd::alive(),
                 Some(thread) => {
-                    tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed")
+                    tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed");
                 }
             }
             tokio::time::sleep(Duration::from_micros(period_us) / LOOKS_PER_PERIOD).await;

@@ -34,7 +34,7 @@ impl Mount {
             }
             // Nothing was written, unless the file was cut off.
             (None, FileRequest::Flush | FileRequest::Sync) => {
-                respond.send(self.writable.check_not_cut_off().map(|()| Reply::Done))
+                respond.send(self.writable.check_not_cut_off().map(|()| Reply::Done));
             }
             (None, FileRequest::Write { .. } | FileRequest::Resize { .. } | FileRequest::Allocate { .. }) => {
                 respond.send(Err(Errno::BADF));

@@ -30,7 +30,7 @@ impl Mount {
             match mount.adopt(unknown).await {
                 Ok(()) => mount.report(Event::Asked { id, request }),
                 Err(errno) => {
-                    mount.waiting.take(id).into_iter().for_each(|waiter| waiter.respond.send(Err(errno)))
+                    mount.waiting.take(id).into_iter().for_each(|waiter| waiter.respond.send(Err(errno)));
                 }
             }
         });

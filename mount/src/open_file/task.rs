@@ -194,7 +194,7 @@ impl Task {
             | Request::Sync { answer }
                 if self.is_cut_off =>
             {
-                reply(answer, Err(Errno::IO))
+                reply(answer, Err(Errno::IO));
             }
             Request::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
                 reply(answer, Err(Errno::STALE));

@@ -130,7 +130,7 @@ pub(crate) fn put_back(facts: &mut Facts, recorded: Vec<(Edge, pb::Entry)>) -> R
         match (versions.iter_mut().find(|version| version.created_at == created_at), died) {
             (Some(living), None) => living.placeholder = true,
             (None, Some(_)) => {
-                versions.push(Version { placeholder: true, ..Version::new(target, created_at, died) })
+                versions.push(Version { placeholder: true, ..Version::new(target, created_at, died) });
             }
             (kept, _) => {
                 return Err(format!("the placeholder {edge:?} died {died:?}, and the shard has {kept:?}"));

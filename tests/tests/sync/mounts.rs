@@ -177,7 +177,7 @@ fn disks_without_owners_and_permissions_take_a_copy() {
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).current_dir(folder.path()).stdout(Stdio::null()).stderr(Stdio::null());
         if !shell.status().unwrap().success() {
-            eggs_testkit::skip(&format!("`{format}` or `{mount}` does not work here"));
+            eggs_testkit::skip(format!("`{format}` or `{mount}` does not work here"));
             continue;
         }
         let disk = Mount(folder.path().join(name));

@@ -48,7 +48,7 @@ impl Umount {
         let is_dead = || running.is_none() && mounted.is_of_this_user() && eggs_mount::is_dead(&mountpoint);
         match eggs_mount::unmount(&mountpoint, self.lazy) {
             Err(error) if is_busy(&error) && is_dead() => {
-                eggs_mount::unmount(&mountpoint, true).map_err(refused)?
+                eggs_mount::unmount(&mountpoint, true).map_err(refused)?;
             }
             Err(error) if is_busy(&error) => {
                 return Err(Failure::refused(typed.display(), busy(&mountpoint)));

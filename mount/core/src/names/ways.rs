@@ -67,7 +67,7 @@ impl Ways {
             (Call::Lookup { place, .. }, Answer::Found(found)) => note(&place.name, found.attributes.inode),
             (Call::Make { place, .. }, Answer::Made { inode, .. }) => note(&place.name, *inode),
             (_, Answer::Page(page)) => {
-                page.entries.iter().for_each(|listed| note(&listed.name, listed.inode))
+                page.entries.iter().for_each(|listed| note(&listed.name, listed.inode));
             }
             _ => {}
         }
