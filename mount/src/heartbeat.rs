@@ -52,7 +52,7 @@ async fn record_warnings(mount: &Mount) {
             tracing::debug!(%error, "the warnings of the mount are not written");
         }
     }
-    std::future::pending().await;
+    std::future::pending::<()>().await;
 }
 
 async fn at_intervals(mount: &Mount, first: &MountReport) {

@@ -148,7 +148,7 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
                 let _ = asker.write_all(answer.as_bytes()).await;
             }
         }
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     }
 }
 

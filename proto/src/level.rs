@@ -7,11 +7,12 @@
 //!    on, and takes no store below it.
 //! 3. Each shard raises its group by an entry of the group's own log.
 
-use crate::limits::{FORMAT_VERSION, LEVEL, LEVEL_PAST};
+use crate::limits::{FORMAT_VERSION, LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use crate::pb::{ClusterMapReply, StoreKind};
 
 /// Each level that a cluster can switch to, lowest first, with the version of data directories that programs below it refuse.
-pub const FORMATS: [(u32, u32); 2] = [(LEVEL_PAST, 3), (LEVEL, FORMAT_VERSION)];
+pub const FORMATS: [(u32, u32); 2] = [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4)];
+const _: () = assert!(matches!(FORMATS, [.., (LEVEL, FORMAT_VERSION)]), "a new level needs a row of its own");
 
 /// What has replicas.
 const KINDS: [StoreKind; 3] = [StoreKind::StoreShard, StoreKind::StoreCrossdir, StoreKind::StoreShuckle];

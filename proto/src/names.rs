@@ -2,6 +2,9 @@
 
 use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 
+/// The end of the name under which `publish` removes the old tree.
+pub const REPLACED: &[u8] = b".replaced-by-publish";
+
 /// Why a name cannot be one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {

@@ -23,8 +23,11 @@
 //! - **WI-13** A caller that shows a pass has the role in it, or no role if the pass is invalid, even if it is the local user who
 //!   runs the cluster (`an_invalid_pass_never_makes_its_sender_the_local_user`).
 //! - **WI-14** No secret, pass, login or invitation is sent before the other end has proved that it belongs to the cluster, also within a
-//!   host. Only a process that does not know its cluster to be closed or upgraded sends the secret to a port of 0.1.0, and never to one that
-//!   another person of its host runs (`a_program_on_the_port_of_a_service_learns_nothing`, `the_port_of_another_user_gets_no_secret`).
+//!   host. The one exception is the secret to a port that answers as 0.1.0 does. A process sends it there only while it does not know its
+//!   cluster to be closed or upgraded, which it remembers beside the secret, and a store also in `FORMAT`. At any address of its own host,
+//!   the port must also belong to its own user, root, or the owner of the secret's file
+//!   (`a_program_on_the_port_of_a_service_learns_nothing`, `plain_text_ends_when_the_cluster_is_closed_or_upgraded`,
+//!   `a_process_knows_from_its_start_that_the_cluster_was_upgraded`, `the_port_of_another_user_gets_no_secret`).
 
 mod asker;
 mod channel;

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
+use eggs_proto::names::REPLACED;
 use eggs_proto::{InodeId, ShardError, Time, retention};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -29,8 +30,6 @@ use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Policies, Pol
 use crate::{Client, KeptPast};
 
 const REPLACES: &[u8] = b"eggs.replaces";
-/// The end of the old tree's name while it is removed.
-const REPLACED: &[u8] = b".replaced-by-publish";
 /// Other programs may change the names between the look-up and the exchange.
 const TRIES: usize = 10;
 /// Directories of the old tree that are worked on at the same time.

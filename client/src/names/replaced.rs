@@ -10,6 +10,7 @@ use std::iter;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use eggs_proto::names::REPLACED;
 use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
 
@@ -27,8 +28,6 @@ pub const PUBLISH_PAUSE: Duration = Duration::from_millis(1500);
 const DIRECTORIES_MAX: usize = 1 << 16;
 /// A mark that is more directories above is not found. Looking for it would take longer than the answer can be trusted.
 const LEVELS_MAX: usize = 64;
-/// The end of the old tree's name while it is removed.
-const REPLACED: &[u8] = b".replaced-by-publish";
 /// The mark of any other removal counts for this long. It stays for ever if the removal is interrupted.
 const OTHERS_COUNT_FOR: Duration = Duration::from_secs(60);
 

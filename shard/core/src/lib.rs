@@ -13,8 +13,8 @@
 //! - **SH-3** The target of a living edge, or of a dead one that owns it, exists when its inode belongs to this shard. A
 //!   living edge never leads to a file in writing.
 //! - **SH-4** A removed directory has no living edges; the root is never removed and owns itself.
-//! - **SH-5** The intervals `[created_at, died_at)` of one name are not empty and do not overlap; the
-//!   living one comes last.
+//! - **SH-5** The intervals `[created_at, died_at)` of one name do not overlap; the living one comes last. An interval is empty only if one
+//!   command has published and unlinked the file, from level 3 on.
 //! - **SH-6** A file is published (F) or in writing (E), never both; every span belongs to one.
 //! - **SH-7** The spans of a file begin at 0, leave no gap, sum to its size and have together its CRC. The pending span
 //!   of a file in writing begins at its size; that of copies of blocks holds just these. An expired file lists the blocks
@@ -41,10 +41,12 @@
 //!   all at once by spans of the same size and CRC; in the same step the old ones are listed as garbage.
 //! - **SH-19** The blocks of a span are on different block services.
 //! - **SH-20** A holds former attributes of inodes of this shard, at most 16 for each inode.
-//! - **SH-21** What a group does depends on its rows alone: below level 2 a command has the effects and the rows that it had in
-//!   0.1.0, and only an entry of the group's own log raises the level.
+//! - **SH-21** What a group does depends on its rows alone: below level 2 a command has the effects and the rows that it had in 0.1.0,
+//!   below level 3 those of 0.2.0, and only an entry of the group's own log raises the level.
 //! - **SH-22** G lists every directory that has a time for the collector's next look, once each. K has instants of snapshots before
 //!   the last death that was removed from the directory.
+//! - **SH-23** A placeholder is a living edge to an empty file of its own shard. No instant shows it, it is never marked as thinned, and it
+//!   leaves no dead edge. Its file goes in the step that replaces or unlinks it.
 //!
 //! What the collector may remove is said by GC-1 to GC-8 in `janitor/core`. This crate checks what one shard can see of them
 //! (`removal`, `ops/collect`).

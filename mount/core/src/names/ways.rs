@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::InodeId;
+use eggs_proto::names::REPLACED;
 
 use super::special::{EGGS_NAME, is_special};
 use super::{Names, Next, Step};
@@ -31,8 +32,6 @@ use crate::request::{Answer, Call, Held, Question, Reply, Request};
 pub const TRUSTED_FOR: Duration = Duration::from_millis(450);
 /// The most directories that are remembered. When there are more, most of them are old, and all are forgotten.
 const DIRECTORIES_MAX: usize = 16_384;
-/// The end of the name under which `publish` removes the old tree.
-const REPLACED: &[u8] = b".replaced-by-publish";
 
 /// When directories were last seen at their paths.
 #[derive(Debug, Default)]
