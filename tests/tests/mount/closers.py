@@ -152,8 +152,12 @@ def dies_after_fsync(path):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-class Unfinished(bytes):
+class Output(bytes):
     """What a new file has. A file with old contents keeps those."""
+
+
+class Unfinished(Output):
+    """The same, but a mount that keeps whole files has no new file."""
 
 
 # What the file has afterwards.
@@ -175,7 +179,7 @@ CLOSED = {
 CLOSED |= {f"close-kill-{n}": (closes_and_dies, b"") for n in range(10)}
 # A killed program does not wait long until what it has left is published, and not at all until it is put away.
 KILLED = {
-    "output-term": (shell("exec sh -c 'echo hi; kill -TERM $$; sleep 9' > \"$1\""), b"hi\n"),
+    "output-term": (shell("exec sh -c 'echo hi; kill -TERM $$; sleep 9' > \"$1\""), Output(b"hi\n")),
     "server-term": (serves({}), b"hi\n"),
     # A process in exec has only its arguments and environment.
     "server-term-environment": (serves({"LONG": "x" * 20000}), b"hi\n"),
@@ -187,7 +191,7 @@ KILLED = {
     "segv": (dies(signal.SIGSEGV), Unfinished(NEW)),
     "threads-kill": (dies_with_threads, Unfinished(NEW)),
     "append-kill": (dies_appending, "appended"),
-    "exec-term": (becomes_a_server, b"hi\n"),
+    "exec-term": (becomes_a_server, Output(b"hi\n")),
     "many-open-kill": (has_many_open, Unfinished(NEW[:5000])),
 }
 if not OPTIONS:
@@ -233,7 +237,7 @@ def main():
                 os._exit(0)
             os.waitpid(child, 0)
             expected = (before or b"") + NEW if after == "appended" else after
-            if isinstance(after, Unfinished) and (before or OPTIONS):
+            if (isinstance(after, Output) and before) or (isinstance(after, Unfinished) and OPTIONS):
                 expected = before
             wrong += check(name, expected, 0 if case in CLOSED else PATIENCE_SECONDS)
             expectations[name] = expected

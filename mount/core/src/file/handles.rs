@@ -5,7 +5,7 @@
 //! closing process is doing ([`Look`]), and decides by the answer ([`Closer`]):
 //!
 //! - A process that is ended by a signal publishes like any other, unless the file is *guarded*: the writer was replacing older
-//!   contents, or the mount keeps whole files. Then the table at `is_kept` says what becomes of its changes.
+//!   contents, or the mount keeps whole files. Then `is_kept` says what becomes of its changes.
 //! - A close while the process still has another descriptor of the file, or while the process that opened the file still has it,
 //!   does not publish: a later close will.
 //! - Neither does a close by a program that has changed nothing, such as `touch`, while another one writes the file.
@@ -122,18 +122,19 @@ struct Handle {
 }
 
 impl Handle {
-    /// Whether its changes are published. Only in a guarded file does that depend on how its last process was ended:
+    /// Whether its changes are published. If its last process was ended by a signal, older contents stay, and a whole file has:
     ///
     /// | | opened by the program itself | redirected output | opened with `O_APPEND` |
     /// |---|---|---|---|
     /// | asked to stop | no | yes | yes |
     /// | died | no | no | yes |
     fn is_kept(&self, guard: Guard) -> bool {
-        match self.end {
-            None => true,
-            Some(_) if guard == Guard::None || self.opener.appends => true,
-            Some(End::Stopped) => self.is_redirected,
-            Some(End::Killed) => false,
+        match (self.end, guard) {
+            (None, _) | (_, Guard::None) => true,
+            (_, Guard::OlderContents) => false,
+            (Some(end), Guard::WholeFile) => {
+                self.opener.appends || (end == End::Stopped && self.is_redirected)
+            }
         }
     }
 }
@@ -354,7 +355,11 @@ mod tests {
                 let ends = |closer| ends(guard, opener, is_redirected, closer);
                 // `killed(0)`: by itself, with any code.
                 assert_eq!([LAST, killed(0), Closer::Unknown].map(ends), [kept; 3]);
-                let by_signal = if guard == Guard::None { [kept; 2] } else { [stopped, died] };
+                let by_signal = match guard {
+                    Guard::None => [kept; 2],
+                    Guard::OlderContents => [lost; 2],
+                    Guard::WholeFile => [stopped, died],
+                };
                 assert_eq!([killed(TERM), killed(KILL)].map(ends), by_signal);
                 assert_eq!(ends(IN_EXEC), (Close::Later, Left::Changes));
             }

@@ -134,9 +134,10 @@ struct Handle {
 
 impl Handle {
     /// The table of the design, once more.
-    fn is_kept(&self, is_guarded: bool) -> bool {
-        match self.killed_by.filter(|_| is_guarded) {
+    fn is_kept(&self, keeps_whole: bool, replaces: bool) -> bool {
+        match self.killed_by {
             None => true,
+            Some(_) if !keeps_whole => !replaces,
             Some(9) => self.opener.appends,
             Some(_) => self.opener.appends || self.is_redirected,
         }
@@ -444,7 +445,7 @@ impl Mount {
 
     fn release(&mut self, n: usize) {
         let handle = self.handles.remove(n);
-        if !handle.is_kept(self.keeps_whole || self.replaces) {
+        if !handle.is_kept(self.keeps_whole, self.replaces) {
             self.ruined.push(handle.id);
         }
         let is_last = handle.opener.writes && self.handles.iter().all(|handle| !handle.opener.writes);
