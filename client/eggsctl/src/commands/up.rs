@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use eggs_client::{AttributeChanges, Client, ClusterSecret, Options};
 use eggs_embedded::{Cluster, Config, JanitorSettings};
 use eggs_proto::limits::REPLICAS;
@@ -36,7 +37,7 @@ const HOSTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// ls`), or was forgotten (`eggsctl disk forget`).
 #[derive(Debug, Args)]
 pub struct Up {
-    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, made when absent [default: {}]", place::DEFAULT_DATA))]
+    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, made when absent [default: {}]", place::DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
 
     /// Address and port to listen on; port 0 picks a free one
