@@ -273,9 +273,11 @@ impl Upload {
         }
     }
 
-    /// `directory`: the path of the file's directory, with a slash at its end.
-    pub async fn bury_all(mut self, contents: Contents, mut stream: Option<Stream>, directory: String) {
+    /// `path`: that of the file's directory, with a slash at its end.
+    pub async fn bury_all(mut self, contents: Contents, mut stream: Option<Stream>, path: String) {
         let (Contents::Plan(plan) | Contents::Stream(plan)) = &contents;
+        let (place, mut directory) = (self.place.clone(), &path[..]);
+        let mut upwards = path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]);
         let buried = loop {
             if plan.copied() > BURIED_COPY_MAX {
                 break Err(Failure::Refused(Errno::FBIG));
@@ -286,6 +288,15 @@ impl Upload {
             };
             match buried {
                 Err(failure) if self.tries_again(&contents, &failure).await => {}
+                // Its directory was removed, or replaced by `publish`. The nearest one that its path leads through takes the file.
+                Err(Failure::Cluster(error)) if error.is_not_found() && !contents.is_stream() => {
+                    let Some(above) = upwards.next() else { break Err(error.into()) };
+                    if let Ok(found) = self.writing.client.directory(above).await {
+                        (self.place.directory, directory) = (found.inode(), above);
+                        // Others may enter this directory.
+                        self.given.new.mode &= 0o700;
+                    }
+                }
                 buried => break buried,
             }
         };
@@ -293,7 +304,7 @@ impl Upload {
             Ok(death) => {
                 let path = format!("{directory}{}", String::from_utf8_lossy(&death.name));
                 tracing::warn!(file = %self.name(), path, "not published; what was written can be undeleted");
-                self.writing.keep(&self.place, &path);
+                self.writing.keep(&place, &path);
             }
             Err(error) => {
                 tracing::error!(directory, file = %self.name(), %error, "not published; what was written is gone");

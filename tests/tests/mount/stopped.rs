@@ -223,3 +223,27 @@ fn a_program_that_outlasts_its_mount_is_not_told_that_its_file_is_stored() {
     drop((file, mount));
     up.stop();
 }
+
+#[test]
+fn what_was_written_in_a_directory_that_is_gone_can_be_undeleted() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
+    ctl.ok("mkdir -p /site /next /a/b/c");
+    for (directory, command, path) in
+        [("site", "publish /next /site", "/site/f"), ("a/b/c", "rm -r /a/b", "/a/f")]
+    {
+        let mut file = fs::File::create(mount.path().join(directory).join("f")).unwrap();
+        file.write_all(&[7; 16_000]).unwrap();
+        ctl.ok(command);
+        assert!(file.sync_all().is_err());
+        drop(file);
+        assert_undeleted(&up, path);
+    }
+    mount.stop();
+    up.stop();
+}
