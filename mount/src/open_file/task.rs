@@ -1,5 +1,6 @@
 //! The task that owns the core of a file: takes requests one after the other, and carries out what the core says.
 
+mod attributes;
 mod write;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use eggs_client::{AttributeChanges, FileReader, MoreAttributes, NewAttributes, file_time};
+use eggs_client::{FileReader, MoreAttributes, NewAttributes, file_time};
 use eggs_mount_core::attributes::{Attributes, Xattrs};
 use eggs_mount_core::file::draft::StageId;
 use eggs_mount_core::file::handles::{Closer, Look};
@@ -16,7 +17,7 @@ use eggs_mount_core::file::publish::{Publication, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Output};
 use eggs_mount_core::request::Place;
 use eggs_mount_core::{Errno, Found, HandleId, NodeId, RequestId};
-use eggs_proto::limits::{HOLD, XATTR_BYTES_MAX};
+use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -27,7 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::write::Blocked;
 use super::upload::{Ended, Given, Stream, Upload};
-use super::{Answer, NameChange, PathOf, Request, SetAttributes, State, Tell, Write, errno};
+use super::{Answer, NameChange, PathOf, Request, State, Tell, Write, errno};
 use crate::closer::Question;
 use crate::staging::{Base, Settled, Sources, Stage};
 use crate::writing::{Moved, Writing};
@@ -40,10 +41,6 @@ const KILLED_WAITS: Duration = Duration::from_secs(2);
 /// Now, by the clock of this host: programs compare it with that.
 fn now() -> Time {
     file_time(SystemTime::now())
-}
-
-fn size_of_xattrs(xattrs: &[(Bytes, Bytes)]) -> usize {
-    xattrs.iter().map(|(name, value)| name.len() + value.len()).sum()
 }
 
 /// Whoever asked may have stopped waiting.
@@ -487,75 +484,6 @@ impl Task {
         }
         let request = self.expect(answer);
         self.step(Event::Flushed { request, handle, closer }).await;
-    }
-
-    async fn set_attributes(&mut self, set: Box<SetAttributes>, answer: Answer<()>) {
-        // The version that is on its way would not have them.
-        if self.publication.is_some() {
-            return self.later.push(Request::SetAttributes { changes: set, answer });
-        }
-        let SetAttributes { changes, with, without } = *set;
-        let xattrs = self.changed_xattrs(&changes);
-        // Attributes of a new file come with its first contents: tar sets three for each file. What the cluster would refuse then is
-        // refused now.
-        let later = match size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
-            true => Err(Errno::FBIG),
-            false => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
-        };
-        let set = match self.core.is_unfinished() {
-            true => later,
-            false => match self
-                .writing
-                .client
-                .set_attributes_if(self.base.inode, changes.clone(), with, without)
-                .await
-            {
-                // It was a placeholder, which is gone with its name.
-                Err(error) if error.is_not_found() && (self.core.is_changed() || !self.core.is_named()) => {
-                    later
-                }
-                set => set.map_err(|error| errno(&error)),
-            },
-        };
-        if set.is_err() {
-            return reply(answer, set);
-        }
-        self.attributes.changed_at = match self.core.is_changed() {
-            true => now(),
-            false => self.writing.changed_at(self.base.inode).await,
-        };
-        let attributes = &mut self.attributes;
-        attributes.mode = changes.mode.unwrap_or(attributes.mode);
-        attributes.uid = changes.uid.unwrap_or(attributes.uid);
-        attributes.gid = changes.gid.unwrap_or(attributes.gid);
-        attributes.mtime = changes.mtime.unwrap_or(attributes.mtime);
-        attributes.atime = changes.atime.unwrap_or(attributes.atime);
-        self.xattrs = xattrs;
-        self.show();
-        reply(answer, Ok(()));
-    }
-
-    fn changed_xattrs(&self, changes: &AttributeChanges) -> Xattrs {
-        let AttributeChanges { set_xattrs, remove_xattrs, .. } = changes;
-        let is_changed =
-            |name: &Bytes| remove_xattrs.contains(name) || set_xattrs.iter().any(|(set, _)| set == name);
-        let kept = self.xattrs.iter().filter(|(name, _)| !is_changed(name));
-        let mut xattrs: Xattrs = kept.chain(set_xattrs).cloned().collect();
-        xattrs.sort();
-        xattrs
-    }
-
-    /// Whether the file has all the extended attributes `with`, and none of those `without`.
-    fn check_xattrs<'a>(
-        &self,
-        mut with: impl Iterator<Item = &'a Bytes>,
-        without: &[Bytes],
-    ) -> Result<(), Errno> {
-        let is_there = |name: &Bytes| self.xattrs.iter().any(|(known, _)| known == name);
-        if !with.all(is_there) {
-            return Err(Errno::NODATA);
-        }
-        if without.iter().any(is_there) { Err(Errno::EXIST) } else { Ok(()) }
     }
 
     /// Moves on to a version of another mount, if the file is still what that has replaced.

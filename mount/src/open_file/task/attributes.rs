@@ -1,0 +1,85 @@
+//! Changes of the attributes. They go to the cluster at once, but those of a new file come with its first version.
+
+use bytes::Bytes;
+use eggs_client::AttributeChanges;
+use eggs_mount_core::Errno;
+use eggs_mount_core::attributes::Xattrs;
+use eggs_proto::limits::XATTR_BYTES_MAX;
+
+use super::{Task, now, reply};
+use crate::open_file::{Answer, Request, SetAttributes, errno};
+
+fn size_of_xattrs(xattrs: &[(Bytes, Bytes)]) -> usize {
+    xattrs.iter().map(|(name, value)| name.len() + value.len()).sum()
+}
+
+impl Task {
+    pub(super) async fn set_attributes(&mut self, set: Box<SetAttributes>, answer: Answer<()>) {
+        // The version that is on its way would not have them.
+        if self.publication.is_some() {
+            return self.later.push(Request::SetAttributes { changes: set, answer });
+        }
+        let SetAttributes { changes, with, without } = *set;
+        let xattrs = self.changed_xattrs(&changes);
+        // Attributes of a new file come with its first contents: tar sets three for each file. What the cluster would refuse then is
+        // refused now.
+        let later = match size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
+            true => Err(Errno::FBIG),
+            false => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
+        };
+        let set = match self.core.is_unfinished() {
+            true => later,
+            false => match self
+                .writing
+                .client
+                .set_attributes_if(self.base.inode, changes.clone(), with, without)
+                .await
+            {
+                // It was a placeholder, which is gone with its name.
+                Err(error) if error.is_not_found() && (self.core.is_changed() || !self.core.is_named()) => {
+                    later
+                }
+                set => set.map_err(|error| errno(&error)),
+            },
+        };
+        if set.is_err() {
+            return reply(answer, set);
+        }
+        self.attributes.changed_at = match self.core.is_changed() {
+            true => now(),
+            false => self.writing.changed_at(self.base.inode).await,
+        };
+        let attributes = &mut self.attributes;
+        attributes.mode = changes.mode.unwrap_or(attributes.mode);
+        attributes.uid = changes.uid.unwrap_or(attributes.uid);
+        attributes.gid = changes.gid.unwrap_or(attributes.gid);
+        attributes.mtime = changes.mtime.unwrap_or(attributes.mtime);
+        attributes.atime = changes.atime.unwrap_or(attributes.atime);
+        self.xattrs = xattrs;
+        self.show();
+        reply(answer, Ok(()));
+    }
+
+    fn changed_xattrs(&self, changes: &AttributeChanges) -> Xattrs {
+        let AttributeChanges { set_xattrs, remove_xattrs, .. } = changes;
+        let is_changed =
+            |name: &Bytes| remove_xattrs.contains(name) || set_xattrs.iter().any(|(set, _)| set == name);
+        let kept = self.xattrs.iter().filter(|(name, _)| !is_changed(name));
+        let mut xattrs: Xattrs = kept.chain(set_xattrs).cloned().collect();
+        xattrs.sort();
+        xattrs
+    }
+
+    /// Whether the file has all the extended attributes `with`, and none of those `without`.
+    fn check_xattrs<'a>(
+        &self,
+        mut with: impl Iterator<Item = &'a Bytes>,
+        without: &[Bytes],
+    ) -> Result<(), Errno> {
+        let is_there = |name: &Bytes| self.xattrs.iter().any(|(known, _)| known == name);
+        if !with.all(is_there) {
+            return Err(Errno::NODATA);
+        }
+        if without.iter().any(is_there) { Err(Errno::EXIST) } else { Ok(()) }
+    }
+}
