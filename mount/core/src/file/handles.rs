@@ -287,7 +287,11 @@ impl Handles {
     }
 
     pub fn release(&mut self, id: HandleId) -> Left {
-        let Some(handle) = self.open.remove(&id) else { return Left::Nothing };
+        let Some(mut handle) = self.open.remove(&id) else { return Left::Nothing };
+        // No program ever had a descriptor of it: the kernel has given up the open, because its program was killed in it.
+        if !handle.was_closed && !handle.has_written {
+            handle.end = Some(End::Killed);
+        }
         if handle.has_changes && handle.is_kept(self.guard) {
             self.has_left_changes = true;
             return Left::Changes;

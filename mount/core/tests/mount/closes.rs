@@ -236,3 +236,10 @@ fn an_empty_file_that_another_host_has_removed_is_closed_without_an_error() {
     assert!(publishes(&close(&mut core, CLOSE, Closer::DONE)));
     assert_eq!(core.step(Event::Changed(None)), [Output::Reply { request: CLOSE, result: Ok(()) }]);
 }
+
+#[test]
+fn a_program_that_is_killed_in_its_open_destroys_nothing() {
+    let release = |mut core: FileCore| core.step(Event::Released { request: RELEASE, handle: FILE });
+    assert!(!publishes(&release(emptied(Some(9), RULES))));
+    assert!(release(emptied(None, Rules { whole_files: true, ..RULES })).contains(&Output::Remove));
+}

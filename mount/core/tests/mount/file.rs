@@ -128,6 +128,7 @@ struct Handle {
     id: HandleId,
     opener: Opener,
     has_written: bool,
+    was_closed: bool,
     is_redirected: bool,
     killed_by: Option<u8>,
 }
@@ -135,7 +136,7 @@ struct Handle {
 impl Handle {
     /// The table of the design, once more.
     fn is_kept(&self, keeps_whole: bool, replaces: bool) -> bool {
-        match self.killed_by {
+        match if self.was_closed || self.has_written { self.killed_by } else { Some(9) } {
             None => true,
             Some(_) if !keeps_whole => !replaces,
             Some(9) => self.opener.appends,
@@ -431,6 +432,7 @@ impl Mount {
         let look = self.core.look(handle.id, handle.opener.thread);
         let closer = (look != Look::Nothing).then_some(closer);
         let handle = &mut self.handles[n];
+        handle.was_closed = true;
         handle.killed_by = match closer {
             Some(Closer::Exiting { signal, .. }) if signal != 0 => Some(signal),
             _ => None,
@@ -577,7 +579,14 @@ impl World {
         let empties = writes && !creates && self.kind != Kind::Appending && self.random.one_in(3);
         let opener = Opener { thread: 7, writes, appends, empties, creates };
         let id = HandleId(self.opened);
-        let handle = Handle { id, opener, has_written: false, is_redirected: false, killed_by: None };
+        let handle = Handle {
+            id,
+            opener,
+            has_written: false,
+            was_closed: false,
+            is_redirected: false,
+            killed_by: None,
+        };
         let mount = &mut self.mounts[m];
         mount.handles.push(handle);
         mount.step(Event::Opened { handle: id, opener });
