@@ -10,6 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How often what cannot be waited for is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The output of a process that has ended may still be in its pipes. A child of it may keep those open for ever.
+const LAST_WORDS: Duration = Duration::from_secs(2);
+
 /// A running program. Killed with SIGKILL when dropped.
 #[derive(Debug)]
 pub struct Process {
@@ -86,6 +89,9 @@ impl Process {
 
     /// All it has said so far, on both streams.
     pub fn said(&self) -> String {
+        if self.status.is_some() {
+            self.try_wait_for(LAST_WORDS, |_| None::<()>);
+        }
         self.said.state().lines.join("\n")
     }
 
