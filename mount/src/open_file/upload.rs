@@ -194,6 +194,10 @@ impl Upload {
                 tracing::error!(file = %self.name(), %error, "what was written is lost");
                 return Ended::with(Event::StreamLost(error.errno()));
             }
+            // Its directory is gone, or the version that it was made on.
+            if error.errno() == Errno::NOENT {
+                return Ended::with(self.newest().await);
+            }
             if !self.tries_again(&publication.contents, &error).await {
                 tracing::warn!(file = %self.name(), %error, "not published");
                 return Ended::with(Event::Refused(error.errno()));
