@@ -25,7 +25,7 @@ const PROC: &str = "/proc";
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Threads that may look, or hang in /proc. When all hang, nothing is found out any more.
 const THREADS_MAX: usize = 16;
-/// Descriptors of a process that are looked at, each in some 10 µs. With more, the closer is unknown.
+/// Descriptors of a process that are looked at, each in some 10 µs. A process with more is not a shell, so each of its closes publishes.
 const DESCRIPTORS_MAX: usize = 1024;
 
 /// What must be found out.
@@ -164,16 +164,10 @@ fn see(proc: &Path, question: &Question) -> io::Result<Closer> {
             opener_has_it: opener_has_it(proc, question),
         });
     }
-    let has_another = match question.look {
-        Look::Descriptors => has_file(&closer, question.file)?,
-        Look::Nothing | Look::Process => Some(false),
-    };
-    Ok(match (has_another, life) {
-        (Some(has_another), Life::Living) => {
-            Closer::Living { has_another, opener_has_it: !has_another && opener_has_it(proc, question) }
-        }
-        (None, Life::Living) => Closer::Unknown,
-        (has_another, _) => Closer::InExec { has_another: has_another.unwrap_or(false) },
+    let has_another = question.look == Look::Descriptors && has_file(&closer, question.file)?;
+    Ok(match life {
+        Life::InExec => Closer::InExec { has_another },
+        _ => Closer::Living { has_another, opener_has_it: !has_another && opener_has_it(proc, question) },
     })
 }
 
@@ -186,7 +180,7 @@ fn opener_has_it(proc: &Path, question: &Question) -> bool {
     let is_other = || process(&opener) != process(&proc.join(question.thread.to_string()));
     life(&opener).is_ok_and(|life| life == Life::Living)
         && is_other()
-        && matches!(has_file(&opener, question.file), Ok(Some(true)))
+        && has_file(&opener, question.file).unwrap_or(false)
 }
 
 /// What a process is doing.
@@ -228,22 +222,22 @@ fn process(thread: &Path) -> Option<u32> {
     status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
 }
 
-/// Whether a process has a descriptor that it can write to a file with this number. `None`: it has too many to tell.
-fn has_file(process: &Path, file: u64) -> io::Result<Option<bool>> {
+/// Whether a process has a descriptor that it can write to a file with this number.
+fn has_file(process: &Path, file: u64) -> io::Result<bool> {
     let descriptors: Vec<_> =
         fs::read_dir(process.join("fdinfo"))?.take(DESCRIPTORS_MAX + 1).flatten().collect();
     if descriptors.len() > DESCRIPTORS_MAX {
-        return Ok(None);
+        return Ok(false);
     }
     for descriptor in descriptors {
         match fs::read_to_string(descriptor.path()) {
-            Ok(info) if is_written(&info, file)? => return Ok(Some(true)),
+            Ok(info) if is_written(&info, file)? => return Ok(true),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
             // It is another file, or was closed meanwhile.
             _ => {}
         }
     }
-    Ok(Some(false))
+    Ok(false)
 }
 
 fn is_written(info: &str, file: u64) -> io::Result<bool> {
@@ -302,6 +296,8 @@ mod tests {
         assert_eq!(see(15, 11, 5, Look::Descriptors), Closer::InExec { has_another: true });
         assert_eq!(see(15, 11, 5, Look::Process), Closer::InExec { has_another: false });
         assert_eq!(see(0, 14, 5, Look::Descriptors), Closer::Unknown);
+        add(proc, 16, LIVING, 0, &[(6, "0100001"); DESCRIPTORS_MAX + 1]);
+        assert_eq!(see(16, 16, 5, Look::Descriptors), Closer::DONE, "its close must wait for the cluster");
         fs::write(proc.join("11/fdinfo/0"), "pos:\t0\nflags:\t0100002\nmnt_id:\t29\n").unwrap();
         assert_eq!(see(11, 11, 5, Look::Descriptors), Closer::Unknown, "before Linux 5.14");
         fs::remove_dir(proc.join("12/fdinfo")).unwrap();
