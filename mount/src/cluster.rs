@@ -226,7 +226,7 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
 }
 
 impl Mount {
-    /// The directory that has the mounted path now. If there is none, programs get ESTALE, and the log says why.
+    /// The directory that has the mounted path now. If no directory has it, programs get ESTALE, and the log says why.
     async fn mounted(&self) -> Result<Found, Failure> {
         self.cluster.mounted().await.map_err(|error| {
             if !leads_nowhere(&error) {

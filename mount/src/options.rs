@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// Reads a time as people type it; the second argument is now. `None`: it is no time, or is yet to come.
+/// Reads a time as people type it; the second argument is now. `None`: the text is not a valid time, or names one in the future.
 pub type ReadTime = fn(&str, Time) -> Option<Time>;
 
 /// Where what programs have written waits until it is published.

@@ -196,7 +196,7 @@ fn named(files: &[String]) -> String {
     }
 }
 
-/// Finds what is to be mounted. A mount that is in use goes on while its path leads nowhere, as it did before the restart.
+/// Finds what is to be mounted. After a restart the directory may be missing: the process then still takes over the mount.
 async fn find(
     client: Client,
     site: &Site,

@@ -176,7 +176,7 @@ fn a_snapshot_is_named_wherever_a_time_is() {
     assert_eq!(ctl.ok("find --newer before --type f /a").text(), "/a/f\n");
     assert_eq!(ctl.ok("purge /a --before before --yes --json").json()["files"], 1);
     ctl.ok("undelete --at before /a/late");
-    ctl.run(["ls", "--at", "befor", "/a"]).code(2).says(&["no time", "no snapshot befor"]);
+    ctl.run(["ls", "--at", "befor", "/a"]).code(2).says(&["not a valid time", "no snapshot befor"]);
 
     // The path tells snapshots of one name apart.
     put(&ctl, "/b/f", "other");

@@ -60,7 +60,7 @@ impl Typed {
         }
         let zoned = Zone::split(text).and_then(|(rest, zone)| Some(typed(of_calendar(&rest)?, zone)));
         let local = || of_calendar(text).map(|form| typed(form, Zone::Local));
-        zoned.or_else(local).ok_or_else(|| format!("'{text}' is no time; use {FORMS}"))
+        zoned.or_else(local).ok_or_else(|| format!("'{text}' is not a valid time; use {FORMS}"))
     }
 
     /// Prints what a short number means, since few people mean that.
@@ -141,7 +141,7 @@ fn number(text: &str) -> Result<Option<Form>, String> {
         Ok(1_000_000_000..2_000_000_000) => since_1970(text),
         Ok(10_000_000..10_000_000_000_000_000) if text == whole => {
             return Err(format!(
-                "'{text}' is no time without a unit; write @SECONDS for seconds since 1970, or a date as in 2026-12-01"
+                "'{text}' is not a valid time without a unit; write @SECONDS for seconds since 1970, or a date as in 2026-12-01"
             ));
         }
         Ok(nanoseconds) if text == whole => Timestamp::from_nanosecond(nanoseconds).ok(),

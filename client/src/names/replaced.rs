@@ -142,7 +142,8 @@ impl Client {
         Ok(false)
     }
 
-    /// The entry of `parent` that leads to `inode`. This reads all entries before it. `None`: there is none, or `parent` was removed.
+    /// The entry of `parent` that leads to `inode`. This reads all entries before it. `None`: no entry leads to it, or `parent` was
+    /// removed.
     pub async fn entry_of(&self, parent: InodeId, inode: InodeId) -> Result<Option<Entry>> {
         let mut listing = self.list_inode(parent, ListOptions::default());
         loop {

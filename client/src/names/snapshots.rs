@@ -56,7 +56,7 @@ impl Client {
 
     /// The snapshot with a name, for reading `path`. Pass its instant to [`Client::at`].
     ///
-    /// Names are unique only in a directory, so the path says which is meant: the snapshot that has the path in it. If there is none,
+    /// Names are unique only in a directory, so the path says which is meant: the snapshot that has the path in it. Failing that,
     /// it is one of a directory that the path leads through now, or that is or was below the path.
     ///
     /// # Errors

@@ -244,7 +244,7 @@ pub enum Call {
     },
     /// Answers `Snapshots`.
     Snapshots,
-    /// The directory that has the mounted path now. Answers `Found`, or ESTALE if there is none.
+    /// The directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has that path.
     Mounted,
     /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known. Answers `Done` if they
     /// still do, or if it was only moved, and `Gone` if it was removed or is being removed.
