@@ -100,6 +100,7 @@ impl Service {
             block_services,
             boot: self.boot(),
             level: LEVEL,
+            ..Default::default()
         }
     }
 

@@ -342,7 +342,7 @@ async fn place(waiting: &Semaphore, disk: &Arc<Semaphore>, total: &Arc<Semaphore
 }
 
 pub(crate) fn reply_header() -> pb::ReplyHeader {
-    pb::ReplyHeader { version: PROTOCOL_VERSION, time: eggs_daemon::clock::wall().0 }
+    pb::ReplyHeader { version: PROTOCOL_VERSION, time: eggs_daemon::clock::wall().0, ..Default::default() }
 }
 
 fn stats_of(report: pb::BlockServiceReport) -> pb::BlockServiceStats {

@@ -123,7 +123,8 @@ mod tests {
     #[tonic::async_trait]
     impl ShardService for EarlierHost {
         async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
-            let header = pb::ReplyHeader { version: 0, time: request.into_inner().shard.into() };
+            let header =
+                pb::ReplyHeader { version: 0, time: request.into_inner().shard.into(), ..Default::default() };
             Ok(Response::new(pb::ShardReply { header: Some(header), result: None }))
         }
     }

@@ -148,7 +148,7 @@ impl Registry {
     /// # Errors
     /// As [`call`](Registry::call).
     pub async fn map(&self, with_keys: bool) -> Result<pb::ClusterMapReply, RegistryCallError> {
-        let op = Op::Map(pb::ClusterMap { with_keys, known_version: 0 });
+        let op = Op::Map(pb::ClusterMap { with_keys, known_version: 0, ..Default::default() });
         self.learned(self.call(op).await?)
     }
 

@@ -178,6 +178,7 @@ impl Context {
             tasks,
             jobs,
             at_risk: works.then(|| self.at_risk()),
+            ..Default::default()
         })
     }
 }

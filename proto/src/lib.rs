@@ -23,6 +23,7 @@ pub mod policy;
 pub mod retention;
 pub mod room;
 pub mod special_file;
+pub mod spread;
 pub mod time;
 pub mod xattrs;
 

@@ -30,6 +30,7 @@ macro_rules! shard_requests {
                 OpenMany          "open_many"           Long   READER    read::open_many(shard, view, op);
                 ListFiles         "list_files"          Long   DAEMON    stored::list_files(view, op);
                 ListServiceFiles  "list_service_files"  Long   DAEMON    stored::list_service_files(view, op);
+                ListUnderSpread   "list_under_spread"   Long   DAEMON    shapes::list(view, op);
                 ListGarbage       "list_garbage"        Old    DAEMON    garbage::list(view, op);
                 GetPlaces         "get_places"          Long   READER    places::get(shard, view, op);
                 ListPolicies      "list_policies"       Long   DAEMON    places::list_policies(view, op);
@@ -90,6 +91,7 @@ macro_rules! shard_writes {
                 ForgetTransactions  forget_transactions::apply(&op);
                 // Of the shard's own leader. No caller may ask for it.
                 SetLevel            set_level::apply(&op);
+                CountSpans          count_spans::apply(&op);
                 // It is written into the log of a store that is stopped. No caller may ask for it.
                 SkipNumbers         skip_numbers::apply(&op);
             }

@@ -15,6 +15,7 @@ fn header() -> pb::RequestHeader {
         session: 4,
         sequence: 5,
         secret: Default::default(),
+        ..Default::default()
     }
 }
 

@@ -140,6 +140,7 @@ fn store(map: &pb::ClusterMapReply, number: usize, kind: StoreKind, round: u64) 
             conf_index: place.conf_index + u64::from(changed && !place.voters.is_empty()),
             voters: members.clone(),
             learners,
+            ..Default::default()
         }
     };
     let late = number == 1;
@@ -168,6 +169,7 @@ fn store(map: &pb::ClusterMapReply, number: usize, kind: StoreKind, round: u64) 
         level: eggs_proto::limits::LEVEL,
         closed_below: eggs_proto::limits::LEVEL,
         full: false,
+        ..Default::default()
     })
 }
 

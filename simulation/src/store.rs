@@ -214,6 +214,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
                 conf_index: status.membership.index,
                 progress: Vec::new(),
                 weight: 0,
+                ..Default::default()
             })
         };
         replicas.groups().filter_map(led).collect()

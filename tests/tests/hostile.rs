@@ -372,7 +372,11 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
     }
     // Nobody is told the disks' keys without the secret.
     let mut registry = Connection::open(registry);
-    let op = pb::registry_request::Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 });
+    let op = pb::registry_request::Op::Map(pb::ClusterMap {
+        with_keys: true,
+        known_version: 0,
+        ..Default::default()
+    });
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply: pb::RegistryReply = call(&mut registry, REGISTRY, &request);
     if let Some(pb::registry_reply::Result::Map(map)) = reply.result {

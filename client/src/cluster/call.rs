@@ -295,7 +295,11 @@ impl Shared {
 
     /// Fetches the map from shuckle.
     pub async fn fetch_map(self: &Arc<Self>, timeout: Duration) -> Result<pb::ClusterMapReply> {
-        let op = registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 });
+        let op = registry_request::Op::Map(pb::ClusterMap {
+            with_keys: false,
+            known_version: 0,
+            ..Default::default()
+        });
         let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, timeout));
         match asking.await? {
             (registry_reply::Result::Map(map), peer) => {

@@ -138,7 +138,8 @@ impl ShardService for FakeHost {
                 result
             }
         };
-        let header = Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: header.time });
+        let header =
+            Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: header.time, ..Default::default() });
         Ok(Response::new(pb::ShardReply { header, result: Some(result) }))
     }
 }

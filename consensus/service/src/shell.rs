@@ -63,7 +63,11 @@ impl Shell {
 
     /// The beginning of every reply.
     pub fn header(&self) -> Option<pb::ReplyHeader> {
-        Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: self.consensus.now().0 })
+        Some(pb::ReplyHeader {
+            version: PROTOCOL_VERSION,
+            time: self.consensus.now().0,
+            ..Default::default()
+        })
     }
 
     /// Returns the answer of consensus, or an error if it does not come in time.

@@ -345,6 +345,7 @@ impl Store {
             level: LEVEL,
             full,
             closed_below: self.directory().closed_below(),
+            ..Default::default()
         })
     }
 
@@ -421,6 +422,7 @@ fn led(status: GroupStatus, weight: u64) -> pb::LedGroup {
         learners: membership.learners,
         conf_index: membership.index,
         weight,
+        ..Default::default()
     }
 }
 

@@ -78,7 +78,8 @@ async fn watch_map(
     let (began, mut pause) = (Instant::now(), EAGER);
     loop {
         let known_version = sender.borrow().version;
-        let answer = registry.round(&Op::Map(pb::ClusterMap { with_keys, known_version })).await;
+        let answer =
+            registry.round(&Op::Map(pb::ClusterMap { with_keys, known_version, ..Default::default() })).await;
         match answer.and_then(|answer| registry.learned(answer)) {
             Ok(map) if map.unchanged => {
                 complaints = Complaints::default();

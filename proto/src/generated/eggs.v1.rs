@@ -21,6 +21,13 @@ pub struct RequestHeader {
     /// The cluster secret: requests only daemons may make (coordinator steps, registration).
     #[prost(bytes = "bytes", tag = "6")]
     pub secret: ::prost::bytes::Bytes,
+    /// The sender does not reach the leader: a replica that does not lead is to pass the request on to it. Block services and
+    /// daemons of 0.2.0 ignore this.
+    #[prost(bool, tag = "7")]
+    pub pass_on: bool,
+    /// A replica has passed the request on. It goes no further.
+    #[prost(bool, tag = "8")]
+    pub passed_on: bool,
 }
 /// Travels with every reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -29,6 +36,9 @@ pub struct ReplyHeader {
     pub version: u32,
     #[prost(fixed64, tag = "2")]
     pub time: u64,
+    /// Not 0: the request was passed on, and this store has answered it.
+    #[prost(fixed64, tag = "3")]
+    pub passed_to: u64,
 }
 /// A refusal. `code` is one of the service's error enum in `eggs_proto::errors`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -294,6 +304,59 @@ pub struct Block {
     #[prost(fixed32, repeated, tag = "4")]
     pub cell_crcs: ::prost::alloc::vec::Vec<u32>,
 }
+/// How the blocks of a span are spread, without saying over what (`eggs_proto::spread`).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Shape {
+    #[prost(uint32, tag = "1")]
+    pub storage_class: u32,
+    #[prost(uint32, tag = "2")]
+    pub data: u32,
+    #[prost(uint32, tag = "3")]
+    pub parity: u32,
+    /// How many blocks each failure domain has, the most first. Domains with one block are left out.
+    #[prost(uint32, repeated, tag = "4")]
+    pub in_domains: ::prost::alloc::vec::Vec<u32>,
+    /// The same of disks.
+    #[prost(uint32, repeated, tag = "5")]
+    pub on_disks: ::prost::alloc::vec::Vec<u32>,
+}
+/// The spans with blocks of published files, deleted ones too, by how they are spread.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SpanCounts {
+    #[prost(message, repeated, tag = "1")]
+    pub shapes: ::prost::alloc::vec::Vec<ShapeCount>,
+    #[prost(message, repeated, tag = "2")]
+    pub needed: ::prost::alloc::vec::Vec<DomainFiles>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShapeCount {
+    #[prost(message, optional, tag = "1")]
+    pub shape: ::core::option::Option<Shape>,
+    #[prost(uint64, tag = "2")]
+    pub spans: u64,
+    /// Files with such spans. Only those with under-spread ones are counted.
+    #[prost(uint64, tag = "3")]
+    pub files: u64,
+}
+/// Files that would be lost with a failure domain, although they have parity.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DomainFiles {
+    /// `eggs_proto::spread::domain_id`
+    #[prost(fixed64, tag = "1")]
+    pub domain: u64,
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
+}
+/// The failure domain of each disk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskDomains {
+    /// In ascending order.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub disks: ::prost::alloc::vec::Vec<u64>,
+    /// `eggs_proto::spread::domain_id`, one for each of `disks`.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub domains: ::prost::alloc::vec::Vec<u64>,
+}
 /// Who replicates a group since a log index.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Membership {
@@ -347,7 +410,7 @@ pub struct ShardRequest {
     pub shard: u32,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 25"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -391,6 +454,8 @@ pub mod shard_request {
         /// Of all shards that the host leads, whichever is named.
         #[prost(message, tag = "18")]
         ListDue(super::ListDue),
+        #[prost(message, tag = "25")]
+        ListUnderSpread(super::ListUnderSpread),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -399,7 +464,7 @@ pub struct ShardReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 25"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -442,6 +507,8 @@ pub mod shard_reply {
         ListPolicies(super::ListPoliciesReply),
         #[prost(message, tag = "18")]
         ListDue(super::ListDueReply),
+        #[prost(message, tag = "25")]
+        ListUnderSpread(super::ListUnderSpreadReply),
     }
 }
 /// Resolves components from `start`. A symlink is not followed; it ends the walk.
@@ -686,6 +753,23 @@ pub struct StoredFile {
     #[prost(fixed64, tag = "5")]
     pub created_at: u64,
 }
+/// The published files that have under-spread spans of a shape, in the order of their ids. Shards list them from level 3 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUnderSpread {
+    #[prost(message, optional, tag = "1")]
+    pub shape: ::core::option::Option<Shape>,
+    #[prost(fixed64, tag = "2")]
+    pub after_file: u64,
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUnderSpreadReply {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
 /// The files, also in writing or left by their writers, that have blocks on a block service.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServiceFiles {
@@ -814,6 +898,9 @@ pub struct ListDueReply {
     /// The visit of the last directory.
     #[prost(fixed64, tag = "3")]
     pub last_visit: u64,
+    /// The visit of the first directory, which has waited longest.
+    #[prost(fixed64, tag = "4")]
+    pub first_visit: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEden {
@@ -955,7 +1042,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 70"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1079,6 +1166,9 @@ pub mod write_op {
         LocalMove(super::LocalMove),
         #[prost(message, tag = "63")]
         LocalExchange(super::LocalExchange),
+        /// Of the shard's own leader, again.
+        #[prost(message, tag = "70")]
+        CountSpans(super::CountSpans),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1880,8 +1970,8 @@ pub struct SwapContents {
     #[prost(message, optional, tag = "4")]
     pub certify: ::core::option::Option<CertifySpan>,
 }
-/// Dead entries of one directory go that nothing keeps any more, with the files of this shard that they own. Those that must not
-/// go are left out, and named in the answer.
+/// Dead entries of one directory go that nothing keeps any more, with the files of this shard that they own, and from level 3 on
+/// with its directories that are empty. Those that must not go are left out, and named in the answer.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Collect {
     #[prost(fixed64, tag = "1")]
@@ -1925,6 +2015,9 @@ pub struct Visited {
     #[prost(message, repeated, tag = "3")]
     pub over: ::prost::alloc::vec::Vec<FormerParent>,
 }
+/// One step in counting the spans that were stored before level 3, or before a disk moved to another failure domain.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountSpans {}
 /// New ids begin far behind those that the lost copies may have given out.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SkipNumbers {}
@@ -3373,6 +3466,10 @@ pub struct ClusterMap {
     /// comes from who leads, without asking the others whether it still does.
     #[prost(fixed64, tag = "2")]
     pub known_version: u64,
+    /// Only what a client needs to reach groups and disks (`eggs_proto::routes`), with a version of its own. It has no figures, so it
+    /// stays the same while the cluster is busy. Registries of earlier versions send the whole map.
+    #[prost(bool, tag = "3")]
+    pub routes_only: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreInfo {
@@ -3457,6 +3554,14 @@ pub struct GroupPlace {
     #[prost(uint64, tag = "15")]
     pub weight: u64,
 }
+/// Both hosts run, but the first does not reach the second.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Cut {
+    #[prost(string, tag = "1")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaProgress {
     #[prost(fixed64, tag = "1")]
@@ -3512,6 +3617,23 @@ pub struct BlockServiceInfo {
     /// Only when asked for with the secret. 32 bytes.
     #[prost(bytes = "bytes", tag = "16")]
     pub key: ::prost::bytes::Bytes,
+    /// The machine that has the disk, or had it. Empty: the registry is of an earlier version.
+    #[prost(string, tag = "30")]
+    pub host: ::prost::alloc::string::String,
+    /// Of a disk that is away and was not given up. Absent: no janitor has reported on it.
+    #[prost(message, optional, tag = "31")]
+    pub repair: ::core::option::Option<RepairOutlook>,
+}
+/// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairOutlook {
+    #[prost(fixed64, tag = "1")]
+    pub block_service: u64,
+    /// Until the disk has been away for long enough.
+    #[prost(uint64, tag = "2")]
+    pub seconds_left: u64,
+    #[prost(enumeration = "RepairHold", tag = "3")]
+    pub hold: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterMapReply {
@@ -3563,6 +3685,25 @@ pub struct ClusterMapReply {
     pub access: ::core::option::Option<Access>,
     #[prost(message, optional, tag = "21")]
     pub access_counts: ::core::option::Option<AccessCounts>,
+    /// Absent: the cluster is below level 3, and its shards do not count.
+    #[prost(message, optional, tag = "50")]
+    pub spans: ::core::option::Option<ClusterSpans>,
+    /// Sorted; not more than a few dozen.
+    #[prost(message, repeated, tag = "40")]
+    pub cuts: ::prost::alloc::vec::Vec<Cut>,
+}
+/// What the leaders of all shards have counted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterSpans {
+    /// The sum of what they said last.
+    #[prost(message, optional, tag = "1")]
+    pub counts: ::core::option::Option<SpanCounts>,
+    /// Shards whose part is missing, or may be out of date.
+    #[prost(uint32, tag = "2")]
+    pub shards_unknown: u32,
+    /// On the registry's clock: the other shards have counted all files that were published until then.
+    #[prost(fixed64, tag = "3")]
+    pub counted_at: u64,
 }
 /// A store's heartbeat: what it is and what it leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3604,6 +3745,9 @@ pub struct RegisterStore {
     /// Programs below this level refuse to open its data directory.
     #[prost(uint32, tag = "23")]
     pub closed_below: u32,
+    /// Stores that share a group with it, and from which nothing arrives.
+    #[prost(fixed64, repeated, tag = "40")]
+    pub unheard: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedGroup {
@@ -3626,6 +3770,12 @@ pub struct LedGroup {
     /// Of a shard: what it has.
     #[prost(uint64, tag = "9")]
     pub weight: u64,
+    /// Of a shard. Absent: it has not counted all of them yet, or is below level 3.
+    #[prost(message, optional, tag = "20")]
+    pub spans: ::core::option::Option<SpanCounts>,
+    /// The disks that `spans` goes by, and on which the leader places new blocks (`eggs_proto::spread::disks_hash`).
+    #[prost(fixed64, tag = "21")]
+    pub disks_hash: u64,
 }
 /// Sets the voters a group is to have. Needs the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3663,6 +3813,9 @@ pub struct RegisterBlockServices {
     /// As in RegisterStore; 0: it is 0.1.0's, and would answer everybody in a closed cluster, too.
     #[prost(uint32, tag = "5")]
     pub level: u32,
+    /// The machine, as in RegisterStore. Empty: the daemon is of an earlier version.
+    #[prost(string, tag = "30")]
+    pub host: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockServiceReport {
@@ -3735,7 +3888,8 @@ pub struct ForgetBlockServices {
     #[prost(fixed64, repeated, tag = "1")]
     pub block_services: ::prost::alloc::vec::Vec<u64>,
 }
-/// A janitor's heartbeat. The registry lets one work at a time: the first, until it is not heard of any more.
+/// A janitor's heartbeat. The registry divides the files among the janitors. It chooses one for what is decided once: the
+/// first, until it is not heard of any more.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterJanitor {
     /// Random at each start.
@@ -3750,8 +3904,20 @@ pub struct RegisterJanitor {
     /// Where the jobs are.
     #[prost(message, repeated, tag = "5")]
     pub jobs: ::prost::alloc::vec::Vec<JobProgress>,
+    /// For each disk that is away, from the janitor that gives up disks.
+    #[prost(message, repeated, tag = "30")]
+    pub outlooks: ::prost::alloc::vec::Vec<RepairOutlook>,
     #[prost(message, optional, tag = "6")]
     pub at_risk: ::core::option::Option<FilesAtRisk>,
+    /// The share that its tasks are about. A janitor of 0.2.0 sends none: it does everything if it is chosen, and else nothing.
+    #[prost(message, optional, tag = "20")]
+    pub share: ::core::option::Option<JanitorShare>,
+    /// Its repairs get nowhere, so another janitor should try.
+    #[prost(bool, tag = "21")]
+    pub stuck: bool,
+    /// The bytes of blocks that it has written since it started.
+    #[prost(uint64, tag = "22")]
+    pub bytes_moved: u64,
 }
 /// Published files, deleted ones too, that can lose no other block because disks are away or lost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3762,6 +3928,32 @@ pub struct FilesAtRisk {
     #[prost(uint64, tag = "2")]
     pub unreadable: u64,
 }
+/// One of `count` parts into which the files are divided. 0 of 0: none.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JanitorShare {
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+}
+/// A janitor that is alive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JanitorMember {
+    #[prost(fixed64, tag = "1")]
+    pub boot: u64,
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub share: ::core::option::Option<JanitorShare>,
+    /// As in RegisterJanitor.
+    #[prost(bool, tag = "5")]
+    pub stuck: bool,
+    #[prost(uint64, tag = "6")]
+    pub bytes_moved: u64,
+}
+/// The chosen janitor, with the tasks of all janitors added up.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JanitorInfo {
     #[prost(fixed64, tag = "1")]
@@ -3778,6 +3970,9 @@ pub struct JanitorInfo {
     pub tasks: ::prost::alloc::vec::Vec<JanitorTask>,
     #[prost(message, optional, tag = "7")]
     pub at_risk: ::core::option::Option<FilesAtRisk>,
+    /// By host. A registry of 0.2.0 lists none: the chosen janitor does everything.
+    #[prost(message, repeated, tag = "20")]
+    pub members: ::prost::alloc::vec::Vec<JanitorMember>,
 }
 /// What it is doing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3826,6 +4021,15 @@ pub struct JanitorTask {
     /// Of collection, whose time depends on names and not on bytes. 0: not known.
     #[prost(uint64, tag = "17")]
     pub seconds_left: u64,
+    /// Of spreading below level 3, where no shard counts: files may depend on one failure domain until a round has ended.
+    #[prost(bool, tag = "40")]
+    pub round_owed: bool,
+    /// Of collection: for how long the directory that has waited longest has been due.
+    #[prost(uint64, tag = "18")]
+    pub seconds_late: u64,
+    /// Of collection: it has been late for long, and is not catching up.
+    #[prost(bool, tag = "19")]
+    pub falls_behind: bool,
 }
 /// Work somebody asked for. The last few that are done are kept, to be looked at.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4142,6 +4346,38 @@ impl StoreKind {
             "STORE_SHARD" => Some(Self::StoreShard),
             "STORE_CROSSDIR" => Some(Self::StoreCrossdir),
             "STORE_SHUCKLE" => Some(Self::StoreShuckle),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RepairHold {
+    /// Repair begins by itself.
+    None = 0,
+    /// More disks are away than the janitor may give up by itself.
+    TooMany = 1,
+    /// The janitor's settings leave giving up disks to people.
+    Manual = 2,
+}
+impl RepairHold {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "REPAIR_HOLD_NONE",
+            Self::TooMany => "REPAIR_HOLD_TOO_MANY",
+            Self::Manual => "REPAIR_HOLD_MANUAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPAIR_HOLD_NONE" => Some(Self::None),
+            "REPAIR_HOLD_TOO_MANY" => Some(Self::TooMany),
+            "REPAIR_HOLD_MANUAL" => Some(Self::Manual),
             _ => None,
         }
     }
@@ -5636,6 +5872,9 @@ pub struct ChosenOp {
     /// Blocks of the span share a failure domain: there was no choice.
     #[prost(bool, tag = "6")]
     pub under_spread: bool,
+    /// From level 3 on: the leader's map has other disks or failure domains than the shard knows. They hold before `op` is applied.
+    #[prost(message, optional, tag = "7")]
+    pub domains: ::core::option::Option<DiskDomains>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrossdirCommand {
@@ -5838,6 +6077,9 @@ pub struct PutBlockServices {
     pub failure_domain: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<BlockServiceReport>,
+    /// As in RegisterBlockServices. Rows keep it from level 3 on.
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
 }
 /// A store that is new, or has moved.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6093,6 +6335,16 @@ pub struct BlockCountRow {
     #[prost(uint32, tag = "1")]
     pub blocks: u32,
 }
+/// N: how many spans have a shape or depend on a failure domain, and in how many files.
+/// U: the same of one file, without `files`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpanCountRow {
+    #[prost(uint64, tag = "1")]
+    pub spans: u64,
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
+}
+/// W is a common.proto DiskDomains.
 /// T
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactionRow {
@@ -6137,6 +6389,13 @@ pub struct ShardMetaRow {
     pub gone_directories: u64,
     #[prost(uint64, tag = "10")]
     pub gone_files: u64,
+    /// The N and U rows count the spans of the files up to this id, which is 2^64 - 1 once all are counted. Unset: they count
+    /// nothing, and those that are left are to be deleted.
+    #[prost(fixed64, optional, tag = "20")]
+    pub counted_until: ::core::option::Option<u64>,
+    /// Of the DiskDomains that the leader logged last.
+    #[prost(fixed64, tag = "21")]
+    pub domains_hash: u64,
 }
 /// Coordinator
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6263,6 +6522,13 @@ pub struct BlockServiceRow {
     pub registered_at: u64,
     #[prost(uint64, tag = "8")]
     pub capacity_bytes: u64,
+    /// From level 3 on: its machine, and about what it held when it last worked. A new leader knows no more of a disk that is away.
+    #[prost(string, tag = "9")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "10")]
+    pub used_bytes: u64,
+    #[prost(uint64, tag = "11")]
+    pub blocks: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreRow {

@@ -235,6 +235,8 @@ const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     next_number: 0,
     gone_directories: 0,
     gone_files: 0,
+    counted_until: None,
+    domains_hash: 0,
 };
 
 pub(crate) fn local(shard: ShardId, id: u64) -> Result<InodeId, pb::Error> {

@@ -140,6 +140,7 @@ fn take_level_2(op: &mut Op) -> News {
         | Op::ForgetGarbage(_)
         | Op::SetLevel(_)
         | Op::SkipNumbers(_)
+        | Op::CountSpans(_)
         | Op::Undelete(_)
         | Op::ReviveDirectory(_)
         | Op::UndeleteEdge(_)

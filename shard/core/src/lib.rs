@@ -74,6 +74,7 @@ pub mod read;
 mod removal;
 mod room;
 pub mod schema;
+mod shapes;
 mod sign;
 mod span;
 mod stored;

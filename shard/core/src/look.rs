@@ -92,6 +92,7 @@ pub fn instant(op: &Op) -> Time {
         | Op::ListGarbage(_)
         | Op::GetPlaces(_)
         | Op::ListPolicies(_)
+        | Op::ListUnderSpread(_)
         | Op::ListDue(_)
         | Op::Status(_)
         | Op::Write(_) => 0,

@@ -79,7 +79,7 @@ fn apply_one<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     chosen: pb::ChosenOp,
 ) -> Result<pb::WriteResult, TableError> {
-    let pb::ChosenOp { op, cookie, block_services, refused, proven_blocks, under_spread } = chosen;
+    let pb::ChosenOp { op, cookie, block_services, refused, proven_blocks, under_spread, .. } = chosen;
     let choices = Choices { cookie, block_services, proven_blocks, under_spread };
     let op = op.and_then(|op| level::as_at(context.meta().level, op.op?));
     match (refused, op) {

@@ -85,7 +85,7 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     due.truncate(limit);
     let last_visit = due.last().map_or(0, |(at, _)| at.0);
     let directories = due.into_iter().map(|(_, directory)| directory.0).collect();
-    Ok(pb::ListDueReply { directories, more, last_visit })
+    Ok(pb::ListDueReply { directories, more, last_visit, ..Default::default() })
 }
 
 /// Whether nothing is left in the dead map of a directory.

@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(ask(close(), &known(Role::Admin), b""), Ok(false));
         assert_eq!(ask(close(), &known(Role::Stranger), b"secret"), Ok(true));
         assert_eq!(ask(close(), &Caller::Anybody, b""), Err(RegistryError::Unauthorized.bare()));
-        let keys = || Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 });
+        let keys = || Op::Map(pb::ClusterMap { with_keys: true, known_version: 0, ..Default::default() });
         assert!(ask(keys(), &known(Role::Admin), b"").is_err(), "RG-8");
     }
 
@@ -109,8 +109,15 @@ mod tests {
         assert!(!is_let_in(Op::SetFlags(pb::SetFlags::default())), "RG-17");
         assert!(!is_let_in(Op::ForgetBlockServices(pb::ForgetBlockServices::default())), "RG-17");
         assert!(!is_let_in(Op::PutJob(pb::PutJob::default())), "RG-17");
-        assert!(!is_let_in(Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 })), "RG-8");
-        assert!(is_let_in(Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 })));
+        assert!(
+            !is_let_in(Op::Map(pb::ClusterMap { with_keys: true, known_version: 0, ..Default::default() })),
+            "RG-8"
+        );
+        assert!(is_let_in(Op::Map(pb::ClusterMap {
+            with_keys: false,
+            known_version: 0,
+            ..Default::default()
+        })));
         // People who mount do not have the secret.
         assert!(is_let_in(Op::RegisterMount(pb::RegisterMount::default())));
     }

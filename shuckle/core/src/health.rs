@@ -278,7 +278,8 @@ impl Health {
             return Ok(Ok(registered()));
         }
         let (address, failure_domain) = (op.address.clone(), op.failure_domain.clone());
-        let put = pb::PutBlockServices { address, failure_domain, block_services: changed };
+        let put =
+            pb::PutBlockServices { address, failure_domain, block_services: changed, ..Default::default() };
         Ok(Ok(log(Command::PutBlockServices(put))))
     }
 

@@ -80,6 +80,7 @@ impl Health {
             last_seen: known.last_seen.0,
             tasks: known.tasks.clone(),
             at_risk: known.at_risk,
+            ..Default::default()
         })
     }
 

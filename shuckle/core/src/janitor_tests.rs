@@ -92,7 +92,15 @@ impl Registry {
 }
 
 fn janitor(boot: u64, tasks: Vec<pb::JanitorTask>, jobs: Vec<pb::JobProgress>) -> pb::RegisterJanitor {
-    pb::RegisterJanitor { boot, host: "j".into(), address: format!("j:{boot}"), tasks, jobs, at_risk: None }
+    pb::RegisterJanitor {
+        boot,
+        host: "j".into(),
+        address: format!("j:{boot}"),
+        tasks,
+        jobs,
+        at_risk: None,
+        ..Default::default()
+    }
 }
 
 fn directory(counter: u64) -> u64 {

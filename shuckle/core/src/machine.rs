@@ -191,6 +191,7 @@ pub(crate) fn row_of(
         flags: 0,
         registered_at: 0,
         capacity_bytes: report.capacity_bytes,
+        ..Default::default()
     }
 }
 

@@ -40,6 +40,7 @@ fn put(reports: Vec<pb::BlockServiceReport>) -> Command {
         address: "10.0.0.1:5003".into(),
         failure_domain: "rack1".into(),
         block_services: reports,
+        ..Default::default()
     })
 }
 

@@ -74,6 +74,7 @@ impl Health {
             version: 0,
             unchanged: false,
             listening: unheard && now.since(self.started_at) < STALE_AFTER,
+            ..Default::default()
         })
     }
 
@@ -171,6 +172,7 @@ impl Health {
             read_only: health.is_some_and(|health| health.read_only),
             dead_bytes: health.map_or(0, |health| health.dead_bytes),
             key: if with_keys { row.key } else { bytes::Bytes::new() },
+            ..Default::default()
         }
     }
 }

@@ -98,7 +98,11 @@ async fn what_is_not_allowed_is_refused() {
     assert_eq!(refused(&stranger, drain).await, RegistryError::Unauthorized);
     assert_eq!(refused(&stranger, disks(vec![disk(1, 1)])).await, RegistryError::Unauthorized);
     assert_eq!(
-        refused(&stranger, Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 })).await,
+        refused(
+            &stranger,
+            Op::Map(pb::ClusterMap { with_keys: true, known_version: 0, ..Default::default() })
+        )
+        .await,
         RegistryError::Unauthorized
     );
     register(&registry, disks(vec![disk(1, 1)])).await;
@@ -120,7 +124,7 @@ async fn what_is_not_allowed_is_refused() {
     };
     let other = pb::RequestHeader { cluster_id: ClusterId([1; 16]).0.to_vec().into(), ..good.clone() };
     let newer = pb::RequestHeader { version: 99, ..good.clone() };
-    let map = Some(Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 }));
+    let map = Some(Op::Map(pb::ClusterMap { with_keys: false, known_version: 0, ..Default::default() }));
     for (header, op, expected) in [
         (None, map.clone(), RegistryError::Malformed),
         (Some(good.clone()), None, RegistryError::Malformed),

@@ -236,7 +236,11 @@ impl Calls {
     /// Whether there is a new map.
     pub async fn refresh(&self) -> bool {
         let asked_at = self.port.now();
-        let op = pb::registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 });
+        let op = pb::registry_request::Op::Map(pb::ClusterMap {
+            with_keys: false,
+            known_version: 0,
+            ..Default::default()
+        });
         let Ok(RegistryAnswer::Map(map)) = self.registry(op, asked_at + RENEW_TIMEOUT).await else {
             return false;
         };

@@ -242,7 +242,11 @@ impl BlockHost {
             ..Default::default()
         };
         let op = pb::registry_request::Op::RegisterBlockServices(register);
-        let map = pb::registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 });
+        let map = pb::registry_request::Op::Map(pb::ClusterMap {
+            with_keys: false,
+            known_version: 0,
+            ..Default::default()
+        });
         let now = self.now(kernel);
         self.line.ask(kernel, &self.me, &self.cluster, now, vec![op, map]);
         let delay = if kernel.now < SECOND { 50 * MILLISECOND } else { self.line.pause() };

@@ -411,7 +411,11 @@ impl Coordinator {
         let time = self.now(kernel);
         let ops = vec![
             pb::registry_request::Op::RegisterStore(register),
-            pb::registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 }),
+            pb::registry_request::Op::Map(pb::ClusterMap {
+                with_keys: false,
+                known_version: 0,
+                ..Default::default()
+            }),
         ];
         self.line.ask(kernel, &self.me, &self.cluster, time, ops);
         let delay = if self.joined { self.line.pause() } else { 50 * MILLISECOND };

@@ -184,7 +184,7 @@ pub(crate) fn turn_delay(kernel: &mut Kernel, node: NodeId) -> u64 {
 }
 
 pub(crate) fn reply_header(time: Time) -> Option<pb::ReplyHeader> {
-    Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: time.0 })
+    Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: time.0, ..Default::default() })
 }
 
 pub(crate) fn request_header(cluster: &Cluster, time: Time, with_secret: bool) -> pb::RequestHeader {
@@ -195,6 +195,7 @@ pub(crate) fn request_header(cluster: &Cluster, time: Time, with_secret: bool) -
         session: 0,
         sequence: 0,
         secret: if with_secret { cluster.secret.clone() } else { Bytes::new() },
+        ..Default::default()
     }
 }
 

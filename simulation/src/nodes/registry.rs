@@ -202,8 +202,10 @@ impl Registry {
         let kind = pb::StoreKind::StoreShuckle;
         let register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
         let time = self.store.clock.now(self.me.wall(kernel));
-        let ops =
-            vec![Op::RegisterStore(register), Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 })];
+        let ops = vec![
+            Op::RegisterStore(register),
+            Op::Map(pb::ClusterMap { with_keys: false, known_version: 0, ..Default::default() }),
+        ];
         self.line.ask(kernel, &self.me, &self.cluster, time, ops);
         let pause = if kernel.now < SECOND { self.line.pause().min(SECOND / 10) } else { self.line.pause() };
         self.me.timer(kernel, pause, Timer::Heartbeat);

@@ -473,7 +473,11 @@ impl ShardStore {
         let time = self.store.clock.now(self.me.wall(kernel));
         let ops = vec![
             pb::registry_request::Op::RegisterStore(register),
-            pb::registry_request::Op::Map(pb::ClusterMap { with_keys: true, known_version: 0 }),
+            pb::registry_request::Op::Map(pb::ClusterMap {
+                with_keys: true,
+                known_version: 0,
+                ..Default::default()
+            }),
         ];
         self.line.ask(kernel, &self.me, &self.cluster, time, ops);
         let delay = if self.joined { self.line.pause() } else { 50 * MILLISECOND };

@@ -5,6 +5,7 @@
 
 pub(crate) mod abandon_eden;
 pub(crate) mod collect;
+pub(crate) mod count_spans;
 pub(crate) mod create_directories;
 pub(crate) mod create_directory;
 pub(crate) mod exchange;

@@ -24,6 +24,7 @@ fn sample() -> Shard {
             proven_blocks: proven_blocks.to_vec(),
             under_spread: false,
             refused: None,
+            ..Default::default()
         }],
     };
     let results = shard.apply(&choose(start(directory, Some(blocks_span(0, 10, 1, 1, 1))), &[2, 7], &[]));

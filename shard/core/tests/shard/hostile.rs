@@ -509,8 +509,7 @@ proptest! {
             proven_blocks: block_services.clone(),
             under_spread: false,
             block_services,
-            refused: None,
-        });
+            refused: None, ..Default::default() });
         shard.apply(&pb::ShardCommand { ops: ops.collect() });
         shard.verify();
     }

@@ -70,12 +70,17 @@ fn hostile() -> impl Strategy<Value = Op> {
             full: boot == 1,
             transactions: 0,
             slow_transactions: vec![pb::TransactionInfo::default(); (boot as usize) * 20],
+            ..Default::default()
         });
     let block = (0u64..5, 0u64..5, any::<u64>(), -1i32..4)
         .prop_map(|(block_service, block, file, kind)| pb::BadBlock { block_service, block, file, kind });
     prop_oneof![
         Just(Op::Hello(pb::Hello {})),
-        any::<bool>().prop_map(|with_keys| Op::Map(pb::ClusterMap { with_keys, known_version: 0 })),
+        any::<bool>().prop_map(|with_keys| Op::Map(pb::ClusterMap {
+            with_keys,
+            known_version: 0,
+            ..Default::default()
+        })),
         prop::collection::vec(block, 0..6).prop_map(|blocks| Op::ReportBlocks(pb::ReportBlocks { blocks })),
         (prop::collection::vec(0u64..5, 0..4), 0u32..40, 0u32..40).prop_map(
             |(block_services, set, clear)| { Op::SetFlags(pb::SetFlags { block_services, set, clear }) }
@@ -91,7 +96,14 @@ fn hostile() -> impl Strategy<Value = Op> {
         (host(), any::<bool>()).prop_map(|(host, undo)| Op::DrainHost(pb::DrainHost { host, undo })),
         (text(), text(), prop::collection::vec(hostile_report(), 0..4), 0u64..3).prop_map(
             |(address, failure_domain, block_services, boot)| Op::RegisterBlockServices(
-                pb::RegisterBlockServices { address, failure_domain, block_services, boot, level: 0 }
+                pb::RegisterBlockServices {
+                    address,
+                    failure_domain,
+                    block_services,
+                    boot,
+                    level: 0,
+                    ..Default::default()
+                }
             )
         ),
         (0u64..3, host(), text(), text(), -1i32..7, 0u64..4).prop_map(
@@ -99,7 +111,15 @@ fn hostile() -> impl Strategy<Value = Op> {
                 let task = pb::JanitorTask { kind, about: id, state, bytes_done: boot, ..Default::default() };
                 let job = pb::JobProgress { id, done: boot == 1, ..Default::default() };
                 let (tasks, jobs) = (vec![task], vec![job]);
-                Op::RegisterJanitor(pb::RegisterJanitor { boot, host, address, tasks, jobs, at_risk: None })
+                Op::RegisterJanitor(pb::RegisterJanitor {
+                    boot,
+                    host,
+                    address,
+                    tasks,
+                    jobs,
+                    at_risk: None,
+                    ..Default::default()
+                })
             }
         ),
         (ids(), 0u64..5).prop_map(|(blocks, block_service)| {

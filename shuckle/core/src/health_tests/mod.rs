@@ -220,5 +220,6 @@ fn disks_of(boot: u64, address: &str, block_services: Vec<pb::BlockServiceReport
         block_services,
         boot,
         level,
+        ..Default::default()
     })
 }

@@ -34,7 +34,11 @@ impl Requests {
         let address = "hostile:1".to_owned();
         let op = match self.rng.random_range(0..19) {
             0 => Op::Hello(pb::Hello {}),
-            1 => Op::Map(pb::ClusterMap { with_keys: self.rng.random(), known_version: self.rng.random() }),
+            1 => Op::Map(pb::ClusterMap {
+                with_keys: self.rng.random(),
+                known_version: self.rng.random(),
+                ..Default::default()
+            }),
             2 => Op::ReportBlocks(pb::ReportBlocks {
                 blocks: self.many(|this| pb::BadBlock {
                     block_service: this.u64(),
@@ -65,6 +69,7 @@ impl Requests {
                     conf_index: this.u64(),
                     progress: Vec::new(),
                     weight: this.u64(),
+                    ..Default::default()
                 }),
                 transactions: self.u32(),
                 clock_lead: self.rng.random(),
@@ -79,6 +84,7 @@ impl Requests {
                     step: "s".repeat(this.rng.random_range(0..1000)),
                     finished: this.rng.random(),
                 }),
+                ..Default::default()
             }),
             5 => Op::SetReplicas(pb::SetReplicas {
                 group: self.u32(),

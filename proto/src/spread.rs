@@ -1,0 +1,144 @@
+//! How the blocks of a span are spread over failure domains and disks, and what loss it survives.
+//!
+//! A span is *under-spread* if two of its blocks share a failure domain. That is harmless while its parity covers the loss of any one
+//! domain: the span is *crowded*. Otherwise it is *exposed*.
+
+use std::collections::BTreeMap;
+
+use crate::{flags, pb};
+
+/// The number by which shards know a failure domain.
+pub fn domain_id(name: &str) -> u64 {
+    hash(name.bytes())
+}
+
+/// What a map says of where new blocks can go: the disks, their domains, and whether they take blocks.
+pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
+    let each = disks.iter().map(|disk| {
+        let takes_blocks = u8::from(flags::writable(disk.flags) && !disk.read_only);
+        hash(disk.id.to_le_bytes().into_iter().chain([takes_blocks]).chain(disk.failure_domain.bytes()))
+    });
+    each.fold(0, u64::wrapping_add)
+}
+
+fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(&bytes.collect::<Vec<u8>>()).as_bytes();
+    u64::from_le_bytes([a, b, c, d, e, f, g, h])
+}
+
+impl pb::DiskDomains {
+    pub fn of(disks: &[pb::BlockServiceInfo]) -> pb::DiskDomains {
+        disks.iter().map(|disk| (disk.id, domain_id(&disk.failure_domain))).collect()
+    }
+
+    /// Disks and their domains.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.disks.iter().copied().zip(self.domains.iter().copied())
+    }
+
+    pub fn get(&self, disk: u64) -> Option<u64> {
+        self.domains.get(self.disks.binary_search(&disk).ok()?).copied()
+    }
+
+    /// 0 if there are no disks.
+    pub fn digest(&self) -> u64 {
+        let each = self.iter().map(|(disk, domain)| [disk, domain].into_iter().flat_map(u64::to_le_bytes));
+        each.map(hash).fold(0, u64::wrapping_add)
+    }
+}
+
+/// Of a disk that comes twice, the later domain counts.
+impl FromIterator<(u64, u64)> for pb::DiskDomains {
+    fn from_iter<I: IntoIterator<Item = (u64, u64)>>(pairs: I) -> pb::DiskDomains {
+        let mut sorted = BTreeMap::new();
+        sorted.extend(pairs);
+        let (disks, domains) = sorted.into_iter().unzip();
+        pb::DiskDomains { disks, domains }
+    }
+}
+
+/// The shape of a span, and the failure domains that expose it. `None`: it has no blocks. A disk whose domain is not known shares
+/// it with no other.
+pub fn shape<D: Ord>(span: &pb::Span, domain_of: impl Fn(u64) -> Option<D>) -> Option<(pb::Shape, Vec<D>)> {
+    let blocks = span.blocks.as_ref()?;
+    let (mut in_domain, mut on_disk) = (BTreeMap::<Result<D, u64>, u32>::new(), BTreeMap::<u64, u32>::new());
+    for disk in blocks.blocks.iter().map(|block| block.block_service) {
+        *in_domain.entry(domain_of(disk).ok_or(disk)).or_default() += 1;
+        *on_disk.entry(disk).or_default() += 1;
+    }
+    let shape = pb::Shape {
+        storage_class: span.storage_class,
+        data: blocks.data,
+        parity: blocks.parity,
+        in_domains: several(in_domain.values()),
+        on_disks: several(on_disk.values()),
+    };
+    let needed = in_domain.into_iter().filter(|&(_, count)| blocks.parity > 0 && count > blocks.parity);
+    Some((shape, needed.filter_map(|(domain, _)| domain.ok()).collect()))
+}
+
+fn several<'a>(counts: impl Iterator<Item = &'a u32>) -> Vec<u32> {
+    let mut counts: Vec<u32> = counts.copied().filter(|&count| count > 1).collect();
+    counts.sort_unstable_by(|a, b| b.cmp(a));
+    counts
+}
+
+impl pb::Shape {
+    pub fn is_under_spread(&self) -> bool {
+        !self.in_domains.is_empty()
+    }
+
+    /// It has parity, and would be lost with one failure domain all the same.
+    pub fn is_exposed(&self) -> bool {
+        self.parity > 0 && self.spare_domains() == 0
+    }
+
+    /// `crowded` or `exposed`; `None` if it is not under-spread.
+    pub fn word(&self) -> Option<&'static str> {
+        self.is_under_spread().then(|| if self.is_exposed() { "exposed" } else { "crowded" })
+    }
+
+    /// How many failure domains it can lose, whichever they are.
+    pub fn spare_domains(&self) -> u32 {
+        spare(self.parity, &self.in_domains)
+    }
+
+    /// How many disks it can lose, whichever they are.
+    pub fn spare_disks(&self) -> u32 {
+        spare(self.parity, &self.on_disks)
+    }
+
+    /// Whether failure domains with so many `disks` have a place for a block of the fullest domain, in one with at least two fewer.
+    ///
+    /// If there is none, each domain has one block less than the fullest, or a block on each of its disks. The span's blocks must be
+    /// enough for that. So `true` is certain, and `false` is if all blocks are on these disks.
+    pub fn can_be_evened(&self, disks: &[u32]) -> bool {
+        let Some(&most) = self.in_domains.first() else { return false };
+        let fullest = self.in_domains.iter().filter(|&&count| count == most).count() as u64;
+        places(disks, most.saturating_sub(1)) + fullest > self.blocks()
+    }
+
+    /// Whether failure domains with so many `disks` can hold it so that it survives the loss of any one.
+    pub fn can_be_safe(&self, disks: &[u32]) -> bool {
+        places(disks, self.parity) >= self.blocks()
+    }
+
+    fn blocks(&self) -> u64 {
+        u64::from(self.data) + u64::from(self.parity)
+    }
+}
+
+/// For how many blocks there is a disk if no domain gets more than `most`.
+fn places(disks: &[u32], most: u32) -> u64 {
+    disks.iter().map(|&disks| u64::from(disks.min(most))).sum()
+}
+
+/// How many places `parity` covers, the fullest first. Those that `shared` leaves out have one block.
+fn spare(parity: u32, shared: &[u32]) -> u32 {
+    let (mut left, mut lost) = (parity, 0u32);
+    for &count in shared {
+        let Some(rest) = left.checked_sub(count) else { return lost };
+        (left, lost) = (rest, lost.saturating_add(1));
+    }
+    lost.saturating_add(left)
+}
