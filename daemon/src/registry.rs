@@ -121,26 +121,20 @@ impl Registry {
         }
     }
 
-    /// Sends a request to the leader; tries for a few seconds.
+    /// Sends a request to the leader; tries for a few seconds. Each call is a session of its own, so a write happens once.
     ///
     /// # Errors
     /// If no leader was reached, or it refused.
     pub fn call<'a>(&'a self, op: Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
-        Box::pin(async move { self.ask(&op, CALL, CALL_TIMEOUT).await })
+        let header = pb::RequestHeader { session: eggs_wire::entropy().max(1), sequence: 1, ..self.header() };
+        Box::pin(async move { Ok(self.replicas.ask(&header, &op, CALL, CALL_TIMEOUT).await?.1) })
     }
 
     /// Sends at most one request to each replica.
     fn round<'a>(&'a self, op: &'a Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
-        self.ask(op, Manner::Once, Duration::MAX)
-    }
-
-    fn ask<'a>(
-        &'a self,
-        op: &'a Op,
-        manner: Manner,
-        timeout: Duration,
-    ) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
-        Box::pin(async move { Ok(self.replicas.ask(&self.header(), op, manner, timeout).await?.1) })
+        Box::pin(
+            async move { Ok(self.replicas.ask(&self.header(), op, Manner::Once, Duration::MAX).await?.1) },
+        )
     }
 
     /// The cluster map.

@@ -23,7 +23,7 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Unanswered};
-use eggs_shuckle_core::{Admitted, Health, NO_CLUSTER, Step, admit, bind_to_secret, operation_name};
+use eggs_shuckle_core::{Admitted, Health, NO_CLUSTER, Step, WriteId, admit, bind_to_secret, operation_name};
 use tokio::sync::Notify;
 use tonic::{Extensions, Status};
 
@@ -159,7 +159,7 @@ impl Registry {
         };
         let is_secret = |secret: &Bytes| self.inner.secret.matches(secret);
         let admitted = admit(request, self.cluster(), observe, &caller, is_secret);
-        let Admitted { mut op, has_secret } = admitted.inspect_err(|error| {
+        let Admitted { mut op, has_secret, write } = admitted.inspect_err(|error| {
             if error.code == RegistryError::Unauthorized.code() {
                 audit::refused(&caller, operation, "the cluster");
             }
@@ -179,7 +179,7 @@ impl Registry {
                     "permission denied: a host can join only over an encrypted connection".to_owned();
                 return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() });
             }
-            op => self.run(op).await?,
+            op => self.run(op, write).await?,
         };
         if let Some(object) = changed.filter(|_| !matches!(answer, Answer::Error(_))) {
             audit::changed(&caller, has_secret, operation, &object);
@@ -309,7 +309,8 @@ impl Registry {
     }
 
     /// Runs a request on the consensus thread. What is worth logging is logged before the answer.
-    async fn run(&self, op: Op) -> Result<Answer, pb::Error> {
+    async fn run(&self, op: Op, write: WriteId) -> Result<Answer, pb::Error> {
+        let WriteId { session, sequence } = self.in_log(write, &op).await?;
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let prepare = move |view: &dyn Table, time: Time| {
             let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
@@ -323,12 +324,25 @@ impl Registry {
                 Err(error) => Err(encode(Answer::Error(storage(&error)))),
             }
         };
-        let written = self.inner.shell.consensus.write(GROUP, SessionId(0), 0, prepare);
+        let written = self.inner.shell.consensus.write(GROUP, session, sequence, prepare);
         let applied = self.inner.shell.agreed(GROUP, written).await?;
         if matches!(applied, Applied::Reply(_)) {
             self.inner.news.notify_one();
         }
         decode(applied).map(|answer| self.complete(answer))
+    }
+
+    /// The numbers under which the log remembers the answer (RG-31).
+    async fn in_log(&self, write: WriteId, op: &Op) -> Result<WriteId, pb::Error> {
+        if write == WriteId::NONE {
+            return Ok(write);
+        }
+        let (op, secret) = (op.clone(), self.inner.secret.to_array());
+        let read = move |views: &Views<'_>, _| {
+            views.local(GROUP).map_or(Ok(WriteId::NONE), |view| write.in_log(view, &op, &secret))
+        };
+        let write = self.inner.shell.agreed(GROUP, self.inner.shell.consensus.local(read)).await?;
+        write.map_err(|error| storage(&error))
     }
 
     /// Adds to an answer what the core does not know.
@@ -466,7 +480,7 @@ impl Registry {
     async fn mounts(&self) -> Vec<pb::MountInfo> {
         let op = Op::ListMounts(pb::ListMounts {});
         let answer = if self.leads() {
-            self.run(op).await.ok()
+            self.run(op, WriteId::NONE).await.ok()
         } else if let Some(joined) = self.inner.joined.get() {
             let asked = tokio::time::timeout(ASK_MAX, joined.registry.call(op)).await;
             asked.ok().and_then(Result::ok)
@@ -575,7 +589,7 @@ fn encode(answer: Answer) -> Bytes {
 pub(crate) fn decode(applied: Applied) -> Result<Answer, pb::Error> {
     let reply = match applied {
         Applied::Reply(reply) | Applied::Refused(reply) => reply,
-        Applied::Stale => return Err(RegistryError::Internal.with("a session where none is used")),
+        Applied::Stale => return Err(RegistryError::Malformed.with("the session has made a later request")),
     };
     let reply = pb::RegistryReply::decode(reply).map_err(|error| RegistryError::Internal.with(error))?;
     reply.result.ok_or_else(|| RegistryError::Internal.with("an empty reply"))

@@ -146,6 +146,8 @@ bugs! {
     PassesStay = "passes-stay", seed 1;
     /// The registry lets a host in, and does not log that the number of its invitation was used.
     NumberStays = "number-stays", seed 1;
+    /// The registry does not remember its answers, so it runs a write again when that is repeated.
+    RegistryForgetsAnswers = "registry-forgets-answers", seed 1;
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.

@@ -250,23 +250,29 @@ impl Shared {
         pb::RequestHeader { secret: secret.map(ClusterSecret::to_bytes).unwrap_or_default(), ..header }
     }
 
-    /// Sends a request to the registry, and tries for `timeout`.
+    /// Sends a request to the registry, and tries for `timeout`. Every request takes a lane: the registry knows which are writes.
     pub fn registry<'a>(
         self: &'a Arc<Self>,
         op: registry_request::Op,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<registry_reply::Result>> {
-        Box::pin(async move { Ok(self.registry_and_peer(op, timeout).await?.0) })
+        Box::pin(async move {
+            let mut lane = LaneGuard::next(self);
+            let answer = self.registry_and_peer(op, lane.ids(), timeout).await;
+            lane.settled = answer.is_ok();
+            Ok(answer?.0)
+        })
     }
 
     /// The same, and also returns the replica that has answered.
     async fn registry_and_peer(
         self: &Arc<Self>,
         op: registry_request::Op,
+        ids: Ids,
         timeout: Duration,
     ) -> Result<(registry_reply::Result, Peer)> {
         let attempt = |peer: Peer| {
-            let header = self.authorized(self.header(), op.needs());
+            let header = self.authorized(self.header_of(ids), op.needs());
             let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
             async move {
                 let outcome = self.registry_try(peer.clone(), request).await;
@@ -295,12 +301,8 @@ impl Shared {
 
     /// Fetches the map from shuckle.
     pub async fn fetch_map(self: &Arc<Self>, timeout: Duration) -> Result<pb::ClusterMapReply> {
-        let op = registry_request::Op::Map(pb::ClusterMap {
-            with_keys: false,
-            known_version: 0,
-            ..Default::default()
-        });
-        let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, timeout));
+        let op = registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 });
+        let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, READ, timeout));
         match asking.await? {
             (registry_reply::Result::Map(map), peer) => {
                 self.keep_way_in(&map, peer);

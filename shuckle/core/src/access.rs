@@ -11,7 +11,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
-use crate::health::{Health, Step, log, registered};
+use crate::health::{Health, Step, log};
 use crate::level::upgraded;
 use crate::machine::{Stop, founding};
 use crate::{schema, validate};
@@ -67,16 +67,13 @@ pub(crate) fn request<T: Table + ?Sized>(
     view: &T,
     command: Command,
 ) -> Result<Result<Step, pb::Error>, TableError> {
-    let meta = match upgraded(view, "users, invitations and a closed cluster are")? {
-        Ok(meta) => meta,
-        Err(error) => return Ok(Err(error)),
-    };
+    if let Err(error) = upgraded(view, "users, invitations and a closed cluster are")? {
+        return Ok(Err(error));
+    }
     let checked = match &command {
         Command::AddUser(op) => validate::add_user(op),
         Command::RemoveUser(op) => validate::user_name(&op.name),
         Command::Invite(op) => validate::invite(op),
-        // RG-7.
-        Command::Close(_) if meta.closed => return Ok(Ok(registered())),
         _ => Ok(()),
     };
     Ok(checked.map(|()| log(command)))

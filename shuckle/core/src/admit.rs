@@ -6,6 +6,8 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, RegistryError, ServiceError, Time, pb};
 
+use crate::sessions::WriteId;
+
 /// The answer of a host without a cluster. By these words the others distinguish it from a busy one.
 pub const NO_CLUSTER: &str = "no cluster here yet";
 
@@ -15,6 +17,7 @@ pub struct Admitted {
     pub op: Op,
     /// Its header has the cluster secret.
     pub has_secret: bool,
+    pub write: WriteId,
 }
 
 /// Checks a request of `caller` (RG-8, RG-17). `cluster` is that of the host, once it is known. `observe` takes in the caller's time. If
@@ -53,7 +56,7 @@ pub fn admit(
     if !caller.may(needs, has_secret) {
         return Err(caller.refusal(RegistryError::Unauthorized.bare(), op.purpose(), needs));
     }
-    Ok(Admitted { op, has_secret })
+    Ok(Admitted { write: WriteId::of(&header, &op), op, has_secret })
 }
 
 #[cfg(test)]

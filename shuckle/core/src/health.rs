@@ -427,14 +427,12 @@ fn set_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Result<Result<St
     if let Err(error) = validate::set_flags(op) {
         return Ok(Err(error));
     }
-    let mut changes = false;
     for id in op.block_services.iter().copied().map(BlockServiceId) {
-        let Some(row) = schema::block_service(view, id)? else {
+        if schema::block_service(view, id)?.is_none() {
             return Ok(Err(RegistryError::NotFound.with(id)));
-        };
-        changes |= (row.flags | op.set) & !op.clear != row.flags;
+        }
     }
-    Ok(Ok(if changes { log(Command::SetFlags(op.clone())) } else { registered() }))
+    Ok(Ok(log(Command::SetFlags(op.clone()))))
 }
 
 pub(crate) fn registered() -> Step {

@@ -110,7 +110,7 @@ fn bad_block(service: BlockServiceId, block: u64, reported: &Reported) -> pb::Ba
     pb::BadBlock { block_service: service.0, block, file: reported.file, kind: reported.kind.into() }
 }
 
-/// Adds a job. If there is one for the directory already, that is the answer.
+/// Checks a request to add or end a job.
 pub(crate) fn put_job<T: Table + ?Sized>(
     view: &T,
     op: &pb::PutJob,
@@ -123,11 +123,6 @@ pub(crate) fn put_job<T: Table + ?Sized>(
         && let Err(error) = upgraded(view, "snapshots and collection are")?
     {
         return Ok(Err(error));
-    }
-    if op.id == 0
-        && let Some(job) = schema::jobs(view)?.into_iter().find(|job| is_same(job, op))
-    {
-        return Ok(Ok(Step::Answer(Reply::Job(job))));
     }
     Ok(Ok(log(Command::PutJob(op.clone()))))
 }

@@ -14,16 +14,13 @@ use crate::{access, machine, schema};
 
 /// The registry's own row, or a refusal before all hosts are upgraded: replicas of an earlier version do not know what
 /// is asked for, and would not store what the others do. `what` says what is not possible yet, with its verb.
-pub(crate) fn upgraded<T: Table + ?Sized>(
-    view: &T,
-    what: &str,
-) -> Result<Result<pb::RegistryMetaRow, pb::Error>, TableError> {
+pub(crate) fn upgraded<T: Table + ?Sized>(view: &T, what: &str) -> Result<Result<(), pb::Error>, TableError> {
     let Some(meta) = schema::meta(view)? else { return Ok(Err(machine::founding())) };
     if meta.level < LEVEL_PAST {
         let message = format!("{what} not possible until all hosts are upgraded");
         return Ok(Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }));
     }
-    Ok(Ok(meta))
+    Ok(Ok(()))
 }
 
 /// Refuses a store that applies commands as an older version does, or may do so after its next start.
@@ -54,7 +51,7 @@ impl Health {
         now: Time,
     ) -> Result<Result<Step, pb::Error>, TableError> {
         let step = access::request(view, Command::Close(op))?;
-        if !matches!(step, Ok(Step::Log(_))) {
+        if step.is_err() || schema::meta(view)?.is_some_and(|meta| meta.closed) {
             return Ok(step);
         }
         let is_old =

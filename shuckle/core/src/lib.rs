@@ -6,7 +6,7 @@
 //! both. [`plan`] derives from both what should change about groups.
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `mounts`, `pins`,
-//! `forgetting`, `map`), `admit`, `binding`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
+//! `forgetting`, `map`), `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
 //! [`repairs`]), [`validate`].
 //!
 //! # Invariants
@@ -62,6 +62,8 @@
 //! - **RG-26** The number of an invitation admits one host, within an hour. That it was used is in the log before the
 //!   cluster secret is sent.
 //! - **RG-27** A login or an invitation that was made under another cluster secret is refused.
+//! - **RG-31** From level 3 on, a write with a session is applied at most once, and a repetition gets the first answer,
+//!   whatever was written in between. So a write is logged even if it changes nothing. Only refusals may not be logged.
 
 mod access;
 mod admit;
@@ -80,6 +82,7 @@ mod pins;
 pub mod planner;
 pub mod repairs;
 mod schema;
+mod sessions;
 mod stores;
 pub mod summary;
 mod troubles;
@@ -96,6 +99,7 @@ pub use machine::{RegistryMachine, hello};
 pub use pins::list_pins;
 pub use planner::plan;
 pub use schema::{groups_of, kind_name, kind_of};
+pub use sessions::{WriteId, is_write};
 pub use summary::{Capacity, Reason, State, Summary, summarize};
 pub use troubles::{HostSummary, hosts};
 pub use users::{get_pass, signed};

@@ -8,7 +8,7 @@ use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::{GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
-use crate::health::{Health, Step, log, registered};
+use crate::health::{Health, Step, log};
 use crate::machine::{of_kind, same_set, unknown_host};
 use crate::stores::name;
 use crate::{schema, validate};
@@ -87,13 +87,10 @@ pub(crate) fn drain_host<T: Table + ?Sized>(
     view: &T,
     op: &pb::DrainHost,
 ) -> Result<Result<Step, pb::Error>, TableError> {
-    let mut stores = schema::stores(view)?;
-    stores.retain(|(_, row)| row.host == op.host);
-    if stores.is_empty() {
+    if !schema::stores(view)?.iter().any(|(_, row)| row.host == op.host) {
         return Ok(Err(unknown_host(&op.host)));
     }
-    let changes = stores.iter().any(|(_, row)| row.draining == op.undo);
-    Ok(Ok(if changes { log(Command::DrainHost(op.clone())) } else { registered() }))
+    Ok(Ok(log(Command::DrainHost(op.clone()))))
 }
 
 struct Check<'a> {

@@ -13,7 +13,7 @@ use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
-use crate::health::{Step, log, registered};
+use crate::health::{Step, log};
 use crate::level::upgraded;
 use crate::machine::{Stop, founding};
 use crate::{schema, validate};
@@ -43,14 +43,11 @@ pub(crate) fn request<T: Table + ?Sized>(
     view: &T,
     command: Command,
 ) -> Result<Result<Step, pb::Error>, TableError> {
-    let meta = match upgraded(view, "snapshots and collection are")? {
-        Ok(meta) => meta,
-        Err(error) => return Ok(Err(error)),
-    };
+    if let Err(error) = upgraded(view, "snapshots and collection are")? {
+        return Ok(Err(error));
+    }
     let checked = match &command {
         Command::PutPin(op) => validate::put_pin(op),
-        // RG-7.
-        Command::PauseCollection(op) if op.paused == meta.collection_paused => return Ok(Ok(registered())),
         _ => Ok(()),
     };
     Ok(checked.map(|()| log(command)))

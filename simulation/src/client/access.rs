@@ -1,7 +1,7 @@
 //! One client manages who is let in: it adds users, logs in as them, removes them, and uses invitations. As a reader it tries to change
 //! something of each service.
 //!
-//! No other client does. So it knows what each answer must be, unless the one before was lost.
+//! No other client does. So it knows what each answer must be; below level 3, unless the one before was lost.
 
 use std::rc::Rc;
 
@@ -87,8 +87,13 @@ impl Keeper {
             Ok(other) => return self.fail(format!("user {name} was added, and its login gives {other:?}")),
             Err(GaveUp) => None,
         };
+        let is_remembered = self.calls.registry_remembers();
         match self.ask(Op::RemoveUser(pb::RemoveUser { name: name.clone() })).await {
             Ok(Answer::Registered(_)) => {}
+            // RG-31.
+            Ok(other) if is_remembered => {
+                return self.fail(format!("the removal of user {name} gives {other:?}"));
+            }
             // The answer before was lost.
             Ok(Answer::Error(error)) if error.code == RegistryError::NotFound.code() => {}
             Ok(_) | Err(GaveUp) => return,
@@ -127,7 +132,7 @@ impl Keeper {
         }
     }
 
-    /// RG-26. Both requests are repeated, as if their answers had been lost.
+    /// RG-26. Both requests are made again, as new ones.
     async fn invitation(&self) {
         let number = self.secret();
         let invite = Op::Invite(pb::Invite { number_hash: hash(&number) });

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_janitor_core::Disks;
-use eggs_proto::limits::LEVEL_PAST;
+use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
@@ -67,6 +67,8 @@ pub(crate) enum Fate {
 const ASTRAY: u32 = 8;
 /// In percent: answered calls that are made again.
 const REPEATED: u32 = 6;
+/// The same for writes of the registry, which are few.
+const REGISTRY_REPEATED: u32 = 30;
 
 /// Where the disks are, and what else the registry last told. The port knows where the groups are.
 #[derive(Debug, Default)]
@@ -264,9 +266,42 @@ impl Calls {
         true
     }
 
-    /// Asks the registry until it answers.
+    /// Asks the registry until it answers. Now and then a write is sent again, as if its answer had been lost (RG-31).
     pub async fn registry(&self, op: pb::registry_request::Op, until: u64) -> Result<RegistryAnswer, GaveUp> {
-        let attempt = |node: NodeId| self.registry_try(node, op.clone());
+        if !eggs_shuckle_core::is_write(&op) {
+            return self.registry_in((SessionId(0), 0), &op, until).await;
+        }
+        let (is_remembered, lane) = (self.registry_remembers(), self.port.take_lane());
+        let ids = (lane.session, lane.sequence);
+        let answer = self.registry_in(ids, &op, until).await?;
+        // A refusal may not be in the log.
+        if is_remembered && !matches!(answer, RegistryAnswer::Error(_)) && self.port.chance(REGISTRY_REPEATED)
+        {
+            // Others write meanwhile.
+            self.port.sleep(self.port.below(500) as u64 * MILLISECOND).await;
+            if let Ok(again) = self.registry_in(ids, &op, self.port.now() + CALL_TIMEOUT).await
+                && again != answer
+            {
+                let what = format!("{op:?} was answered {answer:?}, and again {again:?}");
+                self.complaints.borrow_mut().push(what);
+            }
+        }
+        self.port.answered(lane);
+        Ok(answer)
+    }
+
+    /// Whether the registry is known to give a repeated write its first answer.
+    pub fn registry_remembers(&self) -> bool {
+        self.places.borrow().level >= LEVEL_PLACEHOLDERS
+    }
+
+    async fn registry_in(
+        &self,
+        ids: (SessionId, u64),
+        op: &pb::registry_request::Op,
+        until: u64,
+    ) -> Result<RegistryAnswer, GaveUp> {
+        let attempt = |node: NodeId| self.registry_try(node, ids, op.clone());
         let answer = self.ask(Target::Leader(GroupId::SHUCKLE), until, attempt).await?;
         Ok(answer.unwrap_or_else(RegistryAnswer::Error))
     }
@@ -274,9 +309,11 @@ impl Calls {
     async fn registry_try(
         &self,
         node: NodeId,
+        (session, sequence): (SessionId, u64),
         op: pb::registry_request::Op,
     ) -> Outcome<replies::Answer<RegistryAnswer>> {
-        let header = request_header(&self.port.cluster, self.port.heard(), op.needs().secret);
+        let mut header = request_header(&self.port.cluster, self.port.heard(), op.needs().secret);
+        (header.session, header.sequence) = (session.0, sequence);
         let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
         let parts = self.port.call(node, Rpc::Registry, self.parts(&request), CALL_TIMEOUT).await;
         let reply = parts.and_then(|parts| decode::<pb::RegistryReply>(&parts));

@@ -129,10 +129,13 @@ impl Workload {
         let removed = vec![Claim::Unpinned { directory, name: name.clone() }];
         let id = self.begin(format!("remove snapshot {name} of {directory}"), removed.clone());
         let op = RegistryOp::DeletePin(pb::DeletePin { name, directory: directory.0 });
+        let is_remembered = self.calls.registry_remembers();
         let answer = self.calls.registry(op, self.calls.patience()).await;
         self.common.look_at_all.set(true);
         match answer {
-            // An answer that was lost is followed by one that says that it is not there.
+            // RG-31. No other client removes it.
+            Ok(RegistryAnswer::Error(error)) if is_remembered => self.fail(id, &format!("refused: {error}")),
+            // Below level 3, an answer that was lost is followed by one that says that it is not there.
             Ok(RegistryAnswer::Pin(_) | RegistryAnswer::Error(_)) => {
                 self.end(id, Outcome::Acknowledged, removed);
             }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus_core::{Grant, GroupId, ReadTicket, Role};
-use eggs_machine::group::Applied;
+use eggs_machine::group::{self, Applied};
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{RegistryError, ServiceError, SessionId, Time, pb};
-use eggs_shuckle_core::{Admitted, Health, RegistryMachine, Step, admit, get_pass, list_pins, signed};
+use eggs_proto::{RegistryError, ServiceError, Time, pb};
+use eggs_shuckle_core::{
+    Admitted, Health, RegistryMachine, Step, WriteId, admit, get_pass, list_pins, signed,
+};
 use prost::Message;
 
 use super::{Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, register, reply_header};
@@ -69,7 +71,7 @@ impl Registry {
             rest?;
             if self.store.view(GROUP).is_some() && !proposed {
                 proposed = true;
-                self.log(kernel, Command::Found(found.clone()), None)?;
+                self.log(kernel, Command::Found(found.clone()))?;
             }
         }
         self.store.crash(kernel, &self.me, crate::store::StateAfter::Closed);
@@ -81,17 +83,13 @@ impl Registry {
         Time(u64::try_from(self.me.now(kernel).monotonic.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    fn log(
-        &mut self,
-        kernel: &mut Kernel,
-        command: Command,
-        waiter: Option<Waiter>,
-    ) -> Result<Offered, String> {
+    /// Logs what the registry has decided by itself.
+    fn log(&mut self, kernel: &mut Kernel, command: Command) -> Result<(), String> {
         let command = encode(&pb::RegistryCommand { command: Some(command) });
-        let wall = self.me.wall(kernel);
-        let offered = self.store.write(GROUP, SessionId(0), 0, wall, waiter, |_, _| Ok(command))?;
+        let (wall, WriteId { session, sequence }) = (self.me.wall(kernel), WriteId::NONE);
+        self.store.write(GROUP, session, sequence, wall, None, |_, _| Ok(command))?;
         self.store.go_on(kernel, &self.me);
-        Ok(offered)
+        Ok(())
     }
 
     fn not_leader(&self) -> Answer {
@@ -111,38 +109,56 @@ impl Registry {
         };
         let (caller, is_secret) =
             (cluster.caller(&request.parts), |secret: &Bytes| *secret == cluster.secret);
-        let op = match admit(message, Some(cluster.id), observe, &caller, is_secret) {
-            Ok(Admitted { op, .. }) => op,
+        let (op, write) = match admit(message, Some(cluster.id), observe, &caller, is_secret) {
+            Ok(Admitted { op, write, .. }) => (op, write),
             Err(error) => return Ok(Some(Answer::Error(error))),
         };
-        let now = self.even(kernel);
         match op {
             Op::ListPins(_) => {
                 let now = self.store.read_time(GROUP, wall).map_err(Stop::Storage)?;
-                return self.read(kernel, waiter, Reading::Pins(now));
+                self.read(kernel, waiter, Reading::Pins(now))
             }
-            Op::GetPass(op) => return self.read(kernel, waiter, Reading::Pass(op)),
-            _ => {}
+            Op::GetPass(op) => self.read(kernel, waiter, Reading::Pass(op)),
+            op => self.run(kernel, waiter, &op, write),
         }
+    }
+
+    /// A repetition gets its first answer. Of other requests, [`Health`] says whether they are answered at once or logged.
+    fn run(
+        &mut self,
+        kernel: &mut Kernel,
+        waiter: Waiter,
+        op: &Op,
+        write: WriteId,
+    ) -> Result<Option<Answer>, Stop> {
+        let (now, wall, bug) = (self.even(kernel), self.me.wall(kernel), self.cluster.bug);
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else {
             return Ok(Some(self.not_leader()));
         };
-        let step = health.request(view, &op, now);
-        match step.map_err(|error| Stop::Storage(error.to_string()))? {
-            Step::Answer(reply) => Ok(Some(reply)),
-            Step::Log(pb::RegistryCommand { command: Some(command) }) => {
-                if let Some(answer) = unlogged(self.cluster.bug, &command) {
-                    return Ok(Some(answer));
-                }
-                match self.log(kernel, command, Some(waiter)).map_err(Stop::Storage)? {
-                    Offered::Proposed => Ok(None),
-                    Offered::Refused(error) => Ok(Some(Answer::Error(error))),
-                    Offered::Repeated(_) | Offered::Busy => refused(RegistryError::Busy),
-                    Offered::NotLeader => Ok(Some(self.not_leader())),
-                }
-            }
-            Step::Log(_) => refused(RegistryError::Internal),
+        let storage = |error: eggs_machine::TableError| Stop::Storage(error.to_string());
+        let write = if bug == Some(Bug::RegistryForgetsAnswers) { WriteId::NONE } else { write };
+        let WriteId { session, sequence } = write.in_log(view, op, &self.cluster.secret).map_err(storage)?;
+        if let Some(first) = group::repeated(view, session, sequence).map_err(storage)? {
+            return Ok(Some(result_of(first)));
         }
+        let prepared = match health.request(view, op, now).map_err(storage)? {
+            // The store holds a refusal back while the first attempt is on its way.
+            Step::Answer(Answer::Error(error)) if session.0 != 0 => Err(error),
+            Step::Answer(answer) => return Ok(Some(answer)),
+            Step::Log(command) => match unlogged(bug, &command) {
+                Some(answer) => return Ok(Some(answer)),
+                None => Ok(encode(&command)),
+            },
+        };
+        let offered = self.store.write(GROUP, session, sequence, wall, Some(waiter), |_, _| prepared);
+        self.store.go_on(kernel, &self.me);
+        Ok(match offered.map_err(Stop::Storage)? {
+            Offered::Proposed => None,
+            Offered::Repeated(first) => Some(result_of(first)),
+            Offered::Refused(error) => Some(Answer::Error(error)),
+            Offered::Busy => Some(Answer::Error(RegistryError::Busy.bare())),
+            Offered::NotLeader => Some(self.not_leader()),
+        })
     }
 
     /// `None`: the answer comes with a turn.
@@ -184,7 +200,7 @@ impl Registry {
         if let Command::PutGroups(pb::PutGroups { groups }) = &command {
             kernel.note(format_args!("{} plans {} groups: {:?}", self.me.id, groups.len(), groups.first()));
         }
-        self.log(kernel, command, None).map(drop).map_err(Stop::Storage)
+        self.log(kernel, command).map_err(Stop::Storage)
     }
 
     /// Something has come for what it asks of the one that leads, which may be itself.
@@ -226,9 +242,13 @@ impl Registry {
     /// What half a turn came to.
     fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), Stop> {
         for (waiter, answer) in turned.answers {
-            let (Some(waiter), Applied::Ran(outcome)) = (waiter, answer.applied) else { continue };
-            let reply = pb::RegistryReply::decode(outcome.reply).ok().and_then(|reply| reply.result);
-            self.answer(kernel, waiter, reply.unwrap_or(Answer::Error(RegistryError::Internal.bare())));
+            let Some(waiter) = waiter else { continue };
+            let result = match answer.applied {
+                Applied::Ran(outcome) => result_of(outcome.reply),
+                Applied::Repeated(first) => result_of(first),
+                Applied::Stale | Applied::Malformed => Answer::Error(RegistryError::Malformed.bare()),
+            };
+            self.answer(kernel, waiter, result);
         }
         for waiter in turned.dropped {
             let answer = self.not_leader();
@@ -269,9 +289,15 @@ impl Registry {
     }
 }
 
+/// The answer in a reply of the machine.
+fn result_of(reply: Bytes) -> Answer {
+    let result = pb::RegistryReply::decode(reply).ok().and_then(|reply| reply.result);
+    result.unwrap_or(Answer::Error(RegistryError::Internal.bare()))
+}
+
 /// [`Bug::UserStays`], [`Bug::NumberStays`]: the answer to a command that is not logged.
-fn unlogged(bug: Option<Bug>, command: &Command) -> Option<Answer> {
-    match (bug?, command) {
+fn unlogged(bug: Option<Bug>, command: &pb::RegistryCommand) -> Option<Answer> {
+    match (bug?, command.command.as_ref()?) {
         (Bug::UserStays, Command::RemoveUser(_)) => Some(Answer::Registered(pb::Registered::default())),
         (Bug::NumberStays, Command::Join(_)) => Some(Answer::Join(pb::JoinReply::default())),
         _ => None,

@@ -1,0 +1,83 @@
+//! A request that is repeated gets its first answer (RG-31).
+//!
+//! The registry uses the sessions of its group, as shards do (ADR 0008). Heartbeats have none: each describes the present.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{SessionId, pb};
+
+use crate::schema;
+
+/// The session and sequence of a write, as its sender has numbered it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteId {
+    pub session: SessionId,
+    pub sequence: u64,
+}
+
+impl WriteId {
+    /// Of a request whose answer is not remembered.
+    pub const NONE: WriteId = WriteId { session: SessionId(0), sequence: 0 };
+
+    /// As the header has it, if the operation is a write.
+    pub(crate) fn of(header: &pb::RequestHeader, op: &Op) -> WriteId {
+        match header.session != 0 && is_write(op) {
+            true => WriteId { session: SessionId(header.session), sequence: header.sequence },
+            false => WriteId::NONE,
+        }
+    }
+
+    /// The numbers under which the log remembers the answer to `op`. Below level 3 it remembers none.
+    ///
+    /// The answer to a `Join` releases the cluster secret, and a repetition is answered without a look at its operation. So the
+    /// session in the log is a hash, keyed with `secret`, that also covers the invitation: only the same `Join` finds that answer,
+    /// and only under the same secret (RG-27).
+    ///
+    /// # Errors
+    /// If the table fails.
+    pub fn in_log<T: Table + ?Sized>(self, view: &T, op: &Op, secret: &[u8]) -> Result<WriteId, TableError> {
+        if self == WriteId::NONE || schema::meta(view)?.is_none_or(|meta| meta.level < LEVEL_PLACEHOLDERS) {
+            return Ok(WriteId::NONE);
+        }
+        let mut hasher = blake3::Hasher::new_keyed(&blake3::derive_key("eggsfs registry sessions", secret));
+        hasher.update(&self.session.0.to_le_bytes());
+        if let Op::Join(join) = op {
+            hasher.update(b"join").update(&join.number);
+        }
+        let mut session = [0; 8];
+        hasher.finalize_xof().fill(&mut session);
+        Ok(WriteId { session: SessionId(u64::from_le_bytes(session).max(1)), ..self })
+    }
+}
+
+/// Whether the operation changes rows on behalf of its sender. There is no wildcard, so a new operation must be named here.
+pub fn is_write(op: &Op) -> bool {
+    match op {
+        Op::SetFlags(_)
+        | Op::SetReplicas(_)
+        | Op::DrainHost(_)
+        | Op::PutJob(_)
+        | Op::ForgetBlockServices(_)
+        | Op::PutPin(_)
+        | Op::DeletePin(_)
+        | Op::PauseCollection(_)
+        | Op::AddUser(_)
+        | Op::RemoveUser(_)
+        | Op::Invite(_)
+        | Op::Join(_)
+        | Op::Close(_) => true,
+        Op::Hello(_)
+        | Op::Map(_)
+        | Op::ReportBlocks(_)
+        | Op::RegisterStore(_)
+        | Op::RegisterBlockServices(_)
+        | Op::RegisterJanitor(_)
+        | Op::ListBadBlocks(_)
+        | Op::ListPins(_)
+        | Op::RegisterMount(_)
+        | Op::ListMounts(_)
+        | Op::GetPass(_)
+        | Op::ListUsers(_) => false,
+    }
+}
