@@ -7,7 +7,6 @@
 //!
 //! Replicas that do not lead name the leader, and answer `Hello`.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -23,7 +22,9 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Unanswered};
-use eggs_shuckle_core::{Admitted, Health, NO_CLUSTER, Step, WriteId, admit, bind_to_secret, operation_name};
+use eggs_shuckle_core::{
+    Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, bind_to_secret, operation_name,
+};
 use tokio::sync::Notify;
 use tonic::{Extensions, Status};
 
@@ -168,8 +169,11 @@ impl Registry {
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
         let answer = match op {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
-            Op::Map(op) if op.known_version != 0 => Answer::Map(self.map_unless(op).await?),
-            Op::Map(op) => Answer::Map(self.map(op.with_keys).await?),
+            Op::Map(op) => {
+                let map = self.map(op).await?;
+                metrics::counter!("eggs_shuckle_map_bytes_total").increment(map.encoded_len() as u64);
+                Answer::Map(map)
+            }
             Op::ListPins(_) => Answer::ListPins(self.pins().await?),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
             // The answer has the cluster secret.
@@ -229,17 +233,18 @@ impl Registry {
         self.inner.secret.gate().access().closed
     }
 
-    /// The present cluster map (RG-8: with keys only on request).
-    async fn map(&self, with_keys: bool) -> Result<pb::ClusterMapReply, pb::Error> {
-        let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
-        let read = move |views: &Views<'_>, _: Time| {
-            let view = views.get(GROUP)?;
-            let health = health.lock().unwrap_or_else(PoisonError::into_inner);
-            Some(health.map(view, stopwatch.now(), with_keys))
-        };
-        let read = self.inner.shell.consensus.read(vec![GROUP], read);
+    /// The present cluster map (RG-8: with keys only on request). The leader asks the others whether it still leads, unless
+    /// the caller has this map already.
+    async fn map(&self, op: pb::ClusterMap) -> Result<pb::ClusterMapReply, pb::Error> {
+        if op.known_version != 0 {
+            let here = self.map_here(op).await?;
+            if here.is_known(&op) {
+                return Ok(self.finished(&here, op));
+            }
+        }
+        let read = self.inner.shell.consensus.read(vec![GROUP], self.map_reader(op));
         match self.inner.shell.agreed(GROUP, read).await? {
-            Some(map) => map.map(|map| self.finished(map)).map_err(|error| storage(&error)),
+            Some(map) => map.map(|map| self.finished(&map, op)).map_err(|error| storage(&error)),
             None => Err(self.inner.shell.not_leader(GROUP).await),
         }
     }
@@ -273,39 +278,37 @@ impl Registry {
 
     /// The cluster map as this leader knows it. It does not ask the others whether it still leads, so a sleeping group
     /// stays asleep.
-    async fn map_here(&self, with_keys: bool) -> Result<pb::ClusterMapReply, pb::Error> {
-        if !self.leads() {
-            return Err(self.inner.shell.not_leader(GROUP).await);
-        }
-        let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
-        let read = move |views: &Views<'_>, _: Time| {
-            let view = views.local(GROUP)?;
-            let health = health.lock().unwrap_or_else(PoisonError::into_inner);
-            Some(health.map(view, stopwatch.now(), with_keys))
-        };
-        match self.inner.shell.agreed(GROUP, self.inner.shell.consensus.local(read)).await? {
-            Some(map) => map.map(|map| self.finished(map)).map_err(|error| storage(&error)),
+    async fn map_here(&self, op: pb::ClusterMap) -> Result<Arc<SharedMap>, pb::Error> {
+        match self.inner.shell.agreed(GROUP, self.inner.shell.consensus.local(self.map_reader(op))).await? {
+            Some(map) => map.map_err(|error| storage(&error)),
             None => Err(self.inner.shell.not_leader(GROUP).await),
         }
     }
 
-    /// Adds to a map what the core does not know.
-    fn finished(&self, mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
+    /// Gets the map on the consensus thread, if this replica leads. The answers are copied from it on other threads.
+    fn map_reader(
+        &self,
+        op: pb::ClusterMap,
+    ) -> impl Fn(&Views<'_>, Time) -> Option<Result<Arc<SharedMap>, TableError>> + Send + use<> {
+        let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
+        move |views, _| {
+            let view = views.get(GROUP)?;
+            let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
+            let before = health.map_builds();
+            let map = health.shared_map(view, &op, stopwatch.now());
+            metrics::counter!("eggs_shuckle_map_builds_total").increment(health.map_builds() - before);
+            Some(map)
+        }
+    }
+
+    /// The answer to `op`, with what the core does not know.
+    fn finished(&self, map: &SharedMap, op: pb::ClusterMap) -> pb::ClusterMapReply {
+        let mut map = map.answer(&op, self.inner.stopwatch.now());
         if let Some(counts) = &mut map.access_counts {
             let plain = self.inner.secret.gate().plain_connections();
             counts.plain_connections = u32::try_from(plain).unwrap_or(u32::MAX);
         }
-        versioned(map)
-    }
-
-    /// For a caller that watches: the whole present map, but only if it differs from the one that the caller knows.
-    async fn map_unless(&self, op: pb::ClusterMap) -> Result<pb::ClusterMapReply, pb::Error> {
-        let here = self.map_here(op.with_keys).await?;
-        if here.version == op.known_version {
-            let (now, version, access) = (here.now, here.version, here.access);
-            return Ok(pb::ClusterMapReply { now, version, access, unchanged: true, ..Default::default() });
-        }
-        self.map(op.with_keys).await
+        map
     }
 
     /// Runs a request on the consensus thread. What is worth logging is logged before the answer.
@@ -430,7 +433,8 @@ impl Registry {
     /// The cluster as this leader knows it, for its metrics. `None` if it does not lead.
     pub(crate) async fn known_here(&self) -> Option<Known> {
         let (cluster, hello) = (self.cluster()?, self.hello().await.ok()?);
-        let map = self.map_here(false).await.ok()?;
+        let op = pb::ClusterMap::default();
+        let map = self.finished(&*self.map_here(op).await.ok()?, op);
         Some(Known { mounts: self.mounts().await, ..self.knows(cluster, &hello, map, None) })
     }
 
@@ -460,7 +464,7 @@ impl Registry {
     }
 
     async fn current_map(&self) -> Result<pb::ClusterMapReply, pb::Error> {
-        let error = match self.map(false).await {
+        let error = match self.map(pb::ClusterMap::default()).await {
             Ok(map) => return Ok(map),
             Err(error) => error,
         };
@@ -506,49 +510,6 @@ impl Registry {
         });
         rows.await.map_err(|error| unanswered(GROUP, error.into()))?.map_err(|error| storage(&error))
     }
-}
-
-/// The map with its version.
-fn versioned(map: pb::ClusterMapReply) -> pb::ClusterMapReply {
-    let mut hasher = DefaultHasher::new();
-    hasher.write_u32(map.replicas);
-    hasher.write_u32(map.level);
-    hasher.write_u8(map.collection_paused.into());
-    hasher.write_u32(map.crossdir_transactions);
-    for transaction in &map.slow_transactions {
-        transaction.encode_to_vec().hash(&mut hasher);
-    }
-    for store in &map.stores {
-        let store = pb::StoreInfo { last_seen: 0, clock_offset: 0, clock_lead: 0, ..store.clone() };
-        store.encode_to_vec().hash(&mut hasher);
-    }
-    for group in &map.groups {
-        let group = pb::GroupPlace { last_seen: 0, ..group.clone() };
-        group.encode_to_vec().hash(&mut hasher);
-    }
-    for service in &map.block_services {
-        let available_bytes = about(service.available_bytes);
-        let service = pb::BlockServiceInfo { last_seen: 0, available_bytes, ..service.clone() };
-        service.encode_to_vec().hash(&mut hasher);
-    }
-    if let Some(janitor) = &map.janitor {
-        let janitor = pb::JanitorInfo { last_seen: 0, ..janitor.clone() };
-        janitor.encode_to_vec().hash(&mut hasher);
-    }
-    for job in &map.jobs {
-        job.encode_to_vec().hash(&mut hasher);
-    }
-    if let Some(access) = &map.access {
-        access.encode_to_vec().hash(&mut hasher);
-    }
-    pb::ClusterMapReply { version: hasher.finish().max(1), ..map }
-}
-
-/// The highest seven bits. Other programs write to the file systems of disks, too, and without this every heartbeat
-/// would give all watchers a new map.
-fn about(bytes: u64) -> u64 {
-    let low = (u64::BITS - bytes.leading_zeros()).saturating_sub(7);
-    bytes >> low << low
 }
 
 /// What a stranger shows to get in, for the audit log: the operation, and whose login or what it is.
@@ -615,23 +576,5 @@ mod tests {
         let join = Op::Join(pb::Join { number: Bytes::from_static(b"secret") });
         assert_eq!(shown(&join), Some(("join", "an invitation".to_owned())));
         assert_eq!(shown(&Op::Hello(pb::Hello {})), None);
-    }
-
-    #[test]
-    fn a_map_is_another_when_something_is_and_not_for_a_little_less_room() {
-        let map = |available_bytes, used_bytes| {
-            let service = pb::BlockServiceInfo { id: 1, available_bytes, used_bytes, ..Default::default() };
-            let map = pb::ClusterMapReply { block_services: vec![service], ..Default::default() };
-            versioned(map).version
-        };
-        let large = 250 << 30;
-        assert_eq!(map(large, 0), map(large + (1 << 29), 0));
-        assert_ne!(map(large, 0), map(large, 1));
-        assert_ne!(map(large, 0), map(large + (1 << 33), 0));
-        // Near the end every byte counts.
-        for room in 0..128 {
-            assert_ne!(map(room, 0), map(room + 1, 0), "{room}");
-        }
-        assert_eq!(about(u64::MAX), 127 << 57);
     }
 }

@@ -299,9 +299,32 @@ impl Shared {
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| answer.map_err(refused)))
     }
 
-    /// Fetches the map from shuckle.
+    /// Fetches the whole map from shuckle.
     pub async fn fetch_map(self: &Arc<Self>, timeout: Duration) -> Result<pb::ClusterMapReply> {
-        let op = registry_request::Op::Map(pb::ClusterMap { with_keys: false, known_version: 0 });
+        self.ask_for_map(pb::ClusterMap::default(), timeout).await
+    }
+
+    /// Brings the routes that are `known` up to date, and takes them in. Shuckle sends them only if they have changed.
+    pub async fn renew_routes(
+        self: &Arc<Self>,
+        known: &mut pb::ClusterMapReply,
+        timeout: Duration,
+    ) -> Result<()> {
+        let op = pb::ClusterMap { with_keys: false, known_version: known.version, routes_only: true };
+        let answer = self.ask_for_map(op, timeout).await?;
+        if !answer.unchanged {
+            *known = answer;
+        }
+        self.learn(known);
+        Ok(())
+    }
+
+    async fn ask_for_map(
+        self: &Arc<Self>,
+        op: pb::ClusterMap,
+        timeout: Duration,
+    ) -> Result<pb::ClusterMapReply> {
+        let op = registry_request::Op::Map(op);
         let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, READ, timeout));
         match asking.await? {
             (registry_reply::Result::Map(map), peer) => {
@@ -337,8 +360,7 @@ pub(crate) fn join(
             shared.keep_login_in(file);
         }
         shared.log_in(left()).await?;
-        let map = shared.fetch_map(left()).await?;
-        shared.learn(&map);
+        shared.renew_routes(&mut *shared.routes.lock().await, left()).await?;
         Ok(shared)
     })
 }

@@ -73,7 +73,8 @@ pub(crate) struct Shared {
     map: RwLock<Arc<Map>>,
     /// The replicas of all groups, and the client's even clock.
     pub asker: Asker,
-    renewing: tokio::sync::Mutex<()>,
+    /// The last routes that shuckle has sent. The task that renews them holds the lock.
+    pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     turn: AtomicUsize,
     reported: Mutex<BTreeSet<(u64, u64)>>,
@@ -116,7 +117,7 @@ impl Shared {
             peers: Mutex::default(),
             map: RwLock::new(Arc::new(Map::empty())),
             asker: Asker::new(leaders),
-            renewing: tokio::sync::Mutex::new(()),
+            routes: tokio::sync::Mutex::default(),
             lanes: Mutex::default(),
             turn: AtomicUsize::new(entropy() as usize % 1024),
             reported: Mutex::default(),
@@ -265,7 +266,7 @@ impl Shared {
 
     /// Renews the map in the background, unless that is being done.
     pub fn renew_soon(self: &Arc<Self>, seen: Instant) {
-        if self.renewing.try_lock().is_err() {
+        if self.routes.try_lock().is_err() {
             return;
         }
         let shared = self.clone();
@@ -286,24 +287,17 @@ impl Shared {
 
     /// Asks shuckle for the map, unless another task did so since `seen`.
     async fn renew(self: &Arc<Self>, seen: Instant) -> Result<()> {
-        let _one = self.renewing.lock().await;
+        let mut routes = self.routes.lock().await;
         let fetched = self.map_time();
         if fetched > seen || (fetched == seen && seen.elapsed() < MAP_INTERVAL_MIN) {
             return Ok(());
         }
-        match self.fetch_map(RENEW_TIMEOUT).await {
-            Ok(reply) => {
-                self.learn(&reply);
-                Ok(())
-            }
-            Err(error) => {
-                // Whoever waited behind this does not ask a shuckle that is away once more.
-                let mut map = Map::clone(&self.map_at_hand());
-                map.fetched = Instant::now();
-                *self.map.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(map);
-                Err(error)
-            }
-        }
+        self.renew_routes(&mut routes, RENEW_TIMEOUT).await.inspect_err(|_| {
+            // Whoever waited behind this does not ask a shuckle that is away once more.
+            let mut map = Map::clone(&self.map_at_hand());
+            map.fetched = Instant::now();
+            *self.map.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(map);
+        })
     }
 
     /// When the map that is known here was fetched.

@@ -109,6 +109,10 @@ sections! {
             "1 for the store that leads the registry";
         Counter "eggs_shuckle_requests_total" ["op"] "requests":
             "Requests by operation";
+        Counter "eggs_shuckle_map_builds_total" [] "maps":
+            "Cluster maps that were built; many requests share one";
+        Counter "eggs_shuckle_map_bytes_total" [] "bytes":
+            "Answers to requests for the cluster map";
         Gauge "eggs_shuckle_health" [] "0, 1 or 2":
             "Health of the cluster: 0 healthy, 1 degraded, 2 unavailable";
         Gauge "eggs_shuckle_shards" ["state"] "shards":

@@ -21,6 +21,7 @@ use crate::claims::{Claims, Taken};
 use crate::forgetting::is_forgotten;
 use crate::janitor::JanitorHealth;
 use crate::mounts::Mounts;
+use crate::shared_map::LastMap;
 use crate::stores::{Lead, StoreHealth};
 use crate::{access, invitations, janitor, machine, members, pins, planner, schema, users, validate};
 
@@ -77,6 +78,7 @@ pub struct Health {
     remembered: usize,
     pub(crate) janitor: Option<JanitorHealth>,
     pub(crate) mounts: Mounts,
+    pub(crate) last_map: LastMap,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
     /// When the last epoch began, or this registry to lead.
@@ -142,6 +144,7 @@ impl Health {
             remembered: 0,
             janitor: None,
             mounts: Mounts::default(),
+            last_map: LastMap::default(),
             raising: 0,
             epoch_at: now,
             epoch_seen: 0,
@@ -165,12 +168,13 @@ impl Health {
     /// # Errors
     /// If the table fails.
     pub fn request<T: Table + ?Sized>(&mut self, view: &T, op: &Op, now: Time) -> Result<Step, TableError> {
+        self.last_map.note(op);
         let step = match op {
             Op::Hello(_) => match machine::hello(view)? {
                 Some(hello) => Ok(Step::Answer(Reply::Hello(hello))),
                 None => Err(RegistryError::Busy.with("the cluster is being founded")),
             },
-            Op::Map(op) => Ok(Step::Answer(Reply::Map(self.map(view, now, op.with_keys)?))),
+            Op::Map(op) => Ok(Step::Answer(Reply::Map(self.shared_map(view, op, now)?.answer(op, now)))),
             Op::ReportBlocks(op) => self.report_blocks(view, op, now)?,
             Op::SetFlags(op) => set_flags(view, op)?,
             Op::RegisterStore(op) => self.register_store(view, op, now)?,

@@ -6,7 +6,8 @@
 //! both. [`plan`] derives from both what should change about groups.
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `mounts`, `pins`,
-//! `forgetting`, `map`), `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
+//! `forgetting`, `away`, `map`, `shared_map`),
+//! `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
 //! [`repairs`]), [`validate`].
 //!
 //! # Invariants
@@ -64,6 +65,8 @@
 //! - **RG-27** A login or an invitation that was made under another cluster secret is refused.
 //! - **RG-31** From level 3 on, a write with a session is applied at most once, and a repetition gets the first answer,
 //!   whatever was written in between. So a write is logged even if it changes nothing. Only refusals may not be logged.
+//! - **RG-32** A map has every write that was answered before it was asked for. It is built again only after a write, a
+//!   report or 0.2 s, however many callers ask. A client gets no new routes while only figures change.
 
 mod access;
 mod admit;
@@ -83,6 +86,7 @@ pub mod planner;
 pub mod repairs;
 mod schema;
 mod sessions;
+mod shared_map;
 mod stores;
 pub mod summary;
 mod troubles;
@@ -100,6 +104,7 @@ pub use pins::list_pins;
 pub use planner::plan;
 pub use schema::{groups_of, kind_name, kind_of};
 pub use sessions::{WriteId, is_write};
+pub use shared_map::{SharedMap, routes};
 pub use summary::{Capacity, Reason, State, Summary, summarize};
 pub use troubles::{HostSummary, hosts};
 pub use users::{get_pass, signed};

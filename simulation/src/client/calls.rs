@@ -252,12 +252,14 @@ impl Calls {
             return true;
         }
         let now = Duration::from_nanos(self.port.now());
-        self.port.leaders(|leaders| leaders.follow(&map, now));
+        // All that the library has; the rest of the map is for the janitor.
+        let routes = eggs_shuckle_core::routes(&map);
+        self.port.leaders(|leaders| leaders.follow(&routes, now));
         let service = |info: &pb::BlockServiceInfo| {
             Some((BlockServiceId(info.id), (node_at(&info.address)?, info.flags)))
         };
         *places = Places {
-            services: map.block_services.iter().filter_map(service).collect(),
+            services: routes.block_services.iter().filter_map(service).collect(),
             disks: Disks::of(&map),
             grace_ns: (map.level >= LEVEL_PAST).then_some(map.grace_ns),
             level: map.level,

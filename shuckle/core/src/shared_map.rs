@@ -1,0 +1,207 @@
+//! One built map answers all callers until it is out of date (RG-32, ADR 0041).
+//!
+//! It has two forms, each with its own version. Daemons and people get the whole map. Clients renew only the [`routes`], which
+//! have no figures and so stay the same while the cluster is busy.
+//!
+//! A new field of the map needs no line here. It is part of the whole map and of its version, and not of the routes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_machine::{Table, TableError, group};
+use eggs_proto::limits::STALE_AFTER;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{Message, Time, pb};
+
+use crate::health::Health;
+
+/// A map is built again after this time, because silence changes it, too.
+const MAP_REUSED_FOR: Duration = Duration::from_millis(200);
+
+/// The map as it was built at one moment.
+#[derive(Debug)]
+pub struct SharedMap {
+    whole: pb::ClusterMapReply,
+    routes: pb::ClusterMapReply,
+    /// Of the block services of `whole`, in their order (RG-8).
+    keys: Vec<Bytes>,
+}
+
+/// The last map that was built, and what has happened since.
+#[derive(Debug, Default)]
+pub(crate) struct LastMap {
+    /// With the group's clock, which every applied entry moves.
+    built: Option<(Arc<SharedMap>, Time)>,
+    /// Whether a report has come in since.
+    has_reports: bool,
+    builds: u64,
+}
+
+impl LastMap {
+    /// Takes note of a request. All but those named here may change what the map says.
+    pub(crate) fn note(&mut self, op: &Op) {
+        self.has_reports |=
+            !matches!(op, Op::Hello(_) | Op::Map(_) | Op::RegisterMount(_) | Op::ListMounts(_));
+    }
+}
+
+impl Health {
+    /// A map that is recent enough for `op`. It has all rows. It also has all heartbeats, except for callers that ask regularly:
+    /// they may miss those of the last `MAP_REUSED_FOR`, so that the number of builds does not grow with callers or hosts.
+    ///
+    /// # Errors
+    /// If the table fails.
+    pub fn shared_map<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        op: &pb::ClusterMap,
+        now: Time,
+    ) -> Result<Arc<SharedMap>, TableError> {
+        let applied = group::clock(view)?;
+        // A cluster that starts waits for what the first heartbeats say.
+        let may_lag = (op.routes_only || op.known_version != 0) && now.since(self.started_at) >= STALE_AFTER;
+        if let Some((map, rows)) = &self.last_map.built
+            && *rows == applied
+            && now.since(Time(map.whole.now)) < MAP_REUSED_FOR
+            && (may_lag || !self.last_map.has_reports)
+        {
+            return Ok(Arc::clone(map));
+        }
+        let map = Arc::new(SharedMap::of(self.map(view, now, true)?));
+        let (built, builds) = (Some((Arc::clone(&map), applied)), self.last_map.builds + 1);
+        self.last_map = LastMap { built, has_reports: false, builds };
+        Ok(map)
+    }
+
+    /// How often [`Health::shared_map`] has built the map.
+    pub fn map_builds(&self) -> u64 {
+        self.last_map.builds
+    }
+}
+
+impl SharedMap {
+    fn of(mut whole: pb::ClusterMapReply) -> SharedMap {
+        let keys = whole.block_services.iter_mut().map(|info| std::mem::take(&mut info.key)).collect();
+        let mut routes = routes(&whole);
+        routes.version = version(&routes);
+        whole.version = version(&without_times(whole.clone()));
+        SharedMap { whole, routes, keys }
+    }
+
+    /// Whether the caller has this map already.
+    pub fn is_known(&self, op: &pb::ClusterMap) -> bool {
+        op.known_version == if op.routes_only { self.routes.version } else { self.whole.version }
+    }
+
+    /// The answer to `op`, given at `now`.
+    pub fn answer(&self, op: &pb::ClusterMap, now: Time) -> pb::ClusterMapReply {
+        let form = if op.routes_only { &self.routes } else { &self.whole };
+        if self.is_known(op) {
+            let (version, access) = (form.version, form.access.clone());
+            return pb::ClusterMapReply {
+                now: now.0,
+                version,
+                access,
+                unchanged: true,
+                ..Default::default()
+            };
+        }
+        let mut map = pb::ClusterMapReply { now: now.0, ..form.clone() };
+        if op.with_keys {
+            map.block_services.iter_mut().zip(&self.keys).for_each(|(info, key)| info.key = key.clone());
+        }
+        map
+    }
+}
+
+/// What a client needs of a map to reach groups and disks.
+pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
+    let store = |info: &pb::StoreInfo| pb::StoreInfo {
+        id: info.id,
+        kind: info.kind,
+        host: info.host.clone(),
+        address: info.address.clone(),
+        alive: info.alive,
+        replicas: info.replicas,
+        ..Default::default()
+    };
+    let group = |place: &pb::GroupPlace| pb::GroupPlace {
+        group: place.group,
+        leader: place.leader,
+        alive: place.alive,
+        voters: place.voters.clone(),
+        wanted: place.wanted.clone(),
+        preferred: place.preferred,
+        founding: place.founding.clone(),
+        ..Default::default()
+    };
+    let disk = |info: &pb::BlockServiceInfo| pb::BlockServiceInfo {
+        id: info.id,
+        address: info.address.clone(),
+        flags: info.flags,
+        ..Default::default()
+    };
+    pb::ClusterMapReply {
+        stores: map.stores.iter().map(store).collect(),
+        groups: map.groups.iter().map(group).collect(),
+        block_services: map.block_services.iter().map(disk).collect(),
+        replicas: map.replicas,
+        level: map.level,
+        access: map.access.as_ref().map(|access| pb::Access { closed: access.closed, ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+/// The map without what changes in an idle cluster, too.
+fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
+    map.now = 0;
+    for store in &mut map.stores {
+        (store.last_seen, store.clock_offset, store.clock_lead) = (0, 0, 0);
+    }
+    for disk in &mut map.block_services {
+        (disk.last_seen, disk.available_bytes) = (0, about(disk.available_bytes));
+        disk.repair.iter_mut().for_each(|outlook| outlook.seconds_left = 0);
+    }
+    map.groups.iter_mut().for_each(|group| group.last_seen = 0);
+    map.janitor.iter_mut().for_each(|janitor| janitor.last_seen = 0);
+    map.spans.iter_mut().for_each(|spans| spans.counted_at = 0);
+    map
+}
+
+/// The highest seven bits. Other programs write to the file systems of disks, too, and without this every heartbeat
+/// would give all watchers a new map.
+fn about(bytes: u64) -> u64 {
+    let low = (u64::BITS - bytes.leading_zeros()).saturating_sub(7);
+    bytes >> low << low
+}
+
+/// It follows from the contents, so it holds across leaders. 0 is no version.
+fn version(map: &pb::ClusterMapReply) -> u64 {
+    let mut version = [0; 8];
+    blake3::Hasher::new().update(&map.encode_to_vec()).finalize_xof().fill(&mut version);
+    u64::from_le_bytes(version).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_is_another_when_something_is_and_not_for_a_little_less_room() {
+        let map = |available_bytes, used_bytes| {
+            let service = pb::BlockServiceInfo { id: 1, available_bytes, used_bytes, ..Default::default() };
+            let map = pb::ClusterMapReply { block_services: vec![service], ..Default::default() };
+            SharedMap::of(map).whole.version
+        };
+        let large = 250 << 30;
+        assert_eq!(map(large, 0), map(large + (1 << 29), 0));
+        assert_ne!(map(large, 0), map(large, 1));
+        assert_ne!(map(large, 0), map(large + (1 << 33), 0));
+        // Near the end every byte counts.
+        for room in 0..128 {
+            assert_ne!(map(room, 0), map(room + 1, 0), "{room}");
+        }
+        assert_eq!(about(u64::MAX), 127 << 57);
+    }
+}
