@@ -55,7 +55,9 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
             Some(registry) => registry,
             None => join(Some(cluster)).await.map_err(|error| name_disk(error, &configured))?,
         };
-        Ok(service.run_registration(&registry, advertised, stop.clone()).await?)
+        // With --failure-domain, the host needs no name.
+        let host = args.host.name().unwrap_or_default();
+        Ok(service.run_registration(&registry, host, advertised, stop.clone()).await?)
     };
     let result: anyhow::Result<()> = result.await;
     stop.cancel();

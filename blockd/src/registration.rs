@@ -36,6 +36,7 @@ impl Service {
     pub fn run_registration<'a>(
         &'a self,
         registry: &'a Registry,
+        host: String,
         address: String,
         stop: CancellationToken,
     ) -> BoxFuture<'a, Result<(), RegistryCallError>> {
@@ -44,7 +45,8 @@ impl Service {
             let asked = Mutex::new(None);
             let report = || async {
                 self.settle(registry, &address, &asked).await;
-                let registration = self.registration(&address);
+                let registration =
+                    pb::RegisterBlockServices { host: host.clone(), ..self.registration(&address) };
                 *lock(&told) = registration.block_services.iter().map(|disk| disk.id).collect();
                 Op::RegisterBlockServices(registration)
             };

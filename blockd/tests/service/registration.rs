@@ -144,7 +144,9 @@ async fn a_disk_lost_before_the_start_is_reported_by_the_id_the_cluster_remember
     let service = open(paths.iter().map(expected).collect());
     let registering = {
         let (service, stop) = (service.clone(), stop.clone());
-        tokio::spawn(async move { service.run_registration(&registry, "here:1".to_owned(), stop).await })
+        tokio::spawn(async move {
+            service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
+        })
     };
     let heard = shuckle.hears(|heard| heard.block_services.len() == 2).await;
     let (lost, well) = (&heard.block_services[0], &heard.block_services[1]);
@@ -172,7 +174,9 @@ async fn a_new_disk_that_hangs_does_not_keep_the_others_from_being_heard_of() {
     let service = open(paths.iter().map(asks).collect());
     let registering = {
         let (service, stop) = (service.clone(), stop.clone());
-        tokio::spawn(async move { service.run_registration(&registry, "here:1".to_owned(), stop).await })
+        tokio::spawn(async move {
+            service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
+        })
     };
     assert!(HEARTBEAT_INTERVAL + MAKE_MAX < STALE_AFTER, "the disk that is well would be taken for stale");
     for _ in 0..3 {
@@ -214,7 +218,9 @@ async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
     let registry = Registry::join(&[address], None, Some(CLUSTER), &stop).await.unwrap();
     let registering = {
         let (service, stop) = (daemon.service.clone(), stop.clone());
-        tokio::spawn(async move { service.run_registration(&registry, "here:1".to_owned(), stop).await })
+        tokio::spawn(async move {
+            service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
+        })
     };
     let heard = shuckle.hears(|_| true).await;
     assert_eq!(heard.block_services.iter().map(|disk| disk.id).collect::<Vec<_>>(), [b.service.0]);

@@ -135,14 +135,14 @@ impl RunningHost {
         self.tasks.spawn(async move { service.run(&address, stop).await.map_err(StartError::Shard) });
         let (service, address, stop) = (Arc::clone(&self.crossdir), advertised.clone(), self.stop.clone());
         self.tasks.spawn(async move { service.run(&address, stop).await.map_err(StartError::Crossdir) });
-        let (service, stop) = (self.blockd.clone(), self.stop.clone());
+        let (service, host, stop) = (self.blockd.clone(), self.name.clone(), self.stop.clone());
         let (shuckles, secret, address) = (common.shuckles(), common.secret.clone(), advertised.clone());
         self.tasks.spawn(async move {
             let registry = match Registry::join(&shuckles, Some(secret), Some(cluster), &stop).await {
                 Err(JoinError::Stopped { .. }) => return Ok(()),
                 joined => joined?,
             };
-            Ok(service.run_registration(&registry, address, stop).await?)
+            Ok(service.run_registration(&registry, host, address, stop).await?)
         });
         // Every host has one: the first works, the others take its place when it is gone.
         let Some(settings) = common.janitor.clone() else { return };

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_proto::limits::STALE_AFTER;
-use eggs_proto::{BlockServiceId, Time};
+use eggs_proto::{BlockServiceId, Time, pb};
 
 use crate::disks::{Disk, Disks, Presence};
 
@@ -104,8 +104,8 @@ pub struct Verdict {
     pub give_up: Vec<BlockServiceId>,
     /// Away for long enough, but more than may be given up: people have to say.
     pub too_many: Vec<BlockServiceId>,
-    /// Away for so long, and when they will be given up.
-    pub waiting: Vec<(BlockServiceId, Time)>,
+    /// For all that are away: when they will be given up, or why not.
+    pub outlooks: Vec<pb::RepairOutlook>,
 }
 
 /// Since when disks are away, as far as this watch has seen: it begins anew with every start of the janitor.
@@ -138,19 +138,23 @@ impl Watch {
         for (id, _) in disks.iter().filter(|(id, _)| away(id)) {
             self.since.entry(id).or_insert(now);
         }
-        let mut verdict = Verdict::default();
-        let Some(after) = limits.after else { return verdict };
-        for (&id, &since) in &self.since {
-            if now.since(since) >= after {
-                verdict.give_up.push(id);
-            } else {
-                verdict.waiting.push((id, since.saturating_add(after)));
-            }
-        }
         // Those that wait count too: of a network that was cut, some disks are always the first to be missed.
         let missing = self.since.keys().chain(given_up).copied().collect();
-        if !limits.allow(disks, &missing) {
-            verdict.too_many = std::mem::take(&mut verdict.give_up);
+        let hold = match limits.after {
+            None => pb::RepairHold::Manual,
+            Some(_) if limits.allow(disks, &missing) => pb::RepairHold::None,
+            Some(_) => pb::RepairHold::TooMany,
+        };
+        let mut verdict = Verdict::default();
+        for (&id, &since) in &self.since {
+            let left = limits.after.unwrap_or_default().saturating_sub(now.since(since));
+            match hold {
+                pb::RepairHold::None if left.is_zero() => verdict.give_up.push(id),
+                pb::RepairHold::TooMany if left.is_zero() => verdict.too_many.push(id),
+                _ => {}
+            }
+            let (block_service, seconds_left, hold) = (id.0, left.as_secs(), hold.into());
+            verdict.outlooks.push(pb::RepairOutlook { block_service, seconds_left, hold });
         }
         verdict
     }
@@ -231,7 +235,23 @@ mod tests {
         assert_eq!(look(&[LOST, LOST, gone, 0, 0, 0, 0], &[3], 101), (0, 2), "one is being repaired");
         assert_eq!(look(&[LOST, LOST, gone, 0, 0, 0, 0], &[], 102), (2, 0), "it is repaired");
         let never = Limits { after: None, ..Limits::default() };
-        assert_eq!(watch.look(&disks(&flags), &ids([]), &never, Time(9000 * SECOND)), Verdict::default());
+        let verdict = watch.look(&disks(&flags), &ids([]), &never, Time(9000 * SECOND));
+        assert!(verdict.give_up.is_empty() && verdict.too_many.is_empty());
+    }
+
+    #[test]
+    fn every_disk_that_is_away_has_an_outlook() {
+        use pb::RepairHold::{Manual, None as Begins, TooMany};
+        let mut watch = Watch::default();
+        let mut look = |flags: &[u32], limits: Limits, at: u64| -> Vec<(u64, u64, pb::RepairHold)> {
+            let outlooks = watch.look(&disks(flags), &ids([]), &limits, Time(at * SECOND)).outlooks;
+            outlooks.iter().map(|one| (one.block_service, one.seconds_left, one.hold())).collect()
+        };
+        assert_eq!(look(&[LOST, 0, NO_READ, 0], limits(10, 1), 100), [(1, 10, Begins)]);
+        assert_eq!(look(&[LOST, STALE, 0, 0], limits(10, 2), 104), [(1, 6, Begins), (2, 10, Begins)]);
+        assert_eq!(look(&[LOST, STALE, 0, 0], limits(10, 1), 105), [(1, 5, TooMany), (2, 9, TooMany)]);
+        assert_eq!(look(&[LOST, 0, 0, 0], Limits { after: None, ..limits(10, 1) }, 106), [(1, 0, Manual)]);
+        assert_eq!(look(&[LOST | DECOMMISSIONED, 0, 0, 0], limits(10, 1), 107), []);
     }
 
     /// Whether what is away in these hosts for long is given up.

@@ -17,13 +17,14 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
+use crate::away::Outlooks;
 use crate::claims::{Claims, Taken};
 use crate::forgetting::is_forgotten;
 use crate::janitor::JanitorHealth;
 use crate::mounts::Mounts;
 use crate::shared_map::LastMap;
 use crate::stores::{Lead, StoreHealth};
-use crate::{access, invitations, janitor, machine, members, pins, planner, schema, users, validate};
+use crate::{access, invitations, janitor, machine, members, pins, planner, schema, usage, users, validate};
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
@@ -79,6 +80,7 @@ pub struct Health {
     pub(crate) janitor: Option<JanitorHealth>,
     pub(crate) mounts: Mounts,
     pub(crate) last_map: LastMap,
+    pub(crate) outlooks: Outlooks,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
     /// When the last epoch began, or this registry to lead.
@@ -90,7 +92,10 @@ pub struct Health {
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceHealth {
     pub(crate) last_seen: Time,
+    /// When its row was last logged, or when it was first heard of.
+    logged_at: Time,
     pub(crate) address: String,
+    pub(crate) host: String,
     /// 0 if the process does not say.
     boot: u64,
     /// The previous start, whose process must have ended.
@@ -145,6 +150,7 @@ impl Health {
             janitor: None,
             mounts: Mounts::default(),
             last_map: LastMap::default(),
+            outlooks: Outlooks::default(),
             raising: 0,
             epoch_at: now,
             epoch_seen: 0,
@@ -181,7 +187,9 @@ impl Health {
             Op::RegisterBlockServices(op) => self.register_block_services(view, op, now)?,
             Op::SetReplicas(op) => self.set_replicas(view, op, now)?,
             Op::DrainHost(op) => members::drain_host(view, op)?,
-            Op::RegisterJanitor(op) => self.register_janitor(view, op, now)?,
+            Op::RegisterJanitor(op) => {
+                self.register_janitor(view, op, now)?.inspect(|_| self.note_outlooks(op))
+            }
             Op::ListBadBlocks(op) => self.list_bad_blocks(op),
             Op::PutJob(op) => janitor::put_job(view, op)?,
             Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now)?,
@@ -240,9 +248,12 @@ impl Health {
         op: &pb::RegisterBlockServices,
         now: Time,
     ) -> Result<Result<Step, pb::Error>, TableError> {
-        if let Err(error) = validate::block_services(&op.address, &op.failure_domain, &op.block_services) {
+        if let Err(error) =
+            validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)
+        {
             return Ok(Err(error));
         }
+        let stores_usage = usage::is_stored(view)?;
         let mut changed = Vec::new();
         let mut heard = Vec::new();
         let mut new = 0;
@@ -260,12 +271,21 @@ impl Health {
                 refused.get_or_insert(error).block_services.push(id.0);
                 continue;
             }
-            heard.push(report);
-            new += usize::from(!self.services.contains_key(&id));
-            let row = machine::row_of(&op.address, &op.failure_domain, report);
-            if known.is_none_or(|known| worth_logging(&known, &row)) {
-                changed.push(report.clone());
+            let before = self.services.get(&id);
+            new += usize::from(before.is_none());
+            let report = usage::completed(report, before, known.as_ref());
+            let mut health = ServiceHealth::of(op, &report, before, now);
+            let row = machine::row_of(&op.address, &op.failure_domain, &report);
+            let has_news = |known: pb::BlockServiceRow| {
+                worth_logging(&known, &row)
+                    || stores_usage
+                        && usage::worth_logging(&known, &op.host, &report, now.since(health.logged_at))
+            };
+            if known.is_none_or(has_news) {
+                health.logged_at = now;
+                changed.push(report);
             }
+            heard.push((id, health));
         }
         if let Some(error) = refused {
             return Ok(Err(error));
@@ -273,11 +293,7 @@ impl Health {
         if self.services.len() + new > BLOCK_SERVICES_MAX {
             return Ok(Err(RegistryError::Malformed.with("the cluster has no room for more block services")));
         }
-        for report in heard {
-            let id = BlockServiceId(report.id);
-            let health = ServiceHealth::of(op, report, self.services.get(&id), now);
-            self.services.insert(id, health);
-        }
+        self.services.extend(heard);
         if changed.is_empty() {
             return Ok(Ok(registered()));
         }
@@ -395,7 +411,9 @@ impl ServiceHealth {
     ) -> ServiceHealth {
         ServiceHealth {
             last_seen: now,
+            logged_at: before.map_or(now, |before| before.logged_at),
             address: op.address.clone(),
+            host: op.host.clone(),
             boot: op.boot,
             former_boot: before.and_then(|before| match before.boot == op.boot {
                 true => before.former_boot,

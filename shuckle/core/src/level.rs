@@ -12,7 +12,7 @@ use crate::health::{Health, ServiceHealth, Step};
 use crate::schema::kind_name;
 use crate::{access, machine, schema};
 
-/// The registry's own row, or a refusal before all hosts are upgraded: replicas of an earlier version do not know what
+/// A refusal before all hosts are upgraded: replicas of an earlier version do not know what
 /// is asked for, and would not store what the others do. `what` says what is not possible yet, with its verb.
 pub(crate) fn upgraded<T: Table + ?Sized>(view: &T, what: &str) -> Result<Result<(), pb::Error>, TableError> {
     let Some(meta) = schema::meta(view)? else { return Ok(Err(machine::founding())) };

@@ -6,7 +6,7 @@
 //! both. [`plan`] derives from both what should change about groups.
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `mounts`, `pins`,
-//! `forgetting`, `away`, `map`, `shared_map`),
+//! `forgetting`, `away`, `usage`, `map`, `shared_map`),
 //! `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
 //! [`repairs`]), [`validate`].
 //!
@@ -65,11 +65,13 @@
 //! - **RG-27** A login or an invitation that was made under another cluster secret is refused.
 //! - **RG-31** From level 3 on, a write with a session is applied at most once, and a repetition gets the first answer,
 //!   whatever was written in between. So a write is logged even if it changes nothing. Only refusals may not be logged.
-//! - **RG-32** A map has every write that was answered before it was asked for. It is built again only after a write, a
-//!   report or 0.2 s, however many callers ask. A client gets no new routes while only figures change.
+//! - **RG-32** A map that is sent has every write that was answered before it was asked for. It is built again only after
+//!   a write, a report or 0.2 s, however many callers ask. A client gets no new routes while only figures
+//!   change.
 
 mod access;
 mod admit;
+pub mod away;
 mod binding;
 mod claims;
 mod forgetting;
@@ -91,6 +93,7 @@ mod stores;
 pub mod summary;
 mod troubles;
 mod unreachable;
+mod usage;
 mod users;
 pub mod validate;
 

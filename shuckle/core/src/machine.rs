@@ -11,7 +11,7 @@ use eggs_proto::{
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
-use crate::{access, forgetting, invitations, janitor, pins, schema, users, validate};
+use crate::{access, forgetting, invitations, janitor, pins, schema, usage, users, validate};
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
 /// header: `hello` to a `FoundCluster`, `registered` to the others, or an error.
@@ -135,7 +135,8 @@ fn put_block_services<T: Table + ?Sized>(
     time: Time,
     op: &pb::PutBlockServices,
 ) -> Result<Reply, Stop> {
-    validate::block_services(&op.address, &op.failure_domain, &op.block_services)?;
+    validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
+    let stores_usage = usage::is_stored(tx)?;
     let mut rows = Vec::with_capacity(op.block_services.len());
     let mut new = 0;
     for report in &op.block_services {
@@ -149,6 +150,9 @@ fn put_block_services<T: Table + ?Sized>(
         let mut row = row_of(&op.address, &op.failure_domain, report);
         row.flags = known.as_ref().map_or(0, |known| known.flags);
         row.registered_at = known.as_ref().map_or(time.0, |known| known.registered_at);
+        if stores_usage {
+            (row.host, row.used_bytes, row.blocks) = (op.host.clone(), report.used_bytes, report.blocks);
+        }
         rows.push((id, row));
     }
     if new > 0 && schema::count_block_services(tx)? + new > BLOCK_SERVICES_MAX {

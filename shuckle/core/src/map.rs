@@ -9,7 +9,7 @@ use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 use crate::access::{access_counts, access_of};
 use crate::health::{Health, Reports};
 use crate::machine::same_set;
-use crate::schema;
+use crate::{schema, usage};
 
 impl Health {
     /// Which stores and disks serve what, and their state, in the order of the ids. Keys are included only on request
@@ -55,7 +55,7 @@ impl Health {
             self.block_service_info(id, row, host_seen, now, with_keys)
         });
         let meta = schema::meta(view)?.unwrap_or_default();
-        Ok(pb::ClusterMapReply {
+        let mut map = pb::ClusterMapReply {
             stores: stores.collect(),
             block_services: block_services.collect(),
             groups,
@@ -74,8 +74,10 @@ impl Health {
             version: 0,
             unchanged: false,
             listening: unheard && now.since(self.started_at) < STALE_AFTER,
-            ..Default::default()
-        })
+        };
+        self.add_outlooks(&mut map);
+        usage::subtract_rebuilt(&mut map);
+        Ok(map)
     }
 
     fn store_info(&self, id: StoreId, row: pb::StoreRow, now: Time) -> pb::StoreInfo {
@@ -147,7 +149,7 @@ impl Health {
             "its host no longer has it".clone_into(&mut problem);
         }
         // The disk was not heard of yet, but is believed to work. It will refuse blocks for which it has no room.
-        let unheard = if fresh { row.capacity_bytes } else { 0 };
+        let unheard = if fresh { row.capacity_bytes.saturating_sub(row.used_bytes) } else { 0 };
         let stale = if fresh { 0 } else { flags::STALE };
         let lost = if problem.is_empty() { 0 } else { flags::LOST };
         if problem.is_empty() && health.is_some_and(|health| health.opening) {
@@ -161,8 +163,8 @@ impl Health {
             flags: row.flags | stale | lost,
             capacity_bytes: health.map_or(row.capacity_bytes, |health| health.capacity_bytes),
             available_bytes: health.map_or(unheard, |health| health.available_bytes),
-            used_bytes: health.map_or(0, |health| health.used_bytes),
-            blocks: health.map_or(0, |health| health.blocks),
+            used_bytes: health.map_or(row.used_bytes, |health| health.used_bytes),
+            blocks: health.map_or(row.blocks, |health| health.blocks),
             last_seen: health.map_or(0, |health| health.last_seen.0),
             registered_at: row.registered_at,
             path: row.path,

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::limits::NOTHING_AT_RISK;
-use eggs_proto::{BlockServiceId, Time, flags, pb};
+use eggs_proto::{Time, flags, pb};
 use pb::JanitorTaskKind::{JanitorTaskRepair, JanitorTaskSpread};
 
+use crate::away::{is_away, place};
 use crate::summary::{Reason, State};
 use crate::troubles::duration;
 
@@ -57,7 +58,7 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
             Emptying::Waiting if map.janitor.is_some() => "it waits for the janitor".to_owned(),
             _ => return None,
         };
-        let text = format!("{} {}: {how_far}", verb(info), name(info));
+        let text = format!("{} {}: {how_far}", verb(info), place(info));
         // The repair of a disk that cannot be read is not planned.
         Some(Reason { is_planned: flags::readable(info.flags), ..degraded(text) })
     });
@@ -95,31 +96,26 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
 
 /// `3 spans have lost more blocks than their parity`, if the janitor has found such spans.
 pub fn lost(map: &pb::ClusterMapReply) -> Option<String> {
-    let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-    let repairs = || tasks.clone().filter(|task| task.kind() == JanitorTaskRepair);
-    // A span may be on several disks. Spans with damaged blocks on none of these disks belong to no disk's task.
-    let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
-    let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
-    match on_disks.saturating_add(elsewhere) {
+    match lost_spans(map) {
         0 => None,
         1 => Some("1 span has lost more blocks than its parity".to_owned()),
         lost => Some(format!("{lost} spans have lost more blocks than their parity")),
     }
 }
 
-/// Nobody has given it up, and it may come back.
-fn is_away(info: &pb::BlockServiceInfo) -> bool {
-    info.flags & (flags::STALE | flags::LOST) != 0 && info.flags & flags::DECOMMISSIONED == 0
+/// The number of spans that have lost more blocks than their parity.
+pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
+    let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
+    let repairs = || tasks.clone().filter(|task| task.kind() == JanitorTaskRepair);
+    // A span may be on several disks. Spans with damaged blocks on none of these disks belong to no disk's task.
+    let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
+    let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
+    on_disks.saturating_add(elsewhere)
 }
 
 /// `no redundancy left in 12 files`, if the janitor has found such files. `None` once all disks are back or repaired.
 pub fn at_risk(map: &pb::ClusterMapReply) -> Option<String> {
-    let found = map.janitor.as_ref()?.at_risk.filter(|found| found.files > 0)?;
-    let being_repaired =
-        emptying(map).iter().any(|(info, state)| !flags::readable(info.flags) && *state != Emptying::Empty);
-    if !being_repaired && !map.block_services.iter().any(is_away) {
-        return None;
-    }
+    let found = files_at_risk(map)?;
     let files = count(found.files, "file", "files");
     Some(match found.unreadable {
         0 => format!("no redundancy left in {files}"),
@@ -127,12 +123,16 @@ pub fn at_risk(map: &pb::ClusterMapReply) -> Option<String> {
     })
 }
 
-fn verb(info: &pb::BlockServiceInfo) -> &'static str {
-    if flags::readable(info.flags) { "emptying disk" } else { "repairing disk" }
+/// What the janitor has counted, while disks are away or being repaired.
+pub fn files_at_risk(map: &pb::ClusterMapReply) -> Option<pb::FilesAtRisk> {
+    let found = map.janitor.as_ref()?.at_risk.filter(|found| found.files > 0)?;
+    let being_repaired =
+        emptying(map).iter().any(|(info, state)| !flags::readable(info.flags) && *state != Emptying::Empty);
+    (being_repaired || map.block_services.iter().any(is_away)).then_some(found)
 }
 
-fn name(info: &pb::BlockServiceInfo) -> String {
-    if info.path.is_empty() { BlockServiceId(info.id).to_string() } else { info.path.clone() }
+fn verb(info: &pb::BlockServiceInfo) -> &'static str {
+    if flags::readable(info.flags) { "emptying disk" } else { "repairing disk" }
 }
 
 /// `12 % of 3.1 TiB, 20 min left`.

@@ -11,7 +11,7 @@ use eggs_proto::{GroupId, Time, TransactionId, flags, pb};
 
 use crate::health::Health;
 use crate::troubles::{HostSummary, Picture};
-use crate::{repairs, unreachable};
+use crate::{away, repairs, unreachable};
 
 /// A class of disks with less than one part in this many free is nearly full.
 const NEARLY_FULL_PARTS: u64 = 10;
@@ -61,7 +61,7 @@ impl Reason {
     }
 }
 
-/// Disks and their space. Lost and stale disks count as disks, not as space.
+/// Disks and their space. A lost or stale disk counts as a full one of the size of what it holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Capacity {
     pub disks: u32,
@@ -78,16 +78,17 @@ pub struct Capacity {
 impl Capacity {
     fn add(&mut self, info: &pb::BlockServiceInfo) {
         self.disks += 1;
+        self.used_bytes = self.used_bytes.saturating_add(info.used_bytes);
+        self.blocks = self.blocks.saturating_add(info.blocks);
         if info.flags & (flags::STALE | flags::LOST) != 0 {
+            self.capacity_bytes = self.capacity_bytes.saturating_add(info.used_bytes);
             return;
         }
         self.disks_alive += 1;
         let takes_blocks = flags::writable(info.flags) && !info.read_only && info.available_bytes > 0;
         self.disks_writable += u32::from(takes_blocks);
         self.capacity_bytes = self.capacity_bytes.saturating_add(info.capacity_bytes);
-        self.used_bytes = self.used_bytes.saturating_add(info.used_bytes);
         self.available_bytes = self.available_bytes.saturating_add(info.available_bytes);
-        self.blocks = self.blocks.saturating_add(info.blocks);
     }
 }
 
@@ -132,7 +133,7 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     let picture = Picture::of(map);
     let mut reasons = repairs::reasons(map);
     reasons.extend(picture.reasons());
-    reasons.extend(disk_reasons(&map.block_services, &total));
+    reasons.extend(disk_reasons(map, &total));
     reasons.extend(class_reasons(&classes));
     reasons.extend(transaction_reason(map));
     reasons.extend(unreachable::reason(map));
@@ -170,7 +171,8 @@ fn transaction_reason(map: &pb::ClusterMapReply) -> Option<Reason> {
     Some(Reason::new(State::Degraded, text))
 }
 
-fn disk_reasons(services: &[pb::BlockServiceInfo], total: &Capacity) -> Vec<Reason> {
+fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
+    let services = &map.block_services;
     let mut reasons = Vec::new();
     if services.is_empty() {
         let text = "no disk has registered: only small files can be stored".to_owned();
@@ -184,7 +186,9 @@ fn disk_reasons(services: &[pb::BlockServiceInfo], total: &Capacity) -> Vec<Reas
     let mut about = |select: &dyn Fn(&pb::BlockServiceInfo) -> bool, what: &str| {
         let selected: Vec<&pb::BlockServiceInfo> = services.iter().filter(|info| select(info)).collect();
         if !selected.is_empty() {
-            let text = format!("{}: {}", disks(selected.len(), what), name_disks(&selected));
+            let outlook =
+                away::outlook(map, &selected).map(|outlook| format!("; {outlook}")).unwrap_or_default();
+            let text = format!("{}: {}{outlook}", disks(selected.len(), what), name_disks(&selected));
             reasons.push(Reason::new(State::Degraded, text));
         }
     };
@@ -214,9 +218,8 @@ fn disks(count: usize, what: &str) -> String {
 
 fn name_disks(services: &[&pb::BlockServiceInfo]) -> String {
     let named = services.iter().take(NAMED_MAX).map(|info| {
-        let place = if info.path.is_empty() { &info.address } else { &info.path };
         let why = if info.problem.is_empty() { String::new() } else { format!(" ({})", info.problem) };
-        format!("{place}{why}")
+        format!("{}{why}", away::place(info))
     });
     let mut text = named.collect::<Vec<_>>().join(", ");
     if services.len() > NAMED_MAX {
@@ -227,7 +230,7 @@ fn name_disks(services: &[&pb::BlockServiceInfo]) -> String {
 
 fn class_reasons(classes: &BTreeMap<u32, Capacity>) -> Vec<Reason> {
     let full = classes.iter().filter(|(_, class)| {
-        class.capacity_bytes > 0 && class.available_bytes < class.capacity_bytes / NEARLY_FULL_PARTS
+        class.disks_alive > 0 && class.available_bytes < class.capacity_bytes / NEARLY_FULL_PARTS
     });
     full.map(|(&class, space)| {
         let left = u128::from(space.available_bytes) * 100 / u128::from(space.capacity_bytes.max(1));

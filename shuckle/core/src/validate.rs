@@ -99,8 +99,17 @@ pub fn block_service(report: &pb::BlockServiceReport, host_domain: &str) -> Chec
     Ok(())
 }
 
-pub fn block_services(host: &str, host_domain: &str, reports: &[pb::BlockServiceReport]) -> Check {
-    address(host)?;
+pub fn block_services(
+    host: &str,
+    address: &str,
+    host_domain: &str,
+    reports: &[pb::BlockServiceReport],
+) -> Check {
+    // Daemons of earlier versions do not say it.
+    if !host.is_empty() {
+        self::host(host)?;
+    }
+    self::address(address)?;
     failure_domain(host_domain)?;
     if reports.len() > BLOCK_SERVICES_PER_HOST_MAX {
         return Err(malformed(format_args!("{} block services on one host", reports.len())));
@@ -215,6 +224,9 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     }
     host(&op.host)?;
     address(&op.address)?;
+    if op.outlooks.len() > BLOCK_SERVICES_MAX {
+        return Err(malformed(format_args!("more than {BLOCK_SERVICES_MAX} disks that are away")));
+    }
     if op.tasks.len() > TASKS_MAX {
         return Err(malformed(format_args!("more than {TASKS_MAX} tasks")));
     }

@@ -2,6 +2,7 @@
 
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, flags, pb};
+use eggs_shuckle_core::away;
 use serde::Serialize;
 
 use super::{Known, MILLISECOND};
@@ -35,6 +36,7 @@ pub struct BlockService {
     pub storage_class: u32,
     pub class_name: String,
     pub failure_domain: String,
+    pub host: String,
     pub address: String,
     pub path: String,
     pub flags: Vec<&'static str>,
@@ -52,6 +54,8 @@ pub struct BlockService {
     /// The space of erased blocks that is not free yet.
     pub dead_bytes: u64,
     pub problem: String,
+    /// Of a disk that is away: when its repair begins, or why it does not.
+    pub repair: Option<String>,
 }
 
 impl Known {
@@ -62,6 +66,7 @@ impl Known {
             storage_class: disk.storage_class,
             class_name: class_name(disk.storage_class),
             failure_domain: disk.failure_domain.clone(),
+            host: away::host(disk).to_owned(),
             address: disk.address.clone(),
             path: disk.path.clone(),
             flags: flags::names(disk.flags),
@@ -77,6 +82,7 @@ impl Known {
             read_only: disk.read_only,
             dead_bytes: disk.dead_bytes,
             problem: disk.problem.clone(),
+            repair: away::outlook(&self.map, &[disk]),
         };
         self.map.block_services.iter().map(info).collect()
     }

@@ -89,7 +89,7 @@ pub struct FailureDomain {
     pub space: Space,
 }
 
-/// Disks and their space. Lost and stale disks count as disks, but their space does not count.
+/// Disks and their space. A lost or stale disk counts as a full one of the size of what it holds.
 #[derive(Debug, Serialize)]
 pub struct Space {
     pub block_services: u32,

@@ -18,7 +18,7 @@ function diskSpace(disks, name) {
   const space = room(disks);
   if (space.capacity === 0) return cell("Space", element("span", "quiet", isOver(disks[0]) ? "–" : "unknown"), "space");
   const away = disks[0].state === "lost" || disks[0].state === "stale";
-  const words = away ? spaceWords(space).slice(2) : spaceWords(space);
+  const words = spaceWords(space).filter((_, i) => !away || i !== 1);
   const dead = sumOf(disks, "dead_bytes");
   if (dead > 0 && !away) words.push(`${bytes(dead)} not erased yet`);
   return cell("Space", element("div", "", spaceBar(space, name), element("small", "", ...unbroken(words))), "space");
@@ -35,7 +35,8 @@ function diskState(disk) {
 
 function diskProblem(disk) {
   const over = isOver(disk);
-  return disk.problem ? element("span", over ? "quiet block" : "problem", over ? `${disk.problem}; nothing is on it any more` : disk.problem) : null;
+  const words = [disk.problem, over ? "nothing is on it any more" : disk.repair].filter(Boolean).join("; ");
+  return words ? element("span", over ? "quiet block" : "problem", words) : null;
 }
 
 function diskFlags(disk) {
@@ -57,7 +58,7 @@ function diskRow(disk) {
     cell("Id", element("code", "", disk.id), "nowrap"),
     cell("Class", disk.class_name),
     cell("Failure domain", disk.failure_domain),
-    cell("Where", element("div", "", folder(disk.path || "–"), element("small", "", disk.address), diskProblem(disk)), "where"),
+    cell("Where", element("div", "", folder(disk.path || "–"), element("small", "", disk.address.startsWith(`${disk.host}:`) ? disk.address : `${disk.host}, ${disk.address}`), diskProblem(disk)), "where"),
     diskSpace([disk], disk.path || disk.id),
     cell("Blocks", count(disk.blocks), "number"),
     cell("Last seen", ago(disk.last_seen_ms_ago), "nowrap"),
@@ -92,7 +93,7 @@ const STATE_ORDER = ["lost", "failing", "stale", "restricted", "ok"];
 export function showDisks(state) {
   const disks = state.block_services;
   const wanted = $("filter").value.trim().toLowerCase();
-  const matches = (disk) => !wanted || [disk.id, disk.class_name, disk.failure_domain, disk.address, disk.path,
+  const matches = (disk) => !wanted || [disk.id, disk.class_name, disk.failure_domain, disk.host, disk.address, disk.path,
     disk.state, diskState(disk)[1], disk.problem, ...disk.flags].some((value) => value.toLowerCase().includes(wanted));
   // Full disks come before those with room, and disks that are given up and empty come last.
   const place = (disk) => isOver(disk) ? STATE_ORDER.length

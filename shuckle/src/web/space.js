@@ -30,13 +30,12 @@ export function closed(disk) {
 }
 
 // How the space of some disks is divided: used, free for new blocks, and closed. Closed are the reserve, the files of
-// other programs, and all of a disk that is away or takes no new blocks.
+// other programs, and what is not used of a disk that is away or takes no new blocks.
 export function room(disks) {
   const sum = { capacity: 0, open: 0, used: 0, free: 0, closed: 0, others: 0, why: new Map() };
   for (const disk of disks) {
     if (isOver(disk)) continue;
-    const away = disk.state === "lost" || disk.state === "stale";
-    const used = away ? 0 : disk.used_bytes;
+    const used = disk.used_bytes;
     const why = closed(disk);
     const free = why ? 0 : disk.available_bytes;
     const rest = Math.max(0, disk.capacity_bytes - used - free);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use eggs_proto::pb::BlockServiceInfo;
 use eggs_proto::{BlockServiceId, Time, flags};
+use eggs_shuckle_core::away;
 use serde::Serialize;
 
 use super::gc::JsonCollection;
@@ -59,6 +60,7 @@ pub struct JsonDisk {
     storage_class: u32,
     class: String,
     failure_domain: String,
+    host: String,
     address: String,
     path: String,
     flags: Vec<&'static str>,
@@ -75,6 +77,8 @@ pub struct JsonDisk {
     /// Space of erased blocks that is not free yet.
     dead_bytes: u64,
     problem: String,
+    /// Of a disk that is away: the time until the janitor gives it up. Null if it will not, or has not reported.
+    repair_in_seconds: Option<u64>,
 }
 
 impl JsonDisk {
@@ -85,6 +89,7 @@ impl JsonDisk {
             storage_class: disk.storage_class,
             class: class_name(disk.storage_class),
             failure_domain: disk.failure_domain.clone(),
+            host: away::host(disk).to_owned(),
             address: disk.address.clone(),
             path: disk.path.clone(),
             flags: flags::names(disk.flags),
@@ -99,6 +104,10 @@ impl JsonDisk {
             read_only: disk.read_only,
             dead_bytes: disk.dead_bytes,
             problem: disk.problem.clone(),
+            repair_in_seconds: disk
+                .repair
+                .filter(|_| !away::awaits_decision(disk))
+                .map(|repair| repair.seconds_left),
         }
     }
 }

@@ -55,7 +55,7 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
 }
 
 fn name(disk: &BlockServiceInfo) -> String {
-    format!("{} {}", BlockServiceId(disk.id), disk.path)
+    format!("{} {}", BlockServiceId(disk.id), eggs_shuckle_core::away::place(disk))
 }
 
 fn going_words(disk: &BlockServiceInfo, state: &Emptying<'_>) -> String {

@@ -219,7 +219,7 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
     let kept = |disk: &&BlockServiceInfo| disk.flags & flags::DECOMMISSIONED == 0 && !said.contains(&disk.id);
     let name = |disk: &BlockServiceInfo| {
         let why = if disk.problem.is_empty() { String::new() } else { format!(" ({})", disk.problem) };
-        format!("{} {}{why}", BlockServiceId(disk.id), disk.path)
+        format!("{} {}{why}", BlockServiceId(disk.id), away::place(disk))
     };
     let gone = flags::STALE | flags::LOST;
     let away: Vec<BlockServiceId> = map
@@ -230,12 +230,15 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         .map(|disk| BlockServiceId(disk.id))
         .collect();
     let mut about = |select: &dyn Fn(&BlockServiceInfo) -> bool, what: &str, advice: &str| {
-        let disks: Vec<String> =
-            map.block_services.iter().filter(kept).filter(|disk| select(disk)).map(&name).collect();
+        let disks: Vec<&BlockServiceInfo> =
+            map.block_services.iter().filter(kept).filter(|disk| select(disk)).collect();
         if !disks.is_empty() {
+            let names: Vec<String> = disks.iter().map(|disk| name(disk)).collect();
+            let outlook =
+                away::outlook(map, &disks).map(|outlook| format!("; {outlook}")).unwrap_or_default();
             found.push(problem(
                 "disks",
-                format!("{what}: {}", named(disks.iter().map(String::as_str))),
+                format!("{what}: {}{outlook}", named(names.iter().map(String::as_str))),
                 advice,
             ));
         }
@@ -284,7 +287,7 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
         ));
     }
     for (class, space) in &summarize(map).classes {
-        if space.capacity_bytes > 0 && space.available_bytes < space.capacity_bytes / NEARLY_FULL_PARTS {
+        if space.disks_alive > 0 && space.available_bytes < space.capacity_bytes / NEARLY_FULL_PARTS {
             found.push(problem(
                 "space",
                 format!("{} disks are nearly full", class_name(*class)),

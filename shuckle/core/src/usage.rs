@@ -1,0 +1,73 @@
+//! What disks hold, also while they are away.
+//!
+//! The blocks of a dead disk still belong to files, and need room when they are rebuilt. So the disk keeps its last figures until
+//! the janitor has written its blocks elsewhere. A new leader has heard nothing of a dead disk, and takes them from its row.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
+use eggs_proto::{flags, pb};
+
+use crate::health::ServiceHealth;
+use crate::repairs::{Emptying, emptying};
+use crate::schema;
+
+/// The used bytes of a disk are logged at once when they have changed by more than one part in this many, …
+const USED_PARTS: u64 = 16;
+/// … and otherwise at most this often.
+const LOGGED_EVERY: Duration = Duration::from_secs(60);
+
+/// Whether rows have the host and the usage of disks.
+pub(crate) fn is_stored<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+    Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_PLACEHOLDERS))
+}
+
+/// The report, with the last known figures if the disk is lost or not open yet, and so cannot count.
+pub(crate) fn completed(
+    report: &pb::BlockServiceReport,
+    heard: Option<&ServiceHealth>,
+    row: Option<&pb::BlockServiceRow>,
+) -> pb::BlockServiceReport {
+    let mut report = report.clone();
+    let heard = heard.map(|heard| (heard.capacity_bytes, heard.used_bytes, heard.blocks));
+    let last = heard.or(row.map(|row| (row.capacity_bytes, row.used_bytes, row.blocks)));
+    let Some((capacity_bytes, used_bytes, blocks)) = last else { return report };
+    let is_lost = !report.problem.is_empty();
+    if is_lost {
+        (report.capacity_bytes, report.available_bytes) = (capacity_bytes, 0);
+    }
+    if (is_lost || report.opening) && report.blocks == 0 {
+        (report.used_bytes, report.blocks) = (used_bytes, blocks);
+    }
+    report
+}
+
+/// Whether the row should get the host and the usage of this report. The last ones were logged `ago`.
+pub(crate) fn worth_logging(
+    row: &pb::BlockServiceRow,
+    host: &str,
+    report: &pb::BlockServiceReport,
+    ago: Duration,
+) -> bool {
+    let tolerated = if ago < LOGGED_EVERY { row.used_bytes / USED_PARTS } else { 0 };
+    row.used_bytes.abs_diff(report.used_bytes) > tolerated || row.host != host
+}
+
+/// Takes from disks that were given up what the janitor has rebuilt: other disks count it now.
+pub(crate) fn subtract_rebuilt(map: &mut pb::ClusterMapReply) {
+    let rebuilt = |(info, state): (&pb::BlockServiceInfo, Emptying<'_>)| match state {
+        _ if info.flags & (flags::STALE | flags::LOST) == 0 => None,
+        Emptying::Empty => Some((info.id, (info.used_bytes, info.blocks))),
+        Emptying::Going(task) => Some((info.id, (task.bytes_done, task.spans_done))),
+        Emptying::Waiting => None,
+    };
+    let rebuilt: BTreeMap<u64, (u64, u64)> = emptying(map).into_iter().filter_map(rebuilt).collect();
+    for info in &mut map.block_services {
+        if let Some(&(bytes, blocks)) = rebuilt.get(&info.id) {
+            info.used_bytes = info.used_bytes.saturating_sub(bytes);
+            info.blocks = info.blocks.saturating_sub(blocks);
+        }
+    }
+}
