@@ -298,7 +298,7 @@ fn find(map: &pb::ClusterMapReply, typed: &str) -> Outcome<u64> {
 }
 
 pub fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
-    info.failure_domain == host || eggs_proto::address::host(&info.address) == host
+    info.host == host || info.failure_domain == host || eggs_proto::address::host(&info.address) == host
 }
 
 /// Refuses if giving up these disks may lose files.

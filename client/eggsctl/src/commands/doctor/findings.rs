@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies, StoreInfo, StoreKind};
 use eggs_proto::{BlockServiceId, GroupId, flags};
-use eggs_shuckle_core::{kind_name, repairs, summarize};
+use eggs_shuckle_core::{away, kind_name, repairs, summarize};
 use serde::Serialize;
 
 use super::probe::Probed;
