@@ -12,8 +12,10 @@ use axum::routing::get;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 mod table;
+mod withdrawn;
 
 pub use table::{Kind, Metric, SECTIONS, Section};
+pub use withdrawn::withdraw;
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 
@@ -31,7 +33,7 @@ pub fn install() {
             Err(_) => PrometheusBuilder::new().build_recorder(),
         };
         let handle = recorder.handle();
-        if metrics::set_global_recorder(recorder).is_err() {
+        if metrics::set_global_recorder(withdrawn::Listing(recorder)).is_err() {
             tracing::warn!("another metrics recorder is installed, /metrics stays empty");
         }
         describe();
@@ -56,7 +58,7 @@ pub fn render() -> String {
     process();
     // Seconds of CPU have a fraction, and counters of the `metrics` crate are whole numbers: this one is set as a gauge.
     const CPU: &str = "# TYPE process_cpu_seconds_total ";
-    handle.render().replace(&format!("{CPU}gauge"), &format!("{CPU}counter"))
+    withdrawn::without_unknown(&handle.render()).replace(&format!("{CPU}gauge"), &format!("{CPU}counter"))
 }
 
 /// Moves the values that histograms have gathered into their buckets. Without it they grow until the next scrape.

@@ -102,10 +102,26 @@ impl Service {
             let result = tokio::select! {
                 result = beat => result,
                 () = work.collect::<()>() => Ok(()),
+                () = withdraw_gauges(&context) => Ok(()),
                 () = stop.cancelled() => Ok(()),
             };
             Ok(result?)
         })
+    }
+}
+
+/// Withdraws the gauges whenever another janitor takes this one's place, since they would not be kept current. Does not end.
+async fn withdraw_gauges(context: &Context) {
+    let mut maps = context.map.clone();
+    loop {
+        context.until_it_works().await;
+        // A new leader of the registry names no janitor at first.
+        while maps.get().janitor.as_ref().is_none_or(|janitor| janitor.boot == context.boot) {
+            if !maps.changed().await {
+                return std::future::pending().await;
+            }
+        }
+        eggs_daemon::metrics::withdraw(|name| name.contains("_janitor_"));
     }
 }
 

@@ -487,18 +487,26 @@ impl Service {
 
     /// Keeps the metrics current. Does not end.
     async fn gauges(&self) {
+        const LEADS: &str = "eggs_shuckle_leader";
         // Several registries can run in one process. The labels are those of the metrics of consensus.
         let store = format!("{:016x}", self.store.handle().store().0);
+        let mut is_shown = false;
         loop {
             let leads = f64::from(u8::from(self.registry.leads()));
-            metrics::gauge!("eggs_shuckle_leader", "kind" => "shuckle", "store" => store.clone()).set(leads);
-            // Only the leader sets these, because all others would copy its values.
+            metrics::gauge!(LEADS, "kind" => "shuckle", "store" => store.clone()).set(leads);
+            // Only the leader shows these, so that a query over all hosts finds one value, and the present one.
             let pause = match self.registry.known_here().await {
                 Some(known) => {
                     known.record();
+                    is_shown = true;
                     GAUGES_INTERVAL
                 }
-                None => LOOK_INTERVAL,
+                None => {
+                    if std::mem::take(&mut is_shown) {
+                        eggs_daemon::metrics::withdraw(|name| name.contains("_shuckle_") && name != LEADS);
+                    }
+                    LOOK_INTERVAL
+                }
             };
             tokio::time::sleep(pause).await;
         }

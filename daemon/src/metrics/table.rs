@@ -123,14 +123,28 @@ sections! {
             "Directory operations in progress";
         Gauge "eggs_shuckle_block_services" ["state"] "disks":
             "Disks that are ok, restricted (read-only or with a flag set), failing (with errors), stale (silent) or lost";
+        Gauge "eggs_shuckle_lost_spans" [] "spans":
+            "Spans that have lost more blocks than their parity";
+        Gauge "eggs_shuckle_files_without_redundancy" [] "files":
+            "Files that can lose no other block, because disks are away or lost";
+        Gauge "eggs_shuckle_unreadable_files" [] "files":
+            "Those among them that cannot be read";
+        Gauge "eggs_shuckle_reported_blocks" [] "blocks":
+            "Blocks that were reported missing or corrupt, and are not repaired yet";
+        Gauge "eggs_shuckle_repair_bytes" [] "bytes":
+            "Blocks of disks that were given up or are drained, and that are not on other disks yet";
+        Gauge "eggs_shuckle_disks_awaiting_decision" [] "disks":
+            "Disks that are away, and that the janitor will not give up by itself";
+        Gauge "eggs_shuckle_janitor_alive" [] "0 or 1":
+            "1 while a janitor works";
         Gauge "eggs_shuckle_mounts" ["state"] "mounts":
             "Mounts on all hosts that are alive or away (silent)";
         Gauge "eggs_shuckle_capacity_bytes" ["class"] "bytes":
-            "Size of the disks of a storage class";
+            "Size of the disks of a storage class; of a disk that is away, only what it holds";
         Gauge "eggs_shuckle_available_bytes" ["class"] "bytes":
             "Space that new blocks can take";
         Gauge "eggs_shuckle_used_bytes" ["class"] "bytes":
-            "Space that blocks take";
+            "Space that blocks take, also on disks that are away";
         Gauge "eggs_shuckle_blocks" ["class"] "blocks":
             "Stored blocks";
     }

@@ -1,10 +1,14 @@
 //! The cluster's state as metrics.
 
+use eggs_shuckle_core::away;
+use eggs_shuckle_core::repairs::{self, Emptying};
+
 use super::Known;
 
 impl Known {
     /// Writes the state to the metrics of the process.
     pub fn record(&self) {
+        self.record_damage();
         let summary = self.summary();
         let shards = summary.shard_counts;
         for (state, count) in [
@@ -42,5 +46,32 @@ impl Known {
         metrics::gauge!("eggs_shuckle_crossdir_alive").set(f64::from(u8::from(summary.crossdir.alive)));
         metrics::gauge!("eggs_shuckle_transactions").set(f64::from(summary.crossdir.transactions));
         metrics::gauge!("eggs_shuckle_health").set(f64::from(summary.health.level));
+    }
+
+    /// What janitors have found. They listen on loopback, where a monitoring system does not reach them.
+    fn record_damage(&self) {
+        let map = &self.map;
+        let at_risk = repairs::files_at_risk(map).unwrap_or_default();
+        let left = repairs::emptying(map).into_iter().map(|(info, state)| match state {
+            Emptying::Empty => 0,
+            Emptying::Going(task) if task.bytes_total > 0 => task.bytes_total.saturating_sub(task.bytes_done),
+            Emptying::Going(_) | Emptying::Waiting => info.used_bytes,
+        });
+        let undecided = map.block_services.iter().filter(|info| away::awaits_decision(info)).count();
+        for (name, value) in [
+            ("eggs_shuckle_lost_spans", repairs::lost_spans(map)),
+            ("eggs_shuckle_files_without_redundancy", at_risk.files),
+            ("eggs_shuckle_unreadable_files", at_risk.unreadable),
+            ("eggs_shuckle_repair_bytes", left.fold(0, u64::saturating_add)),
+            ("eggs_shuckle_disks_awaiting_decision", undecided as u64),
+        ] {
+            // Until a janitor has reported to this leader, 0 would be a guess.
+            metrics::gauge!(name).set(if map.janitor.is_some() { value as f64 } else { f64::NAN });
+        }
+        let reported =
+            map.block_services.iter().map(|info| info.reported_blocks as f64).fold(0.0, |a, b| a + b);
+        metrics::gauge!("eggs_shuckle_reported_blocks").set(reported);
+        let is_alive = map.janitor.as_ref().is_some_and(|janitor| janitor.alive);
+        metrics::gauge!("eggs_shuckle_janitor_alive").set(f64::from(u8::from(is_alive)));
     }
 }
