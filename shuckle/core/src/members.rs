@@ -73,10 +73,6 @@ impl Health {
             }
             return Ok(Err(error));
         }
-        let same = pb::WantedReplicas { voters: current.voters.clone(), ..wanted.clone() } == current;
-        if same && same_set(&wanted.voters, &current.voters) {
-            return Ok(Ok(registered()));
-        }
         let put =
             pb::PutGroup { group: op.group, founding: Vec::new(), wanted: Some(wanted), membership: None };
         Ok(Ok(log(Command::PutGroups(pb::PutGroups { groups: vec![put] }))))
