@@ -41,6 +41,7 @@ mod publish;
 mod rebuild;
 mod recover;
 mod reference;
+mod registry;
 mod repair;
 mod replicas;
 mod resume;

@@ -361,6 +361,9 @@ fn what_damage_has_taken_is_called_lost() {
     let whole = |task: &Value| task["about"].is_null() && task["spans_lost"].as_u64() > Some(0);
     assert!(cluster.repairs().iter().any(whole), "{:?}", cluster.repairs());
     assert!(cluster.metric("eggs_janitor_lost_spans") > 0.0);
+    until("the registry shows them", LIMIT, || {
+        (cluster.metric("eggs_shuckle_lost_spans") > 0.0).then_some(())
+    });
     let logged = |line: &str| line.contains("ERROR") && line.contains("lost more blocks than their parity");
     cluster.up.process().wait_for("the loss in the log", LIMIT, |line| logged(line).then_some(()));
     assert_ne!(cluster.ctl().run(["verify", "-r", "/"]).code, Some(0));

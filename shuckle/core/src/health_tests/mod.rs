@@ -1,9 +1,11 @@
 //! Tests [`Health`]. Here are a registry that applies at once what it logs, and the heartbeats that it gets. The files beside
 //! this one have the tests, by subject.
 
+mod away;
 mod disks;
 mod hostile;
 mod level;
+mod maps;
 mod members;
 mod stores;
 mod summary;

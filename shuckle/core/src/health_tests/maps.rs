@@ -1,0 +1,148 @@
+//! Tests that callers share one map, and that each gets what it needs of it (RG-32).
+
+use eggs_proto::{Message, flags};
+
+use super::*;
+
+/// How often a client renews its routes, in seconds.
+const RENEWS_EVERY: usize = 5;
+
+impl Registry {
+    fn ask(&mut self, op: pb::ClusterMap) -> pb::ClusterMapReply {
+        match self.request(&Op::Map(op)) {
+            Reply::Map(map) => map,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn routes(&mut self, known_version: u64) -> pb::ClusterMapReply {
+        self.ask(pb::ClusterMap { known_version, routes_only: true, ..Default::default() })
+    }
+
+    /// The heartbeats of one host with everything, whose figures all depend on `n`.
+    fn busy(&mut self, n: u64) {
+        self.beat();
+        let mut shards = Beat::new(10, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), 1, &[10]);
+        for led in &mut shards.0.led {
+            (led.applied_index, led.log_bytes, led.weight) = (n, n, n);
+        }
+        self.ok(&shards.op());
+        let fuller =
+            |id| pb::BlockServiceReport { used_bytes: n, available_bytes: 1000 - n, blocks: n, ..report(id) };
+        self.ok(&disks("b:1", (1..=8).map(fuller).collect()));
+        let task = pb::JanitorTask {
+            kind: pb::JanitorTaskKind::JanitorTaskScrub.into(),
+            bytes_done: n,
+            ..Default::default()
+        };
+        let (host, address) = ("j".into(), "j:1".into());
+        self.ok(&Op::RegisterJanitor(pb::RegisterJanitor {
+            boot: 1,
+            host,
+            address,
+            tasks: vec![task],
+            ..Default::default()
+        }));
+    }
+
+    /// With a leader that is not new.
+    fn settled() -> Registry {
+        let mut registry = Registry::new(Duration::ZERO);
+        registry.whole();
+        registry.pass(STALE_AFTER);
+        registry.busy(1);
+        registry
+    }
+}
+
+#[test]
+fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
+    const CLIENTS: usize = 2000;
+    const SECONDS: usize = 20;
+    let mut registry = Registry::settled();
+    let mut versions: Vec<u64> = (0..CLIENTS).map(|_| registry.routes(0).version).collect();
+    assert_eq!(registry.health.map_builds(), 1);
+    let (logged, per_second, mut bytes) = (registry.logged, CLIENTS / RENEWS_EVERY, 0);
+    for request in 0..SECONDS * per_second {
+        if request % (per_second / 10) == 0 {
+            registry.busy(2 + (request * 10 / per_second) as u64);
+        }
+        registry.pass(Duration::from_secs(1) / per_second as u32);
+        let client = request % CLIENTS;
+        let answer = registry.routes(versions[client]);
+        assert!(answer.unchanged, "request {request}");
+        (versions[client], bytes) = (answer.version, bytes + answer.encoded_len());
+        // Each client is a mount, too.
+        let mount = pb::Mount {
+            started_at: 1,
+            host: format!("h{client}"),
+            mountpoint: "/m".into(),
+            ..Default::default()
+        };
+        registry.ok(&Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended: false }));
+    }
+    let (requests, builds) = (SECONDS * per_second, registry.health.map_builds() as usize);
+    println!(
+        "{requests} requests: {builds} builds, {bytes} bytes; a whole map has {}",
+        registry.map().encoded_len()
+    );
+    assert!(builds <= 5 * SECONDS + 1 && bytes <= 32 * requests);
+    assert_eq!(registry.logged, logged);
+}
+
+#[test]
+fn clients_of_earlier_versions_share_a_build_until_the_next_heartbeat() {
+    let mut registry = Registry::settled();
+    for n in 2..5 {
+        registry.busy(n);
+        let builds = registry.health.map_builds();
+        for _ in 0..20 {
+            registry.pass(Duration::from_millis(1));
+            let map = registry.ask(pb::ClusterMap::default());
+            assert_eq!(pb::ClusterMapReply { version: 0, ..map }, registry.map());
+        }
+        assert_eq!(registry.health.map_builds(), builds + 1);
+    }
+}
+
+#[test]
+fn daemons_get_new_figures_and_no_map_while_only_time_passes() {
+    let mut registry = Registry::settled();
+    let watch = pb::ClusterMap {
+        known_version: registry.ask(pb::ClusterMap::default()).version,
+        ..Default::default()
+    };
+    for (n, is_same) in [(1, true), (2, false)] {
+        registry.pass(Duration::from_secs(1));
+        registry.busy(n);
+        assert_eq!(registry.ask(watch).unchanged, is_same);
+    }
+    // RG-8: both answers come from one build.
+    let key = |map: pb::ClusterMapReply| map.block_services[2].key.clone();
+    assert_eq!(key(registry.ask(pb::ClusterMap { with_keys: true, ..watch })), report(3).key);
+    assert!(key(registry.ask(watch)).is_empty());
+}
+
+#[test]
+fn routes_change_with_all_that_a_client_goes_by() {
+    let changes: [fn(&mut Registry); 5] = [
+        |registry| {
+            registry.ok(&Op::SetFlags(pb::SetFlags {
+                block_services: vec![1],
+                set: flags::NO_READ,
+                clear: 0,
+            }))
+        },
+        |registry| registry.ok(&disks("b:2", vec![report(1)])),
+        |registry| registry.ok(&Beat::new(11, StoreShard, "b").op()),
+        |registry| drop(apply(&mut registry.table, 1, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL }))),
+        |registry| registry.pass(STALE_AFTER),
+    ];
+    for (n, change) in changes.into_iter().enumerate() {
+        let mut registry = Registry::settled();
+        let version = registry.routes(0).version;
+        change(&mut registry);
+        registry.pass(Duration::from_secs(1));
+        assert!(!registry.routes(version).unchanged, "change {n}");
+    }
+}

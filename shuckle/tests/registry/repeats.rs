@@ -1,0 +1,178 @@
+//! Every write is sent again after other writes and a restart. It gets its first answer, and changes nothing (RG-31).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use eggs_daemon::registry::Registry;
+use eggs_proto::flags::{DECOMMISSIONED, NO_WRITE};
+use eggs_proto::limits::{NOTHING_AT_RISK, PROTOCOL_VERSION};
+use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskRestripe};
+use eggs_proto::pb::StoreKind::StoreShard;
+use eggs_proto::pb::registry_reply::Result as Answer;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::pb::registry_service_client::RegistryServiceClient;
+use eggs_proto::{InodeId, Message, pb};
+use eggs_shuckle_core::{is_write, operation_name};
+
+use crate::support::{SECRET, Shuckle, disk, disks, eventually, register, store};
+
+/// Sends a request as the first one of `session`.
+async fn send(shuckle: &Shuckle, session: u64, op: &Op) -> Answer {
+    let header = pb::RequestHeader {
+        version: PROTOCOL_VERSION,
+        cluster_id: shuckle.service.cluster().unwrap().0.to_vec().into(),
+        secret: SECRET.to_vec().into(),
+        session,
+        sequence: 1,
+        ..Default::default()
+    };
+    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", shuckle.address)).unwrap();
+    let mut client = RegistryServiceClient::new(endpoint.connect().await.unwrap());
+    let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
+    client.call(request).await.unwrap().into_inner().result.unwrap()
+}
+
+/// All that writes can change.
+async fn rows(registry: &Registry) -> String {
+    let map = registry.map(false).await.unwrap();
+    let flags: Vec<_> =
+        map.block_services.iter().map(|info| (info.id, info.flags & eggs_proto::flags::SETTABLE)).collect();
+    let draining: Vec<_> = map.stores.iter().map(|info| (info.id, info.draining)).collect();
+    let invitations = map.access_counts.unwrap().invitations;
+    let Ok(Answer::ListPins(pins)) = registry.call(Op::ListPins(pb::ListPins {})).await else {
+        panic!("no pins")
+    };
+    let users = registry.call(Op::ListUsers(pb::ListUsers {})).await.unwrap();
+    let (wanted, jobs, paused) = (&map.groups[0].wanted, &map.jobs, map.collection_paused);
+    format!("{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {invitations}", pins.pins)
+}
+
+fn hash(secret: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(blake3::hash(secret).as_bytes())
+}
+
+/// Each write is followed by one that undoes it, or after which it would have another result.
+fn writes(now: u64) -> Vec<Op> {
+    let directory = InodeId::ROOT.0;
+    let flags = |set, clear| Op::SetFlags(pb::SetFlags { block_services: vec![1], set, clear });
+    let replicas =
+        |store| Op::SetReplicas(pb::SetReplicas { group: 0, wanted: vec![store], preferred: 0, force: true });
+    let drain = |undo| Op::DrainHost(pb::DrainHost { host: "solo".to_owned(), undo });
+    let job = |kind: pb::JanitorTaskKind| {
+        Op::PutJob(pb::PutJob { kind: kind.into(), directory, ..Default::default() })
+    };
+    let cancel = |id| Op::PutJob(pb::PutJob { id, cancel: true, ..Default::default() });
+    let pin = |instant| {
+        Op::PutPin(pb::PutPin {
+            pin: Some(pb::Pin { name: "s".to_owned(), directory, instant, ..Default::default() }),
+        })
+    };
+    let unpin = Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory });
+    let pause = |paused| Op::PauseCollection(pb::PauseCollection { paused });
+    let add = |secret| {
+        Op::AddUser(pb::AddUser {
+            name: "ann".to_owned(),
+            role: pb::UserRole::Reader.into(),
+            secret_hash: hash(secret),
+        })
+    };
+    let remove = Op::RemoveUser(pb::RemoveUser { name: "ann".to_owned() });
+    [
+        vec![Op::ForgetBlockServices(pb::ForgetBlockServices { block_services: vec![2] })],
+        // The first of these changes nothing.
+        vec![flags(0, NO_WRITE), flags(NO_WRITE, 0), flags(0, NO_WRITE), flags(NO_WRITE, 0)],
+        vec![replicas(11), replicas(12)],
+        vec![drain(true), drain(false)],
+        vec![pause(false), pause(true)],
+        vec![job(JanitorTaskRestripe), job(JanitorTaskRestripe), cancel(1), job(JanitorTaskCollect)],
+        vec![pin(now), unpin, pin(now + 1)],
+        vec![add(b"first"), remove, add(b"second")],
+        vec![
+            Op::Invite(pb::Invite { number_hash: hash(b"number") }),
+            Op::Join(pb::Join { number: "number".into() }),
+        ],
+        vec![Op::Close(pb::Close {})],
+    ]
+    .concat()
+}
+
+/// Two shard stores, a disk that works, and one that may be forgotten.
+async fn prepare(registry: &Registry) {
+    register(registry, store(11, StoreShard, "a", 0..0)).await;
+    eventually("the shards are founded", async || registry.map(false).await.unwrap().groups.len() > 256)
+        .await;
+    register(registry, store(11, StoreShard, "a", 0..1)).await;
+    register(registry, store(12, StoreShard, "b", 0..0)).await;
+    let beat = |problem: &str| {
+        let second = pb::BlockServiceReport { problem: problem.to_owned(), ..disk(2, 2) };
+        disks(vec![disk(1, 1), second])
+    };
+    register(registry, beat("")).await;
+    register(registry, beat("gone")).await;
+    register(registry, Op::SetFlags(pb::SetFlags { block_services: vec![2], set: DECOMMISSIONED, clear: 0 }))
+        .await;
+    let empty = pb::JanitorTask {
+        kind: JanitorTaskRepair.into(),
+        about: 2,
+        least_redundancy: NOTHING_AT_RISK,
+        ..Default::default()
+    };
+    let janitor = pb::RegisterJanitor {
+        boot: 1,
+        host: "j".into(),
+        address: "j:1".into(),
+        tasks: vec![empty],
+        ..Default::default()
+    };
+    register(registry, Op::RegisterJanitor(janitor)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_write_gets_its_first_answer_and_changes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let shuckle = Shuckle::start(directory.path()).await;
+    let registry = shuckle.join(Some(SECRET)).await;
+    prepare(&registry).await;
+    let mut answered = Vec::new();
+    for (session, op) in (1..).zip(writes(registry.map(false).await.unwrap().now)) {
+        let mut answer = send(&shuckle, session, &op).await;
+        assert!(!matches!(answer, Answer::Error(_)), "{op:?}: {answer:?}");
+        // That is as of the answer, not of the write.
+        if let Answer::Registered(registered) = &mut answer {
+            registered.access = None;
+        }
+        answered.push((session, op, answer));
+    }
+    shuckle.stop().await;
+
+    let shuckle = Shuckle::start(directory.path()).await;
+    let registry = shuckle.join(Some(SECRET)).await;
+    let before = rows(&registry).await;
+    for (session, op, first) in &answered {
+        let again = match send(&shuckle, *session, op).await {
+            Answer::Registered(_) => Answer::Registered(pb::Registered::default()),
+            again => again,
+        };
+        assert_eq!(&again, first, "{op:?}");
+        assert_eq!(rows(&registry).await, before, "{op:?}");
+    }
+
+    // The session of a Join alone does not release the secret.
+    let (session, join, _) = answered.iter().find(|(_, op, _)| matches!(op, Op::Join(_))).unwrap();
+    let other_number = Op::Join(pb::Join { number: "other".into() });
+    for (session, op) in [(*session, &other_number), (*session, &Op::Close(pb::Close {})), (1000, join)] {
+        assert!(!matches!(send(&shuckle, session, op).await, Answer::Join(_)), "{op:?}");
+    }
+    shuckle.stop().await;
+}
+
+#[test]
+fn no_write_is_left_out() {
+    // Each field number, with an empty message.
+    let requests = (2..1000u16).filter_map(|number| {
+        let key = number << 3 | 2;
+        pb::RegistryRequest::decode_slice(&[key as u8 | 0x80, (key >> 7) as u8, 0]).ok()?.op
+    });
+    let all: BTreeSet<&str> = requests.filter(is_write).map(|op| operation_name(&op)).collect();
+    assert_eq!(writes(0).iter().map(operation_name).collect::<BTreeSet<_>>(), all);
+}

@@ -1,0 +1,208 @@
+//! The registry with real clients and hosts: what many clients cost it, an answer that is lost, and a leader that changes.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use eggs_client::{Client, CreateOptions, MountReport, Options};
+use eggs_proto::limits::MOUNT_HEARTBEAT;
+use eggs_proto::{GroupId, InodeId, StoreId, Time};
+use eggs_tests::{
+    Hosts, HostsConfig, TOO_LONG, Up, bytes, checkout, get, json, problems, remove_folder, runtime, scratch,
+    until,
+};
+use prost::Message;
+
+/// The value of a series, if the port shows it.
+fn metric(address: SocketAddr, series: &str) -> Option<f64> {
+    let page = get(address, "/metrics").body;
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
+fn sized(variable: &str, default: u32) -> u32 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
+}
+
+/// What a quiet mount does: it looks at a name every 2 s, which keeps its routes in use, and sends heartbeats.
+async fn as_a_mount(client: Client, number: u32, after: Duration) {
+    const PAUSE: Duration = Duration::from_secs(2);
+    tokio::time::sleep(after).await;
+    let report = MountReport {
+        started_at: Time(1),
+        host: format!("h{number}"),
+        mountpoint: "/m".into(),
+        ..Default::default()
+    };
+    loop {
+        client.report_mount(report.clone(), false).await.unwrap();
+        for _ in 0..MOUNT_HEARTBEAT.as_secs() / PAUSE.as_secs() {
+            client.stat("/").await.unwrap();
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// RG-32. `EGGS_TEST_CLIENTS` and `EGGS_TEST_SECONDS` make it larger.
+#[test]
+fn many_clients_of_a_busy_cluster_cost_few_maps() {
+    let (count, seconds) = (sized("EGGS_TEST_CLIENTS", 100), sized("EGGS_TEST_SECONDS", 10));
+    eggs_daemon::descriptors::raise_limit();
+    let folder = scratch();
+    // Then the maps are those of the clients, and of two daemons.
+    let up = Up::start_with(&folder.path().join("data"), &["--no-janitor"]);
+    let series = [
+        "eggs_shuckle_requests_total{op=\"map\"}",
+        "eggs_shuckle_map_builds_total",
+        "eggs_shuckle_map_bytes_total",
+        "process_cpu_seconds_total",
+    ];
+    let figures = || series.map(|series| metric(up.address(), series).unwrap_or(f64::NAN));
+    runtime().block_on(async {
+        let writer = up.client().await;
+        let mut mounts = tokio::task::JoinSet::new();
+        for number in 0..count {
+            mounts.spawn(as_a_mount(up.client().await, number, Duration::from_secs(5) * number / count));
+        }
+        while writer.mounts().await.unwrap().mounts.len() < count as usize {
+            assert!(mounts.try_join_next().is_none(), "a client has failed");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        let whole = writer.cluster_map().await.unwrap().encoded_len() as f64;
+        let (began, before) = (std::time::Instant::now(), figures());
+        let mut written = 0;
+        while began.elapsed().as_secs() < seconds.into() || figures()[0] - before[0] < count.into() {
+            assert!(mounts.try_join_next().is_none(), "a client has failed");
+            writer
+                .put_bytes(format!("/{written}"), bytes(10_000, written).into(), &CreateOptions::default())
+                .await
+                .unwrap();
+            written += 1;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        let (after, took) = (figures(), began.elapsed().as_secs_f64());
+        let [requests, builds, sent, cpu] = std::array::from_fn(|n| after[n] - before[n]);
+        println!(
+            "{count} clients for {took:.0} s: {requests} requests for the map, {builds} builds, {sent} bytes \
+             (a whole map: {whole}), {cpu:.1} s of CPU in the whole cluster"
+        );
+        // Five by age in each second, and a few for writes of the registry and for its metrics.
+        assert!(builds <= 8.0 * took);
+        assert!(sent <= 32.0 * requests + whole * took);
+    });
+    up.stop();
+}
+
+/// A port that leads to `to`. It ends the connection instead of passing on the first answer that contains `mark`, and then
+/// sets the flag.
+fn losing_port(to: SocketAddr, mark: &'static [u8]) -> (SocketAddr, Arc<AtomicBool>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, has_lost) = (listener.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
+    let lost = Arc::clone(&has_lost);
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let Ok(mut server) = TcpStream::connect(to) else { return };
+            let (mut requests, mut onwards) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            std::thread::spawn(move || std::io::copy(&mut requests, &mut onwards));
+            let lost = Arc::clone(&lost);
+            std::thread::spawn(move || {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(length @ 1..) = server.read(&mut buffer) {
+                    let is_marked = buffer[..length].windows(mark.len()).any(|window| window == mark);
+                    if is_marked && !lost.swap(true, Ordering::SeqCst)
+                        || client.write_all(&buffer[..length]).is_err()
+                    {
+                        break;
+                    }
+                }
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    (address, has_lost)
+}
+
+/// RG-31.
+#[test]
+fn a_snapshot_is_removed_although_the_answer_is_lost() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    up.ctl().ok("snapshot create before-lunch /");
+    let (port, has_lost) = losing_port(up.address(), b"before-lunch");
+    runtime().block_on(async {
+        let client = Client::connect(Options::new(port.to_string())).await.unwrap();
+        assert_eq!(client.remove_snapshot(InodeId::ROOT, "before-lunch").await.unwrap().name, "before-lunch");
+        assert!(has_lost.load(Ordering::SeqCst));
+        client.remove_snapshot(InodeId::ROOT, "before-lunch").await.expect_err("a new request");
+    });
+    up.stop();
+}
+
+fn used_bytes(ctl: &eggs_tests::Ctl) -> u64 {
+    ctl.ok("df --json").json()["classes"][0]["used_bytes"].as_u64().unwrap()
+}
+
+#[test]
+fn a_lost_disk_keeps_its_used_space_and_says_when_its_repair_begins() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let up = Up::start(&data);
+    up.ctl().run_with(["put", "-", "/f"], &bytes(1_000_000, 1)).ok();
+    let used = until("all blocks are counted", TOO_LONG, || {
+        Some(used_bytes(&up.ctl())).filter(|&used| used >= 1_500_000)
+    });
+    let disks = up.ctl().ok("df --json").json()["disks"].clone();
+    let disk = disks.as_array().unwrap().iter().find(|disk| disk["blocks"] != 0).unwrap();
+    let (host, path) = (disk["host"].as_str().unwrap(), disk["path"].as_str().unwrap());
+    up.stop();
+    remove_folder(path);
+
+    let up = Up::start(&data);
+    let said = until("the repair is announced", TOO_LONG, || {
+        problems(&json(up.address(), "/api/v1/status"))
+            .into_iter()
+            .find(|text| text.contains("repair begins in 1"))
+    });
+    assert!(said.starts_with(&format!("1 disk lost: {host}:{path} (")), "{said}");
+    assert_eq!(used_bytes(&up.ctl()), used);
+    assert_eq!(runtime().block_on(async { up.client().await.space().await }).unwrap().unwrap().used, used);
+    for (series, value) in
+        [("eggs_shuckle_used_bytes{class=\"FLASH\"}", used as f64), ("eggs_shuckle_lost_spans", 0.0)]
+    {
+        until(series, TOO_LONG, || (metric(up.address(), series) == Some(value)).then_some(()));
+    }
+    up.stop();
+}
+
+#[test]
+fn only_the_leader_shows_the_metrics_of_the_cluster() {
+    let folder = scratch();
+    let hosts = Hosts::start(folder.path(), HostsConfig::new(3));
+    let shows = |host: usize| {
+        let page = get(hosts.address(host, "shuckle"), "/metrics").body;
+        let is_own = |line: &str| line.starts_with("eggs_shuckle_leader") || line.contains("_total");
+        page.lines().any(|line| line.starts_with("eggs_shuckle_") && !is_own(line))
+    };
+    let runtime = runtime();
+    let client = runtime.block_on(hosts.client());
+    for leader in [1, 2] {
+        let stores = runtime.block_on(client.stores()).unwrap();
+        let address = hosts.address(leader, "shuckle").to_string();
+        let store = stores.iter().find(|store| store.address == address).map(|store| StoreId(store.id));
+        runtime.block_on(client.set_replicas(GroupId::SHUCKLE, &[], store, false)).unwrap();
+        until("one host shows them", TOO_LONG, || {
+            (0..3).all(|host| shows(host) == (host == leader)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn alert_rules_name_metrics_that_exist() {
+    let rules = std::fs::read_to_string(checkout().join("deploy/alerts.yml")).unwrap();
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let metrics = || eggs_daemon::metrics::SECTIONS.iter().flat_map(|section| section.metrics);
+    for name in words.filter(|word| word.starts_with("eggs_")) {
+        assert!(metrics().any(|metric| metric.name == name), "{name}");
+    }
+}
