@@ -177,6 +177,7 @@ impl Context {
             address: address.to_owned(),
             tasks,
             jobs,
+            outlooks: if works { self.board.outlooks() } else { Vec::new() },
             at_risk: works.then(|| self.at_risk()),
             ..Default::default()
         })

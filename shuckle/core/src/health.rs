@@ -299,7 +299,7 @@ impl Health {
         }
         let (address, failure_domain) = (op.address.clone(), op.failure_domain.clone());
         let put =
-            pb::PutBlockServices { address, failure_domain, block_services: changed, ..Default::default() };
+            pb::PutBlockServices { address, failure_domain, block_services: changed, host: op.host.clone() };
         Ok(Ok(log(Command::PutBlockServices(put))))
     }
 

@@ -174,7 +174,8 @@ impl Health {
             read_only: health.is_some_and(|health| health.read_only),
             dead_bytes: health.map_or(0, |health| health.dead_bytes),
             key: if with_keys { row.key } else { bytes::Bytes::new() },
-            ..Default::default()
+            host: health.map_or(row.host, |health| health.host.clone()),
+            repair: None,
         }
     }
 }

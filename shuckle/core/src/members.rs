@@ -9,7 +9,7 @@ use eggs_proto::{GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{of_kind, same_set, unknown_host};
+use crate::machine::{of_kind, unknown_host};
 use crate::stores::name;
 use crate::{schema, validate};
 
