@@ -110,7 +110,7 @@ impl Service {
     }
 }
 
-/// Withdraws the gauges whenever another janitor takes this one's place, since they would not be kept current. Does not end.
+/// Withdraws the gauges that only the chosen janitor keeps current, whenever another one is chosen. Does not end.
 async fn withdraw_gauges(context: &Context) {
     let mut maps = context.map.clone();
     loop {
@@ -121,7 +121,9 @@ async fn withdraw_gauges(context: &Context) {
                 return std::future::pending().await;
             }
         }
-        eggs_daemon::metrics::withdraw(|name| name.contains("_janitor_"));
+        eggs_daemon::metrics::withdraw(|name| {
+            matches!(name, "eggs_janitor_spans" | "eggs_janitor_under_spread_spans")
+        });
     }
 }
 

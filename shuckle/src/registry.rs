@@ -145,7 +145,11 @@ impl Registry {
         {
             audit::refused(&caller_of(extensions), operation, object);
         }
-        pb::RegistryReply { header: self.inner.shell.header(), result: Some(result) }
+        let reply = pb::RegistryReply { header: self.inner.shell.header(), result: Some(result) };
+        if let Some(Answer::Map(_)) = &reply.result {
+            metrics::counter!("eggs_shuckle_map_bytes_total").increment(reply.encoded_len() as u64);
+        }
+        reply
     }
 
     async fn answer(
@@ -169,11 +173,7 @@ impl Registry {
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
         let answer = match op {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
-            Op::Map(op) => {
-                let map = self.map(op).await?;
-                metrics::counter!("eggs_shuckle_map_bytes_total").increment(map.encoded_len() as u64);
-                Answer::Map(map)
-            }
+            Op::Map(op) => Answer::Map(self.map(op).await?),
             Op::ListPins(_) => Answer::ListPins(self.pins().await?),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
             // The answer has the cluster secret.

@@ -89,7 +89,7 @@ fn many_clients_of_a_busy_cluster_cost_few_maps() {
         );
         // Five by age in each second, and a few for writes of the registry and for its metrics.
         assert!(builds <= 8.0 * took);
-        assert!(sent <= 32.0 * requests + whole * took);
+        assert!(sent <= 64.0 * requests + whole * took);
     });
     up.stop();
 }

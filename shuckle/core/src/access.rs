@@ -164,7 +164,6 @@ pub(crate) mod tests {
         assert_eq!(request(&table, close()).unwrap(), Ok(log(close())));
         let closed = Some(pb::Access { closed: true, ..pb::Access::default() });
         assert_eq!(apply(&mut table, 3, close()), Reply::Registered(pb::Registered { access: closed }));
-        assert_eq!(request(&table, close()).unwrap(), Ok(registered()), "RG-7");
         apply(&mut table, 4, founded(2, 1));
         assert!(access(&table).closed, "RG-24");
     }

@@ -297,9 +297,9 @@ fn what_is_due_is_said_until_it_is_done() {
     registry.ok(decommission(1, DECOMMISSIONED));
     assert_eq!(registry.texts(), ["disks wait to be emptied, and no janitor runs (eggs-janitor)"]);
     registry.beat(7, vec![], vec![]);
-    assert_eq!(registry.texts(), ["emptying disk /disks/01: it waits for the janitor"]);
+    assert_eq!(registry.texts(), ["emptying disk b:/disks/01: it waits for the janitor"]);
     registry.beat(7, vec![repair(1)], vec![]);
-    assert_eq!(registry.texts(), ["emptying disk /disks/01: 12 % of 2.8 TiB, 22 min left"]);
+    assert_eq!(registry.texts(), ["emptying disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
     let is_planned =
         |registry: &Registry| crate::repairs::reasons(&registry.map()).iter().any(|reason| reason.is_planned);
     assert!(is_planned(&registry));
@@ -310,7 +310,7 @@ fn what_is_due_is_said_until_it_is_done() {
         registry.texts(),
         [
             "3 spans have lost more blocks than their parity: `eggsctl verify -r /` says which files that is",
-            "repairing disk /disks/01: 12 % of 2.8 TiB, 22 min left; waits",
+            "repairing disk b:/disks/01: 12 % of 2.8 TiB, 22 min left; waits",
             "repair: 3 disks are away"
         ]
     );
@@ -377,7 +377,7 @@ fn what_hosts_say_of_dead_bytes_and_read_only_disks_is_in_the_map() {
     assert_eq!(said, [(false, 7), (true, 14), (false, 21)]);
     let summary = crate::summarize(&map);
     assert_eq!(summary.total.disks_writable, 2);
-    assert!(summary.reasons.iter().any(|reason| reason.text == "1 disk read-only: /disks/02"));
+    assert!(summary.reasons.iter().any(|reason| reason.text == "1 disk read-only: b:/disks/02"));
 }
 
 #[test]

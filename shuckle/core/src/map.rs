@@ -74,6 +74,7 @@ impl Health {
             version: 0,
             unchanged: false,
             listening: unheard && now.since(self.started_at) < STALE_AFTER,
+            ..Default::default()
         };
         self.add_outlooks(&mut map);
         usage::subtract_rebuilt(&mut map);

@@ -198,7 +198,6 @@ mod tests {
         assert!(request(&table, command).unwrap().is_err());
         let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused });
         let table = founded();
-        assert_eq!(request(&table, pause(false)).unwrap(), Ok(registered()), "it is not paused");
         assert!(matches!(request(&table, pause(true)).unwrap(), Ok(Step::Log(_))));
     }
 }

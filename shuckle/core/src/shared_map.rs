@@ -84,8 +84,8 @@ impl SharedMap {
     fn of(mut whole: pb::ClusterMapReply) -> SharedMap {
         let keys = whole.block_services.iter_mut().map(|info| std::mem::take(&mut info.key)).collect();
         let mut routes = routes(&whole);
-        routes.version = version(&routes);
-        whole.version = version(&without_times(whole.clone()));
+        routes.version = version(routes.clone());
+        whole.version = version(without_times(whole.clone()));
         SharedMap { whole, routes, keys }
     }
 
@@ -140,6 +140,7 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         id: info.id,
         address: info.address.clone(),
         flags: info.flags,
+        storage_class: info.storage_class,
         ..Default::default()
     };
     pb::ClusterMapReply {
@@ -177,9 +178,10 @@ fn about(bytes: u64) -> u64 {
 }
 
 /// It follows from the contents, so it holds across leaders. 0 is no version.
-fn version(map: &pb::ClusterMapReply) -> u64 {
+fn version(map: pb::ClusterMapReply) -> u64 {
+    let reply = pb::RegistryReply { header: None, result: Some(pb::registry_reply::Result::Map(map)) };
     let mut version = [0; 8];
-    blake3::Hasher::new().update(&map.encode_to_vec()).finalize_xof().fill(&mut version);
+    blake3::Hasher::new().update(&reply.encode_to_vec()).finalize_xof().fill(&mut version);
     u64::from_le_bytes(version).max(1)
 }
 

@@ -11,8 +11,9 @@ use eggs_proto::pb::StoreKind::StoreShard;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
-use eggs_proto::{InodeId, Message, pb};
+use eggs_proto::{InodeId, pb};
 use eggs_shuckle_core::{is_write, operation_name};
+use prost::Message;
 
 use crate::support::{SECRET, Shuckle, disk, disks, eventually, register, store};
 
@@ -171,7 +172,7 @@ fn no_write_is_left_out() {
     // Each field number, with an empty message.
     let requests = (2..1000u16).filter_map(|number| {
         let key = number << 3 | 2;
-        pb::RegistryRequest::decode_slice(&[key as u8 | 0x80, (key >> 7) as u8, 0]).ok()?.op
+        pb::RegistryRequest::decode(&[key as u8 | 0x80, (key >> 7) as u8, 0][..]).ok()?.op
     });
     let all: BTreeSet<&str> = requests.filter(is_write).map(|op| operation_name(&op)).collect();
     assert_eq!(writes(0).iter().map(operation_name).collect::<BTreeSet<_>>(), all);

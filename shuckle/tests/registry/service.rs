@@ -227,10 +227,10 @@ async fn the_page_and_the_api_say_what_is() {
         assert_eq!(cluster["block_services"][1]["state"], "lost");
         assert_eq!(cluster["block_services"][1]["problem"], "<script>alert(1)</script>");
         assert_eq!(cluster["block_services"][0]["reported_blocks"], 1);
-        // The lost disk counts as a disk, not as space.
+        // The lost disk counts with what it holds.
         assert_eq!(cluster["classes"][0]["block_services"], 2);
-        assert_eq!(cluster["classes"][0]["capacity_bytes"], 1000);
-        assert_eq!(cluster["total"]["blocks"], 7);
+        assert_eq!(cluster["classes"][0]["capacity_bytes"], 1400);
+        assert_eq!(cluster["total"]["blocks"], 14);
         assert_eq!(cluster["failure_domains"][1]["name"], "domain-2");
         let reasons = cluster["health"]["reasons"].as_array().unwrap();
         assert_eq!(reasons.iter().filter(|reason| reason["lost"] == true).count(), 1, "{reasons:?}");

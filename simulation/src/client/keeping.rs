@@ -134,7 +134,9 @@ impl Workload {
         self.common.look_at_all.set(true);
         match answer {
             // RG-31. No other client removes it.
-            Ok(RegistryAnswer::Error(error)) if is_remembered => self.fail(id, &format!("refused: {error}")),
+            Ok(RegistryAnswer::Error(error)) if is_remembered => {
+                self.fail(id, &format!("refused: {error:?}"))
+            }
             // Below level 3, an answer that was lost is followed by one that says that it is not there.
             Ok(RegistryAnswer::Pin(_) | RegistryAnswer::Error(_)) => {
                 self.end(id, Outcome::Acknowledged, removed);

@@ -57,8 +57,9 @@ fn a_disk_with_a_problem_is_lost_and_so_is_one_its_host_no_longer_has() {
     assert_eq!(
         texts,
         [
-            "2 disks lost: /disks/01 (no such directory), /disks/08 (its host no longer has it)",
-            "1 disk with input/output errors: /disks/02"
+            "2 disks lost: b:/disks/01 (no such directory), b:/disks/08 (its host no longer has it); \
+             repair does not begin: no janitor runs",
+            "1 disk with input/output errors: b:/disks/02"
         ]
     );
     assert_eq!(summary.state, State::Degraded);
@@ -72,20 +73,20 @@ fn a_disk_that_is_being_opened_is_not_lost_and_takes_no_blocks() {
     let map = registry.map();
     assert_eq!(map.block_services.iter().map(|info| info.flags).collect::<Vec<_>>(), [0, 0]);
     let summary = registry.summary();
-    let said = "1 disk read-only: /disks/01 (it is being opened)";
+    let said = "1 disk read-only: b:/disks/01 (it is being opened)";
     assert!(summary.reasons.iter().any(|reason| reason.text == said), "{:?}", summary.reasons);
     assert_eq!(summary.total.disks_writable, 1);
 }
 
 #[test]
-fn flags_are_set_once_and_seen_in_the_map() {
+fn flags_are_set_and_seen_in_the_map() {
     let mut registry = Registry::new(Duration::ZERO);
     registry.whole();
     let logged = registry.logged;
     let set = Op::SetFlags(pb::SetFlags { block_services: vec![2, 3], set: flags::DECOMMISSIONED, clear: 0 });
     registry.ok(&set);
     registry.ok(&set);
-    assert_eq!(registry.logged, logged + 1);
+    assert_eq!(registry.logged, logged + 2, "RG-31");
     assert_eq!(registry.map().block_services[1].flags, flags::DECOMMISSIONED);
     assert_eq!(registry.summary().total.disks_writable, 6);
     let unknown = Op::SetFlags(pb::SetFlags { block_services: vec![2, 99], set: 1, clear: 0 });
@@ -182,7 +183,7 @@ fn reports_of_bad_blocks_are_counted_once_each_and_bounded() {
     registry.ok(&reports);
     assert_eq!(registry.map().block_services[0].reported_blocks, 1);
     let texts: Vec<String> = registry.summary().reasons.into_iter().map(|reason| reason.text).collect();
-    assert_eq!(texts, ["1 block was reported missing or corrupt, on /disks/01"]);
+    assert_eq!(texts, ["1 block was reported missing or corrupt, on b:/disks/01"]);
     let many = (1..=4000).map(|block| bad_block(1, block)).collect();
     registry.ok(&Op::ReportBlocks(pb::ReportBlocks { blocks: many }));
     assert_eq!(registry.health.reported(BlockServiceId(1)).count(), REPORTED_PER_SERVICE_MAX);

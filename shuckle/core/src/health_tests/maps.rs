@@ -7,6 +7,11 @@ use super::*;
 /// How often a client renews its routes, in seconds.
 const RENEWS_EVERY: usize = 5;
 
+/// In bytes, as it is sent.
+fn length(map: pb::ClusterMapReply) -> usize {
+    pb::RegistryReply { header: None, result: Some(Reply::Map(map)) }.encoded_len()
+}
+
 impl Registry {
     fn ask(&mut self, op: pb::ClusterMap) -> pb::ClusterMapReply {
         match self.request(&Op::Map(op)) {
@@ -71,7 +76,7 @@ fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
         let client = request % CLIENTS;
         let answer = registry.routes(versions[client]);
         assert!(answer.unchanged, "request {request}");
-        (versions[client], bytes) = (answer.version, bytes + answer.encoded_len());
+        (versions[client], bytes) = (answer.version, bytes + length(answer));
         // Each client is a mount, too.
         let mount = pb::Mount {
             started_at: 1,
@@ -84,7 +89,7 @@ fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
     let (requests, builds) = (SECONDS * per_second, registry.health.map_builds() as usize);
     println!(
         "{requests} requests: {builds} builds, {bytes} bytes; a whole map has {}",
-        registry.map().encoded_len()
+        length(registry.map())
     );
     assert!(builds <= 5 * SECONDS + 1 && bytes <= 32 * requests);
     assert_eq!(registry.logged, logged);
@@ -131,7 +136,7 @@ fn routes_change_with_all_that_a_client_goes_by() {
                 block_services: vec![1],
                 set: flags::NO_READ,
                 clear: 0,
-            }))
+            }));
         },
         |registry| registry.ok(&disks("b:2", vec![report(1)])),
         |registry| registry.ok(&Beat::new(11, StoreShard, "b").op()),

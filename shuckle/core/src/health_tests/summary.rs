@@ -57,8 +57,8 @@ fn what_is_not_heard_of_is_stale() {
     let lost = "quorum lost: all 256 shards, the coordinator, the registry cannot work without host a";
     assert_eq!(texts[0], lost);
     assert!(texts.contains(&"host a not heard of for 5 s: shard, crossdir, shuckle".to_owned()), "{texts:?}");
-    assert!(texts.iter().any(|text| text.starts_with("8 disks not heard of: /disks/01")), "{texts:?}");
-    assert_eq!((summary.total.capacity_bytes, summary.total.disks_alive), (0, 0));
+    assert!(texts.iter().any(|text| text.starts_with("8 disks not heard of: b:/disks/01")), "{texts:?}");
+    assert_eq!((summary.total.capacity_bytes, summary.total.disks_alive), (3200, 0), "what they hold");
 }
 
 #[test]

@@ -471,7 +471,9 @@ mod tests {
             }),
             ("h2 is being drained", |map, _| map.stores[1].draining = true),
             ("nothing is repaired", |map, _| map.janitor = None),
-            ("away or lost: 0x0000000000000002 /disks/2", |map, _| map.block_services[1].flags = flags::LOST),
+            ("away or lost: 0x0000000000000002 10.0.0.2:/disks/2", |map, _| {
+                map.block_services[1].flags = flags::LOST;
+            }),
             ("every disk of h2 is lost", |map, _| {
                 map.block_services[2].failure_domain = "h2".into();
                 map.block_services[1..3].iter_mut().for_each(|disk| disk.flags = flags::LOST);
