@@ -77,7 +77,7 @@ impl Health {
             ..Default::default()
         };
         self.add_outlooks(&mut map);
-        usage::subtract_rebuilt(&mut map);
+        usage::settle(&mut map);
         Ok(map)
     }
 

@@ -55,8 +55,9 @@ pub(crate) fn worth_logging(
     row.used_bytes.abs_diff(report.used_bytes) > tolerated || row.host != host
 }
 
-/// Takes from disks that were given up what the janitor has rebuilt: other disks count it now.
-pub(crate) fn subtract_rebuilt(map: &mut pb::ClusterMapReply) {
+/// Takes from disks that were given up what the janitor has rebuilt: other disks count it now. A lost disk is as
+/// large as what it holds, so that sums have no room that does not exist.
+pub(crate) fn settle(map: &mut pb::ClusterMapReply) {
     let rebuilt = |(info, state): (&pb::BlockServiceInfo, Emptying<'_>)| match state {
         _ if info.flags & (flags::STALE | flags::LOST) == 0 => None,
         Emptying::Empty => Some((info.id, (info.used_bytes, info.blocks))),
@@ -68,6 +69,9 @@ pub(crate) fn subtract_rebuilt(map: &mut pb::ClusterMapReply) {
         if let Some(&(bytes, blocks)) = rebuilt.get(&info.id) {
             info.used_bytes = info.used_bytes.saturating_sub(bytes);
             info.blocks = info.blocks.saturating_sub(blocks);
+        }
+        if info.flags & flags::LOST != 0 {
+            (info.capacity_bytes, info.available_bytes) = (info.used_bytes, 0);
         }
     }
 }

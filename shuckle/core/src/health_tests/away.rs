@@ -117,7 +117,7 @@ fn what_is_rebuilt_is_not_counted_twice() {
     let kind = pb::JanitorTaskKind::JanitorTaskRepair.into();
     let task = pb::JanitorTask { kind, about: 2, bytes_done: 100, bytes_total: 300, ..Default::default() };
     registry.janitor(1, Vec::new(), vec![task.clone()]);
-    assert_eq!(registry.used(), 700);
+    assert_eq!((registry.used(), registry.map().block_services[1].capacity_bytes), (700, 300));
     registry.janitor(1, Vec::new(), vec![pb::JanitorTask { least_redundancy: NOTHING_AT_RISK, ..task }]);
     assert_eq!(registry.used(), 400);
 }
