@@ -20,9 +20,9 @@ use pb::registry_request::Op;
 use crate::away::Outlooks;
 use crate::claims::{Claims, Taken};
 use crate::forgetting::is_forgotten;
-use crate::janitor::JanitorHealth;
 use crate::mounts::Mounts;
 use crate::shared_map::LastMap;
+use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{access, invitations, janitor, machine, members, pins, planner, schema, usage, users, validate};
 
@@ -77,7 +77,7 @@ pub struct Health {
     pub(crate) reports_from: BlockServiceId,
     /// The number of blocks in all `reports`.
     remembered: usize,
-    pub(crate) janitor: Option<JanitorHealth>,
+    pub(crate) janitors: Janitors,
     pub(crate) mounts: Mounts,
     pub(crate) last_map: LastMap,
     pub(crate) outlooks: Outlooks,
@@ -147,7 +147,7 @@ impl Health {
             reports: BTreeMap::new(),
             reports_from: BlockServiceId(0),
             remembered: 0,
-            janitor: None,
+            janitors: Janitors::default(),
             mounts: Mounts::default(),
             last_map: LastMap::default(),
             outlooks: Outlooks::default(),

@@ -1,4 +1,4 @@
-//! The janitor from the registry's view: which one works, what it does, its jobs, and the blocks that it should check.
+//! The janitor from the registry's view: its heartbeats, its jobs, and the blocks that it should check.
 //!
 //! What it does is known only from its heartbeats (RG-18). The jobs that people gave it are stored (RG-19).
 
@@ -19,19 +19,8 @@ use crate::{schema, validate};
 pub const BAD_BLOCKS_PER_REPLY: usize = 4096;
 const _: () = assert!(REPORTED_PER_SERVICE_MAX <= BAD_BLOCKS_PER_REPLY);
 
-/// The last heartbeat of the working janitor.
-#[derive(Debug, Clone)]
-pub(crate) struct JanitorHealth {
-    boot: u64,
-    host: String,
-    address: String,
-    last_seen: Time,
-    tasks: Vec<pb::JanitorTask>,
-    at_risk: Option<pb::FilesAtRisk>,
-}
-
 impl Health {
-    /// RG-18: the first janitor works until it is not heard of any more. The others see in the map that it is not them.
+    /// RG-18: only the chosen janitor does jobs. Each janitor reads its role and its share from the map.
     pub(crate) fn register_janitor<T: Table + ?Sized>(
         &mut self,
         view: &T,
@@ -41,21 +30,9 @@ impl Health {
         if let Err(error) = validate::register_janitor(op) {
             return Ok(Err(error));
         }
-        let other = self.janitor.as_ref().filter(|known| known.boot != op.boot);
-        // At the same place, the earlier process has ended. The host is compared, too, since every host has its own
-        // 127.0.0.1.
-        let same_place = |other: &JanitorHealth| other.address == op.address && other.host == op.host;
-        if other.is_some_and(|other| Health::fresh(other.last_seen, now) && !same_place(other)) {
+        if !self.janitors.hear(op, now) {
             return Ok(Ok(registered()));
         }
-        self.janitor = Some(JanitorHealth {
-            boot: op.boot,
-            host: op.host.clone(),
-            address: op.address.clone(),
-            last_seen: now,
-            tasks: op.tasks.clone(),
-            at_risk: op.at_risk,
-        });
         let mut jobs = Vec::new();
         for progress in &op.jobs {
             // A job that was cancelled meanwhile is gone. RG-7.
@@ -71,17 +48,7 @@ impl Health {
     }
 
     pub(crate) fn janitor_info(&self, now: Time) -> Option<pb::JanitorInfo> {
-        let known = self.janitor.as_ref()?;
-        Some(pb::JanitorInfo {
-            boot: known.boot,
-            host: known.host.clone(),
-            address: known.address.clone(),
-            alive: Health::fresh(known.last_seen, now),
-            last_seen: known.last_seen.0,
-            tasks: known.tasks.clone(),
-            at_risk: known.at_risk,
-            ..Default::default()
-        })
+        self.janitors.info(now)
     }
 
     /// Forgets repaired blocks, and lists the reported ones by block service and block.

@@ -5,7 +5,7 @@
 //! what heartbeats report. It decides which reports are worth logging, and makes the cluster map and the summary from
 //! both. [`plan`] derives from both what should change about groups.
 //!
-//! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `mounts`, `pins`,
+//! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
 //! `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
 //! [`repairs`]), [`validate`].
@@ -44,8 +44,8 @@
 //!   if every group of the kind has its members, a leader, and no voter that is away.
 //! - **RG-17** Only callers with the cluster secret, and admins of a closed cluster, can set flags of block services,
 //!   forget block services, pause collection, and give jobs. One job needs neither: to collect what is due anyway.
-//! - **RG-18** One janitor works at a time: the first one, until its heartbeats stop. Its reports change only what is
-//!   shown, and the progress of jobs.
+//! - **RG-18** One janitor is chosen at a time: the first one, until its heartbeats stop. Only its reports change the
+//!   progress of jobs.
 //! - **RG-19** A job and its progress are stored until it is done or cancelled, or until a newer collection of the same
 //!   directory replaces it. Its id is never used again.
 //! - **RG-20** A block service is forgotten only if people ask for it, it is decommissioned, no host has it any more,
@@ -68,6 +68,8 @@
 //! - **RG-32** A map that is sent has every write that was answered before it was asked for. It is built again only after
 //!   a write, a report or 0.2 s, however many callers ask. A client gets no new routes while only figures
 //!   change.
+//! - **RG-29** The janitors that are alive have one share each, except for stuck ones while others are not. A disk is shown
+//!   as empty only if the janitor with the first share says so, and no other one has spans left on it.
 
 mod access;
 mod admit;
@@ -89,6 +91,7 @@ pub mod repairs;
 mod schema;
 mod sessions;
 mod shared_map;
+mod shares;
 mod stores;
 pub mod summary;
 mod troubles;

@@ -1,0 +1,200 @@
+//! Which janitors are alive, which one is chosen (RG-18), which share of the files each has, and what they do together (RG-29).
+
+use std::collections::BTreeMap;
+
+use eggs_proto::limits::NOTHING_AT_RISK;
+use eggs_proto::{Time, pb};
+use pb::JanitorTaskKind::{JanitorTaskRebalance, JanitorTaskRepair, JanitorTaskScrub, JanitorTaskSpread};
+
+use crate::health::Health;
+
+/// The most janitors that are remembered. Further ones stand by.
+const JANITORS_MAX: usize = 1024;
+
+/// Host and address. Both are needed, since every host has its own 127.0.0.1.
+type Endpoint = (String, String);
+
+/// The janitors that are alive, and the chosen one even if it is not.
+#[derive(Debug, Default)]
+pub(crate) struct Janitors {
+    all: BTreeMap<Endpoint, Janitor>,
+    chosen: Endpoint,
+}
+
+#[derive(Debug)]
+pub(crate) struct Janitor {
+    /// Its last heartbeat, without the jobs.
+    pub(crate) report: pb::RegisterJanitor,
+    pub(crate) last_seen: Time,
+}
+
+impl Janitor {
+    fn is_alive(&self, now: Time) -> bool {
+        Health::fresh(self.last_seen, now)
+    }
+
+    /// A janitor of 0.2.0 knows no shares.
+    fn can_share(&self) -> bool {
+        self.report.share.is_some()
+    }
+}
+
+impl Janitors {
+    /// Takes a heartbeat, and returns whether it is the chosen janitor's. A new process takes the place of the one that had its
+    /// endpoint at once, since that one has ended.
+    pub(crate) fn hear(&mut self, report: &pb::RegisterJanitor, now: Time) -> bool {
+        let endpoint = (report.host.clone(), report.address.clone());
+        self.all.retain(|_, janitor| janitor.is_alive(now));
+        if self.chosen().is_none() {
+            self.chosen = endpoint.clone();
+        }
+        let is_chosen = endpoint == self.chosen;
+        if is_chosen || self.all.len() < JANITORS_MAX || self.all.contains_key(&endpoint) {
+            let report = pb::RegisterJanitor { jobs: Vec::new(), ..report.clone() };
+            self.all.insert(endpoint, Janitor { report, last_seen: now });
+        }
+        is_chosen
+    }
+
+    pub(crate) fn chosen(&self) -> Option<&Janitor> {
+        self.all.get(&self.chosen)
+    }
+
+    pub(crate) fn info(&self, now: Time) -> Option<pb::JanitorInfo> {
+        let chosen = self.chosen()?;
+        let sharing = self.sharing(chosen, now);
+        let count = sharing.len() as u32;
+        let shares: BTreeMap<u64, pb::JanitorShare> = (0..count)
+            .zip(&sharing)
+            .map(|(index, report)| (report.boot, pb::JanitorShare { index, count }))
+            .collect();
+        let member = |Janitor { report, .. }: &Janitor| pb::JanitorMember {
+            boot: report.boot,
+            host: report.host.clone(),
+            address: report.address.clone(),
+            share: shares.get(&report.boot).copied(),
+            stuck: report.stuck,
+            bytes_moved: report.bytes_moved,
+        };
+        Some(pb::JanitorInfo {
+            boot: chosen.report.boot,
+            host: chosen.report.host.clone(),
+            address: chosen.report.address.clone(),
+            alive: chosen.is_alive(now),
+            last_seen: chosen.last_seen.0,
+            tasks: merged(&chosen.report, &sharing),
+            at_risk: chosen.report.at_risk,
+            members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
+        })
+    }
+
+    /// The janitors that have a share, in the order of the shares. Without any that is alive, the last word of the chosen one stands.
+    fn sharing<'a>(&'a self, chosen: &'a Janitor, now: Time) -> Vec<&'a pb::RegisterJanitor> {
+        let able = self.all.values().filter(|janitor| janitor.is_alive(now) && janitor.can_share());
+        let mut able: Vec<_> = able.map(|janitor| &janitor.report).collect();
+        if able.is_empty() || !chosen.can_share() {
+            return vec![&chosen.report];
+        }
+        // If all are stuck, the cause is not with them.
+        if able.iter().any(|report| !report.stuck) {
+            able.retain(|report| !report.stuck);
+        }
+        // The first one stays the same while others come and go, and with it what is known of empty disks.
+        able.sort_by_key(|report| report.boot != chosen.report.boot);
+        able
+    }
+}
+
+/// The tasks of all janitors as those of one, the most urgent first.
+fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec<pb::JanitorTask> {
+    let mut tasks: BTreeMap<(i32, u64), pb::JanitorTask> = BTreeMap::new();
+    let mut parts: BTreeMap<(i32, u64), Vec<Part<'_>>> = BTreeMap::new();
+    for task in chosen.tasks.iter().filter(|task| !is_divided(task)) {
+        tasks.insert((task.kind, task.about), task.clone());
+    }
+    for (index, report) in sharing.iter().enumerate() {
+        for task in &report.tasks {
+            let (kind, about) = (task.kind, task.about);
+            if is_divided(task) {
+                parts.entry((kind, about)).or_default().push(Part { index, host: &report.host, task });
+            } else if report.boot != chosen.boot
+                && matches!(task.kind(), JanitorTaskRepair | JanitorTaskSpread)
+            {
+                // The chosen janitor speaks for the cluster, and the others add their numbers.
+                let blank =
+                    pb::JanitorTask { kind, about, started_at: task.started_at, ..Default::default() };
+                add(tasks.entry((kind, about)).or_insert(blank), task);
+            }
+        }
+    }
+    let whole = parts.values().filter_map(|parts| whole(parts, sharing.len()));
+    let mut tasks: Vec<pb::JanitorTask> = tasks.into_values().chain(whole).collect();
+    tasks.sort_by_key(|task| (task.kind, task.least_redundancy, task.about));
+    tasks
+}
+
+/// Whether a task is only about the share of the janitor that reports it.
+fn is_divided(task: &pb::JanitorTask) -> bool {
+    match task.kind() {
+        JanitorTaskRepair => task.about != 0,
+        kind => matches!(kind, JanitorTaskScrub | JanitorTaskRebalance),
+    }
+}
+
+/// What the janitor with share `index` reports of a task.
+struct Part<'a> {
+    index: usize,
+    host: &'a str,
+    task: &'a pb::JanitorTask,
+}
+
+/// One task from its parts, when `count` janitors have a share.
+fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
+    let (first, others) = parts.split_first()?;
+    let mut task = first.task.clone();
+    others.iter().for_each(|part| add(&mut task, part.task));
+    let mut speaker = parts.iter().find(|part| !part.task.state.is_empty());
+    match task.kind() {
+        JanitorTaskRepair => task.least_redundancy = least_redundancy(first, others),
+        // Its spans are the shards of a round, and the round is as far as its slowest janitor.
+        JanitorTaskScrub => {
+            let slowest = parts.iter().min_by_key(|part| part.task.spans_done)?;
+            (task.spans_done, task.spans_total) = (slowest.task.spans_done, slowest.task.spans_total);
+            speaker = Some(slowest);
+        }
+        _ => {}
+    }
+    if let Some(Part { host, task: part, .. }) = speaker.filter(|_| count > 1) {
+        task.state = format!("{host}, 1 of {count} janitors: {}", part.state);
+    }
+    Some(task)
+}
+
+/// RG-29: only the first janitor looks at all that is on a disk, so no other can say that nothing is at risk. Any can contradict.
+fn least_redundancy(first: &Part<'_>, others: &[Part<'_>]) -> u32 {
+    let tasks = || others.iter().chain([first]).map(|part| part.task);
+    let at_risk = tasks().filter(|task| task.least_redundancy != NOTHING_AT_RISK);
+    let unfinished = at_risk.filter(|task| task.spans_done < task.spans_total);
+    unfinished.map(|task| task.least_redundancy).min().unwrap_or(match first.task.least_redundancy {
+        NOTHING_AT_RISK if first.index > 0 => 0,
+        least => least,
+    })
+}
+
+fn add(sum: &mut pb::JanitorTask, task: &pb::JanitorTask) {
+    sum.started_at = sum.started_at.min(task.started_at);
+    for (sum, more) in [
+        (&mut sum.spans_done, task.spans_done),
+        (&mut sum.spans_total, task.spans_total),
+        (&mut sum.spans_lost, task.spans_lost),
+        (&mut sum.bytes_done, task.bytes_done),
+        (&mut sum.bytes_total, task.bytes_total),
+        (&mut sum.bytes_per_second, task.bytes_per_second),
+    ] {
+        *sum = sum.saturating_add(more);
+    }
+}
+
+#[cfg(test)]
+#[path = "shares_tests.rs"]
+mod tests;

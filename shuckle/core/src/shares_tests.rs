@@ -1,0 +1,114 @@
+//! Tests who gets a share, and how the reports of several janitors add up.
+
+use eggs_proto::limits::STALE_AFTER;
+use pb::JanitorTaskKind::JanitorTaskCollect;
+
+use super::*;
+
+const NOW: Time = Time(1);
+
+fn janitor(host: &str, tasks: Vec<pb::JanitorTask>) -> pb::RegisterJanitor {
+    pb::RegisterJanitor {
+        boot: host.bytes().map(u64::from).sum(),
+        host: host.into(),
+        address: "127.0.0.1:5005".into(),
+        share: Some(pb::JanitorShare::default()),
+        tasks,
+        ..Default::default()
+    }
+}
+
+/// The first of them is chosen.
+fn heard(reports: impl IntoIterator<Item = pb::RegisterJanitor>) -> Janitors {
+    let mut janitors = Janitors::default();
+    for report in reports {
+        janitors.hear(&report, NOW);
+    }
+    janitors
+}
+
+fn shares(janitors: &Janitors, now: Time) -> String {
+    let share = |member: pb::JanitorMember| match member.share {
+        Some(share) => format!("{} {}/{}", member.host, share.index, share.count),
+        None => format!("{} -", member.host),
+    };
+    janitors.info(now).unwrap().members.into_iter().map(share).collect::<Vec<_>>().join(", ")
+}
+
+fn repair(spans_done: u64, spans_total: u64, least_redundancy: u32) -> pb::JanitorTask {
+    let kind = JanitorTaskRepair.into();
+    pb::JanitorTask { kind, about: 7, spans_done, spans_total, least_redundancy, ..Default::default() }
+}
+
+#[test]
+fn the_janitors_that_are_alive_and_not_stuck_share() {
+    let stuck = |host| pb::RegisterJanitor { stuck: true, ..janitor(host, vec![]) };
+    let mut janitors = heard(["b", "c", "a"].map(|host| janitor(host, vec![])));
+    assert_eq!(shares(&janitors, NOW), "a 1/3, b 0/3, c 2/3");
+    assert!(janitors.hear(&stuck("b"), NOW), "it stays the chosen one");
+    assert_eq!(shares(&janitors, NOW), "a 0/2, b -, c 1/2");
+    assert!(!janitors.hear(&stuck("a"), NOW) && !janitors.hear(&stuck("c"), NOW));
+    assert_eq!(shares(&janitors, NOW), "a 1/3, b 0/3, c 2/3");
+    let later = NOW.saturating_add(STALE_AFTER);
+    assert_eq!(shares(&janitors, later), "");
+    assert!(janitors.hear(&janitor("c", vec![]), later));
+    assert_eq!(shares(&janitors, later), "c 0/1");
+}
+
+#[test]
+fn a_janitor_of_an_earlier_version_does_everything_or_nothing() {
+    let (old, new) = (pb::RegisterJanitor { share: None, ..janitor("a", vec![]) }, janitor("b", vec![]));
+    assert_eq!(shares(&heard([new.clone(), old.clone()]), NOW), "a -, b 0/1");
+    let mut janitors = heard([old, new]);
+    assert_eq!(shares(&janitors, NOW), "a 0/1, b -");
+    janitors.hear(&pb::RegisterJanitor { boot: 1, ..janitor("a", vec![]) }, NOW);
+    assert_eq!(shares(&janitors, NOW), "a 0/2, b 1/2", "it was upgraded");
+}
+
+#[test]
+fn only_the_first_janitor_calls_a_disk_empty() {
+    let empty = || vec![repair(5, 5, NOTHING_AT_RISK)];
+    let least =
+        |reports: [pb::RegisterJanitor; 2]| heard(reports).info(NOW).unwrap().tasks[0].least_redundancy;
+    for (first, second, expected) in [
+        (empty(), vec![], NOTHING_AT_RISK),
+        (empty(), vec![repair(5, 5, 1)], NOTHING_AT_RISK),
+        (empty(), vec![repair(5, 6, 1)], 1),
+        (vec![], empty(), 0),
+        (vec![repair(5, 5, 1)], empty(), 1),
+        (vec![repair(0, 0, 0)], vec![repair(5, 6, 2)], 2),
+        (vec![repair(5, 6, 2)], vec![repair(5, 6, 1)], 1),
+    ] {
+        assert_eq!(least([janitor("a", first), janitor("b", second)]), expected);
+    }
+    let stuck = pb::RegisterJanitor { stuck: true, ..janitor("a", vec![repair(0, 9, 1)]) };
+    assert_eq!(least([stuck, janitor("b", empty())]), NOTHING_AT_RISK, "the other one has taken over");
+}
+
+#[test]
+fn shared_tasks_add_up_and_the_others_are_those_of_the_chosen_janitor() {
+    let task = |kind: pb::JanitorTaskKind, spans_done, state: &str| pb::JanitorTask {
+        kind: kind.into(),
+        spans_done,
+        spans_total: 256,
+        state: state.into(),
+        ..Default::default()
+    };
+    let lost = |state| pb::JanitorTask { spans_lost: 2, ..task(JanitorTaskRepair, 0, state) };
+    let a =
+        vec![repair(1, 10, 1), lost(""), task(JanitorTaskScrub, 200, "far"), task(JanitorTaskCollect, 1, "")];
+    let waits = pb::JanitorTask { state: "waits".into(), ..repair(2, 20, 1) };
+    let b = vec![waits, lost("old"), task(JanitorTaskScrub, 9, "behind"), task(JanitorTaskCollect, 7, "old")];
+    let tasks = heard([janitor("a", a), janitor("b", b)]).info(NOW).unwrap().tasks;
+    let shown: Vec<_> =
+        tasks.iter().map(|task| (task.spans_done, task.spans_total, task.spans_lost, &*task.state)).collect();
+    assert_eq!(
+        shown,
+        [
+            (0, 512, 4, ""),
+            (3, 30, 0, "b, 1 of 2 janitors: waits"),
+            (9, 256, 0, "b, 1 of 2 janitors: behind"),
+            (1, 256, 0, "")
+        ]
+    );
+}
