@@ -9,7 +9,8 @@ use eggs_janitor_core::scrub::PERIOD_MIN;
 
 /// Repairs, checks, balances and cleans up an EggsFS cluster
 ///
-/// Only one janitor of a cluster works at a time. If it falls silent, another one takes over.
+/// Run one on every host, all with the same settings. They share repair, scrub and balancing, and one of them does the
+/// rest. If a janitor falls silent, the others take over.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "eggs-janitor", version)]
 #[command(mut_arg("listen", |arg| arg.required(false).default_value("127.0.0.1:5005")))]
@@ -27,7 +28,7 @@ pub struct JanitorArgs {
 /// How fast the janitor works, how often, and what it does without being asked.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct Settings {
-    /// The most that repair and balancing may write, in MB (10⁶ bytes) per second; 0: no limit
+    /// The most that repair and balancing of all janitors together may write, in MB (10⁶ bytes) per second; 0: no limit
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub repair_rate: u64,
 
@@ -35,7 +36,7 @@ pub struct Settings {
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub disk_share: u32,
 
-    /// Spans that are repaired at the same time
+    /// Spans that each janitor repairs at the same time
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub repairs_in_flight: u32,
 
@@ -47,7 +48,7 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "30days", value_parser = period)]
     pub scrub_period: Duration,
 
-    /// The most that is checked, in MB per second; 0: as much as the period needs
+    /// The most that all janitors together check, in MB per second; 0: as much as the period needs
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub scrub_rate: u64,
 

@@ -1,16 +1,18 @@
 //! What all parts of the janitor have in common.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
-use eggs_janitor_core::Disks;
 use eggs_janitor_core::backlog::Backlog;
 use eggs_janitor_core::collect::Pinned;
-use eggs_proto::limits::{GRACE, LEVEL_MOVES_IN_WRITING, LEVEL_PAST};
-use eggs_proto::pb::JanitorTaskKind::JanitorTaskCollect;
+use eggs_janitor_core::share::Headway;
+use eggs_janitor_core::{Disks, Share};
+use eggs_proto::limits::{GRACE, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
+use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
@@ -39,7 +41,10 @@ pub(crate) struct Context {
     pub garbage: Notify,
     /// Signals that there may be something to repair.
     pub damage: Notify,
-    /// Disks that should be emptied and are empty.
+    /// The bytes of all blocks that it has written.
+    pub bytes_moved: AtomicU64,
+    headway: Mutex<Headway>,
+    /// Disks that this janitor has found empty.
     empty: Mutex<BTreeSet<BlockServiceId>>,
     /// Files without redundancy, while disks are missing.
     at_risk: Mutex<pb::FilesAtRisk>,
@@ -66,6 +71,8 @@ impl Context {
             board: Board::default(),
             garbage: Notify::new(),
             damage: Notify::new(),
+            bytes_moved: AtomicU64::new(0),
+            headway: Mutex::default(),
             empty: Mutex::default(),
             at_risk: Mutex::default(),
             pinned: Mutex::default(),
@@ -87,7 +94,7 @@ impl Context {
         self.map.get().level >= LEVEL_MOVES_IN_WRITING
     }
 
-    /// Whether the registry has chosen this janitor to work.
+    /// Whether the registry has chosen this janitor for the work that is not shared.
     pub fn works(&self) -> bool {
         self.is_chosen(&self.map.get())
     }
@@ -115,17 +122,40 @@ impl Context {
     }
 
     pub async fn until_it_works(&self) {
+        self.until(|map| self.is_chosen(map)).await;
+    }
+
+    /// The files that this janitor repairs, scrubs and moves now.
+    pub fn share(&self) -> Share {
+        Share::of(&self.map.get(), self.boot)
+    }
+
+    pub async fn until_it_shares(&self) -> Share {
+        self.until(|map| Share::of(map, self.boot) != Share::NONE).await;
+        self.share()
+    }
+
+    /// Waits for a map of which this is true.
+    pub async fn until(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
         let mut maps = self.map.receiver();
-        let over = maps.wait_for(|map| self.is_chosen(map)).await.is_err();
+        let over = maps.wait_for(|map| holds(map)).await.is_err();
         if over {
             // There are no more maps, because the daemon is about to end.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Disks that should be emptied and have no blocks left.
+    pub fn headway(&self) -> MutexGuard<'_, Headway> {
+        self.headway.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Disks that should be emptied and have no blocks left, as this janitor or another one has found.
     pub fn empty(&self) -> BTreeSet<BlockServiceId> {
-        self.empty.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let mut empty = self.empty.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let map = self.map.get();
+        let done = disk_repairs(&map).filter(|task| task.least_redundancy == NOTHING_AT_RISK);
+        empty.extend(done.map(|task| BlockServiceId(task.about)));
+        empty
     }
 
     /// Whether there are disks that should be emptied and are not. Moves that are not necessary wait for them.
@@ -162,10 +192,10 @@ impl Context {
         }
     }
 
-    /// Makes a heartbeat. A janitor that does not work has nothing to report.
+    /// Makes a heartbeat. A janitor that is neither chosen nor has a share has nothing to report.
     pub fn heartbeat(&self, host: &str, address: &str) -> Op {
-        let works = self.works();
-        let mut tasks = if works { self.board.tasks(self.now()) } else { Vec::new() };
+        let (works, share) = (self.works(), self.share());
+        let mut tasks = if works || share != Share::NONE { self.board.tasks(self.now()) } else { Vec::new() };
         let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
         if let Some(task) = collecting.find(|task| task.about == 0) {
             self.backlog().report(task, self.now());
@@ -179,9 +209,18 @@ impl Context {
             jobs,
             outlooks: if works { self.board.outlooks() } else { Vec::new() },
             at_risk: works.then(|| self.at_risk()),
+            share: Some(share.into()),
+            stuck: self.headway().is_stuck(self.now()),
+            bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
             ..Default::default()
         })
     }
+}
+
+/// The progress of all janitors together on each disk that should be emptied.
+pub(crate) fn disk_repairs(map: &pb::ClusterMapReply) -> impl Iterator<Item = &pb::JanitorTask> {
+    let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
+    tasks.filter(|task| task.kind() == JanitorTaskRepair && task.about != 0)
 }
 
 /// The progress of jobs to report. A janitor that does not work forgets it: another one has continued the jobs, and the

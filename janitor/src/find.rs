@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use eggs_client::upkeep::BlockVerdict;
 use eggs_client::{ClientError, Refusal, Span};
+use eggs_janitor_core::share::Search;
 use eggs_janitor_core::{Disk, Disks, Presence, SpanKey};
 use eggs_proto::limits::EDEN_DEADLINE;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, Time, pb};
@@ -57,24 +58,28 @@ impl Unanswered {
     }
 }
 
-/// Goes through the files that have blocks on a disk, and calls `found` with each span. Returns how many files have a
-/// span in progress there that must be awaited. `None`: not every shard has listed all of its files.
+/// Goes through the files that have blocks on a disk, and calls `found` with each span of the janitor's share. Returns how many
+/// files have a span in progress there that must be awaited.
 pub(crate) async fn on_disk(
     context: &Context,
     service: BlockServiceId,
+    search: &mut Search,
     unanswered: &mut Unanswered,
     mut found: impl FnMut(SpanKey, &Span),
-) -> Option<u64> {
-    let mut waiting = Some(0);
+) -> u64 {
+    let mut waiting = 0;
     for shard in ShardId::all() {
         let of_shard = match unanswered.is_silent(shard) {
             true => None,
             false => {
-                let told = on_disk_of_shard(context, shard, service, &mut found).await;
+                let told = on_disk_of_shard(context, shard, service, search, &mut found).await;
                 unanswered.note(shard, told)
             }
         };
-        waiting = waiting.zip(of_shard).map(|(all, more)| all + more);
+        if of_shard != Some(0) {
+            search.doubt();
+        }
+        waiting += of_shard.unwrap_or(0);
     }
     waiting
 }
@@ -83,32 +88,35 @@ async fn on_disk_of_shard(
     context: &Context,
     shard: ShardId,
     service: BlockServiceId,
+    search: &mut Search,
     found: &mut impl FnMut(SpanKey, &Span),
 ) -> Result<u64, ClientError> {
     let (mut after, mut waiting) = (InodeId::NULL, 0);
-    loop {
+    while search.lists(shard) {
         let page = context.upkeep.files_of_service(shard, service.0, after, PAGE).await?;
-        let Some(last) = page.files.last() else { return Ok(waiting) };
+        let Some(last) = page.files.last() else { break };
         after = InodeId(last.file);
-        // Expired files are garbage, and erased as such.
-        for file in page.files.iter().filter(|file| !file.published && !file.expired) {
-            waiting += u64::from(is_waited_for(context, file, service, found).await?);
+        let (published, in_writing): (Vec<pb::ServiceFile>, Vec<_>) =
+            page.files.into_iter().filter(|file| search.reads(file)).partition(|file| file.published);
+        let mut offer = |file: &pb::ServiceFile, span: &Span| {
+            if has_block_on(span, service) && search.takes(file, span.offset) {
+                found(SpanKey { file: InodeId(file.file), offset: span.offset }, span);
+            }
+        };
+        for file in &in_writing {
+            waiting += u64::from(is_waited_for(context, file, service, |span| offer(file, span)).await?);
         }
-        let files = page.files.iter().filter(|file| file.published).map(|file| InodeId(file.file));
-        let spans = stream::iter(files.collect::<Vec<_>>())
-            .map(|file| async move { (file, context.client.spans(file).await) });
+        let spans = stream::iter(published)
+            .map(|file| async move { (file, context.client.spans(InodeId(file.file)).await) });
         let mut spans = spans.buffer_unordered(FILES_IN_FLIGHT);
         while let Some((file, spans)) = spans.next().await {
-            for span in present(spans)? {
-                if has_block_on(&span, service) {
-                    found(SpanKey { file, offset: span.offset }, &span);
-                }
-            }
+            present(spans)?.iter().for_each(|span| offer(&file, span));
         }
         if !page.more {
-            return Ok(waiting);
+            break;
         }
     }
+    Ok(waiting)
 }
 
 /// Finds the spans of a file in writing, or of one that its writer has left. They are moved like those of published
@@ -117,7 +125,7 @@ async fn is_waited_for(
     context: &Context,
     file: &pb::ServiceFile,
     service: BlockServiceId,
-    found: &mut impl FnMut(SpanKey, &Span),
+    mut found: impl FnMut(&Span),
 ) -> Result<bool, ClientError> {
     let id = InodeId(file.file);
     if file.deadline == 0 || !context.moves_in_writing() {
@@ -130,9 +138,7 @@ async fn is_waited_for(
     let mut spans = present(context.upkeep.spans_in_writing(id).await)?;
     // Copies of blocks have no spans of their own: soon they belong to a span, or they are garbage.
     let Some(last) = spans.pop() else { return Ok(unchanged < WRITTEN_WITHIN) };
-    for span in spans.iter().filter(|span| has_block_on(span, service)) {
-        found(SpanKey { file: id, offset: span.offset }, span);
-    }
+    spans.iter().for_each(&mut found);
     if !has_block_on(&last, service) {
         return Ok(false);
     }
@@ -147,7 +153,7 @@ async fn is_waited_for(
         }
     };
     if is_written == Some(true) {
-        found(SpanKey { file: id, offset: last.offset }, &last);
+        found(&last);
         return Ok(false);
     }
     Ok(is_written.is_none() || unchanged < WRITTEN_WITHIN)

@@ -1,6 +1,7 @@
 //! Repairs one span: places copies of blocks, reads or rebuilds the blocks, writes them, and swaps them in (JA-3).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Placement;
@@ -109,12 +110,13 @@ async fn replace(
         let Some(most) = steps.first().map(Vec::len) else {
             return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: cannot_be_read });
         };
-        context.repair.take(need.block_bytes * most as u64).await;
+        let charge = context.share().charge(need.block_bytes);
+        context.repair.take(charge.saturating_mul(most as u64)).await;
         let began = Instant::now();
         let placed = place(context, key.file, &span, steps, &avoid, &only).await;
         // Blocks for which there is no room do not hold up the others.
         let moving = placed.as_ref().map_or(0, |(moved, _)| moved.len());
-        context.repair.give_back(need.block_bytes * (most - moving) as u64);
+        context.repair.give_back(charge.saturating_mul((most - moving) as u64));
         let (moved, placement) = placed?;
         let all = moved.len() == most;
         let swapped = match write_all(context, key.file, &span, &placement, &need).await {
@@ -236,6 +238,7 @@ async fn write_all(
         let read = began.elapsed();
         let written = context.upkeep.write_placed(placed, pieces).await;
         proofs.push(written.map_err(|why| Failed::Block(placed.block_service, why))?);
+        context.bytes_moved.fetch_add(block_bytes, Ordering::Relaxed);
         record(block_bytes, read, began.elapsed());
     }
     Ok(proofs)

@@ -59,6 +59,20 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
+/// Wakes [`run`] when other janitors have replaced blocks. Balancing must see soon that a disk has become emptier.
+pub(crate) async fn follow_others(context: &Context) {
+    let moved = |map: &pb::ClusterMapReply| {
+        let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
+        let others = members.filter(|member| member.boot != context.boot);
+        others.fold(0, |sum: u64, member| sum.wrapping_add(member.bytes_moved))
+    };
+    loop {
+        let before = moved(&context.map.get());
+        context.until(|map| moved(map) != before).await;
+        context.garbage.notify_one();
+    }
+}
+
 /// Erases the garbage of a shard. Returns how many blocks were erased, and how many wait on read-only disks.
 async fn collect(context: &Context, shard: ShardId) -> Result<(u64, u64), ClientError> {
     let (mut after, mut went, mut waiting) = (InodeId::NULL, 0, 0);

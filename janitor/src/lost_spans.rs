@@ -39,7 +39,8 @@ impl LostSpans {
 
     /// Shows their number, and names new ones in the log.
     pub fn tell(&self, context: &Context, before: &LostSpans) {
-        metrics::gauge!("eggs_janitor_lost_spans").set(self.all.len() as f64);
+        // The janitors of `eggsctl up` have one gauge together.
+        metrics::gauge!("eggs_janitor_lost_spans").increment(self.all.len() as f64 - before.all.len() as f64);
         let elsewhere = self.elsewhere.len() as u64;
         context.board.repair_on_the_whole(context.now(), |task| {
             (task.spans_lost, task.spans_total) = (elsewhere, elsewhere);

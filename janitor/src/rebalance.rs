@@ -1,76 +1,106 @@
 //! Balances how full disks are: moves blocks from the fullest disk to disks that are emptier than the average (JA-7).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_client::ClientError;
-use eggs_janitor_core::SpanKey;
-use eggs_janitor_core::rebalance::{Plan, can_move, plan};
-use eggs_proto::pb;
+use eggs_janitor_core::rebalance::{Choice, Cursor, Plan, plan};
+use eggs_janitor_core::{Share, SpanKey};
+use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskRebalance as Rebalance;
 
-use crate::context::Context;
-use crate::{find, fix};
+use crate::context::{Context, PAGE};
+use crate::find::{FILES_IN_FLIGHT, Unanswered, present};
+use crate::fix;
 
 /// The pause between plans. Meanwhile the registry learns how full the disks are after the last moves.
 const LOOK: Duration = Duration::from_secs(60);
-/// The most spans that one plan moves. Then a new plan is made, so no more than this is remembered.
-const SPANS_MAX: usize = 4096;
 
 pub(crate) async fn run(context: &Context) {
     if context.settings.no_rebalance {
         std::future::pending::<()>().await;
     }
+    let mut cursors: BTreeMap<BlockServiceId, Cursor> = BTreeMap::new();
     loop {
         tokio::time::sleep(LOOK).await;
-        context.until_it_works().await;
+        let share = context.until_it_shares().await;
         let disks = context.disks();
+        cursors.retain(|&id, _| disks.knows(id));
         // Repair comes first: it needs the disks, and changes how full they are.
         let Some(plan) = plan(&disks).filter(|_| !context.is_repairing()) else {
             context.board.retain(Rebalance, |_| false);
             continue;
         };
         context.board.retain(Rebalance, |about| about == plan.from.0);
-        if let Err(error) = carry_out(context, &plan).await {
+        if let Err(error) = carry_out(context, &plan, share, cursors.entry(plan.from).or_default()).await {
             tracing::debug!(%error, "balancing goes on later");
             context.board.say(Rebalance, plan.from.0, context.now(), error);
         }
     }
 }
 
-async fn carry_out(context: &Context, plan: &Plan) -> Result<(), ClientError> {
-    let disks = context.disks();
-    let (mut keys, mut bytes) = (Vec::new(), 0u64);
-    let mut unanswered = find::Unanswered::default();
-    find::on_disk(context, plan.from, &mut unanswered, |key, span| {
-        let wanted = bytes < plan.bytes && keys.len() < SPANS_MAX;
-        if wanted && can_move(span, &disks, plan.from, &plan.to) {
-            bytes = bytes.saturating_add(u64::from(find::block_bytes(span)));
-            keys.push(key);
+async fn carry_out(
+    context: &Context,
+    plan: &Plan,
+    share: Share,
+    cursor: &mut Cursor,
+) -> Result<(), ClientError> {
+    let (mut choice, mut unanswered) =
+        (Choice::new(plan, share, cursor, context.now()), Unanswered::default());
+    while let Some((shard, after)) = choice.next_page() {
+        let listed = choose_in_page(context, plan.from, shard, after, &mut choice).await;
+        if unanswered.note(shard, listed).is_none() {
+            choice.end_of_shard();
         }
-    })
-    .await;
-    let total = keys.len() as u64;
+    }
+    let Choice { spans, bytes, .. } = choice;
     context.board.update(Rebalance, plan.from.0, context.now(), |task| {
-        task.spans_total = task.spans_done + total;
+        task.spans_total = task.spans_done + spans.len() as u64;
         task.bytes_total = task.bytes_done + bytes;
         task.state.clear();
     });
-    let only: Vec<u64> = plan.to.iter().map(|id| id.0).collect();
-    let moves = keys.into_iter().map(|key: SpanKey| {
-        let only = &only;
-        async move { (key, fix::relieve(context, key, plan.from, only).await) }
-    });
-    let mut moves = stream::iter(moves).buffer_unordered(context.settings.repairs_in_flight as usize);
-    while let Some((key, moved)) = moves.next().await {
-        match moved {
-            Ok(fixed) => context.board.update(Rebalance, plan.from.0, context.now(), |task| {
-                task.spans_done += 1;
-                task.bytes_done += fixed.bytes();
-            }),
-            // For example, no disk has room for it.
-            Err(error) => tracing::debug!(file = %key.file, %error, "span not moved"),
+    // All janitors read the same disk, so they divide what one of them would ask of it.
+    let in_flight = share.part_of(context.settings.repairs_in_flight.into()) as usize;
+    stream::iter(spans).for_each_concurrent(in_flight, |key| relieve(context, plan, share, key)).await;
+    unanswered.result()
+}
+
+async fn choose_in_page(
+    context: &Context,
+    from: BlockServiceId,
+    shard: ShardId,
+    after: InodeId,
+    choice: &mut Choice<'_>,
+) -> Result<(), ClientError> {
+    let page = context.upkeep.files_of_service(shard, from.0, after, PAGE).await?;
+    let disks = context.disks();
+    let files: Vec<pb::ServiceFile> = page.files.iter().filter(|file| choice.reads(file)).copied().collect();
+    let spans =
+        stream::iter(files).map(|file| async move { (file, context.client.spans(InodeId(file.file)).await) });
+    let mut spans = spans.buffered(FILES_IN_FLIGHT);
+    while let Some((file, spans)) = spans.next().await {
+        choice.offer(&file, &present(spans)?, &disks);
+        if choice.is_made() {
+            return Ok(());
         }
     }
-    unanswered.result()
+    choice.end_of_page(&page);
+    Ok(())
+}
+
+/// Moves the block of a span, unless the plan is out of date.
+async fn relieve(context: &Context, plan: &Plan, share: Share, key: SpanKey) {
+    let only: Vec<u64> = plan.takers(&context.disks()).iter().map(|id| id.0).collect();
+    if only.is_empty() || context.share() != share || context.is_repairing() {
+        return;
+    }
+    match fix::relieve(context, key, plan.from, &only).await {
+        Ok(fixed) => context.board.update(Rebalance, plan.from.0, context.now(), |task| {
+            task.spans_done += 1;
+            task.bytes_done += fixed.bytes();
+        }),
+        // For example, no disk has room for it.
+        Err(error) => tracing::debug!(file = %key.file, %error, "span not moved"),
+    }
 }

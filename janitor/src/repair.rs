@@ -1,8 +1,9 @@
 //! Repairs in rounds. A round searches for damaged spans, and repairs the most urgent ones at the same time (JA-2).
 //!
-//! It searches the files with blocks on disks that should be emptied, and the reported blocks. The queue is bounded;
-//! spans without a place in it are found by the next round. A round ends early if another disk is lost. A disk is empty
-//! if a round finds nothing on it, and no span that is being written there.
+//! It searches the files of its share with blocks on disks that should be emptied, and their reported blocks. The queue
+//! is bounded; spans without a place in it are found by the next round. A round ends early if another disk is lost, or
+//! the shares change. A disk is empty if a round of the first janitor finds nothing of any share on it, and no span that
+//! is being written there (JA-11).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,14 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_client::{ClientError, Refusal, Span};
-use eggs_janitor_core::{Disks, Need, NoRoom, Queue, SpanKey};
+use eggs_janitor_core::share::Search;
+use eggs_janitor_core::{Disks, Need, NoRoom, Presence, Queue, Share, SpanKey};
 use eggs_proto::limits::NOTHING_AT_RISK;
-use eggs_proto::{BlockServiceId, pb};
+use eggs_proto::{BlockServiceId, InodeId, pb};
 use pb::JanitorTaskKind::JanitorTaskRepair as Repair;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::context::Context;
+use crate::context::{Context, disk_repairs};
 use crate::find::{self, Unanswered};
 use crate::fix::{self, Fixed};
 use crate::lost_spans::LostSpans;
@@ -93,13 +95,19 @@ pub(crate) async fn run(context: &Arc<Context>) {
     let mut empty: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let mut known: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let (mut no_room, mut lost) = (NoRoom::default(), LostSpans::default());
-    let mut pause = PAUSE;
+    let (mut pause, mut was_first) = (PAUSE, false);
     loop {
-        context.until_it_works().await;
-        let disks = context.disks();
+        let (share, disks) = (context.share(), context.disks());
+        let has_left = std::mem::replace(&mut was_first, share.is_first()) && !share.is_first();
+        if has_left || share == Share::NONE {
+            // Another janitor searches in its place, so what it knows would grow old.
+            context.board.retain(Repair, |about| about == 0);
+            empty.clear();
+            context.set_empty(BTreeSet::new());
+        }
         let emptied =
             |id: &BlockServiceId| disks.get(*id).is_some_and(eggs_janitor_core::Disk::to_be_emptied);
-        empty.retain(|id, since| emptied(id) && since.elapsed() < LOOK_AGAIN);
+        empty.retain(|id, _| emptied(id));
         tallies.retain(|id, _| emptied(id));
         known.retain(|id, _| emptied(id));
         for id in disks.to_be_emptied() {
@@ -107,9 +115,12 @@ pub(crate) async fn run(context: &Arc<Context>) {
         }
         let fresh = known.iter().filter(|(_, since)| since.elapsed() < HEARD_OF).map(|(&id, _)| id).collect();
         context.board.retain(Repair, |about| about == 0 || emptied(&BlockServiceId(about)));
-        let services = find::to_empty(&disks, &empty.keys().copied().collect());
+        let recent = empty.iter().filter(|(_, since)| since.elapsed() < LOOK_AGAIN).map(|(&id, _)| id);
+        let services =
+            find::to_empty(&disks, &if share.is_first() { recent.collect() } else { context.empty() });
         let reports = context.map.get().block_services.iter().any(|info| info.reported_blocks > 0);
-        if services.is_empty() && !reports {
+        if share == Share::NONE || (services.is_empty() && !reports) {
+            context.headway().pause();
             pause = PAUSE;
             LostSpans::default().tell(context, &lost);
             lost = LostSpans::default();
@@ -117,8 +128,10 @@ pub(crate) async fn run(context: &Arc<Context>) {
             continue;
         }
         no_room.look(&disks);
-        let round = Round::new(context, disks, tallies.clone(), fresh, no_room);
+        let round = Round::new(context, share, disks, tallies.clone(), fresh, no_room);
+        let before = finished(&context.map.get());
         let (nothing_on, found) = round.go(&services).await;
+        empty.retain(|id, _| !services.contains(id));
         empty.extend(nothing_on.into_iter().map(|id| (id, Instant::now())));
         if let Err(error) = &found {
             tracing::warn!(%error, "not everything that needs repair could be found");
@@ -136,19 +149,33 @@ pub(crate) async fn run(context: &Arc<Context>) {
         if done > 0 && failed == 0 && found.is_ok() {
             pause = PAUSE;
         }
+        if found.is_err() {
+            context.headway().failed(context.now());
+        } else if failed == 0 {
+            context.headway().pause();
+        }
         let wait = if done > 0 { PAUSE } else { pause };
         tokio::select! {
             () = tokio::time::sleep(wait) => pause = (pause * 2).min(PAUSE_MAX),
             () = context.damage.notified() => pause = PAUSE,
             () = round.overtaken() => pause = PAUSE,
+            // The last of the other janitors may have finished.
+            () = context.until(|map| !finished(map).is_subset(&before)), if share.is_first() => {}
         }
     }
+}
+
+/// The disks on which no janitor has a span left, each with the number of repaired spans.
+fn finished(map: &pb::ClusterMapReply) -> BTreeSet<(u64, u64)> {
+    let finished = disk_repairs(map).filter(|task| task.spans_done == task.spans_total);
+    finished.map(|task| (task.about, task.spans_done)).collect()
 }
 
 #[derive(Debug)]
 struct Round {
     context: Arc<Context>,
     began: Instant,
+    share: Share,
     disks: Disks,
     /// Disks that have been drained only for a moment.
     fresh: BTreeSet<BlockServiceId>,
@@ -184,6 +211,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Round {
     fn new(
         context: &Arc<Context>,
+        share: Share,
         disks: Disks,
         mut tallies: BTreeMap<BlockServiceId, Tally>,
         fresh: BTreeSet<BlockServiceId>,
@@ -195,6 +223,7 @@ impl Round {
         Arc::new(Round {
             context: Arc::clone(context),
             began: Instant::now(),
+            share,
             disks,
             fresh,
             queue: Mutex::default(),
@@ -214,7 +243,7 @@ impl Round {
         services: &[BlockServiceId],
     ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
         let mut workers = JoinSet::new();
-        for _ in 0..self.context.settings.repairs_in_flight {
+        for _ in 0..self.workers(services) {
             let round = Arc::clone(self);
             workers.spawn(async move { round.work().await });
         }
@@ -244,7 +273,16 @@ impl Round {
         (nothing_on, found)
     }
 
-    /// Drops the queue because another disk was lost. The next round finds the spans again, in the new order.
+    /// Lost blocks are rebuilt from all disks. But all janitors read the same disk when it is drained, so they divide what one of
+    /// them would ask of it.
+    fn workers(&self, services: &[BlockServiceId]) -> u64 {
+        let most = u64::from(self.context.settings.repairs_in_flight);
+        let drained =
+            !services.is_empty() && services.iter().all(|&id| self.disks.presence(id) == Presence::Here);
+        if drained { self.share.part_of(most * services.len() as u64).min(most) } else { most }
+    }
+
+    /// Drops the queue because another disk was lost, or the shares have changed. The next round finds the spans again.
     async fn overtaken(&self) {
         while !self.is_overtaken() {
             tokio::time::sleep(LOOK).await;
@@ -252,7 +290,7 @@ impl Round {
     }
 
     fn is_overtaken(&self) -> bool {
-        self.disks.are_overtaken(&self.context.disks())
+        self.share != self.context.share() || self.disks.are_overtaken(&self.context.disks())
     }
 
     /// Searches. Returns the disks on which nothing was found, and an error if something did not answer.
@@ -269,12 +307,9 @@ impl Round {
     ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
         let (mut nothing_on, mut unanswered) = (Vec::new(), Unanswered::default());
         for &service in services {
-            let mut any = false;
-            let waiting = find::on_disk(&self.context, service, &mut unanswered, |key, span| {
-                any = true;
-                self.found(key, span, service);
-            });
-            let Some(waiting) = waiting.await else { continue };
+            let mut search = Search::new(self.share);
+            let found = |key, span: &Span| self.found(key, span, service);
+            let waiting = find::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
             if waiting > 0 {
                 let state = match waiting {
                     1 => "1 file is being written there".to_owned(),
@@ -282,25 +317,29 @@ impl Round {
                 };
                 self.update(service, |_| {});
                 lock(&self.progress).waiting.insert(service, state);
-            } else if !any && self.fresh.contains(&service) {
+            } else if search.is_empty() && self.fresh.contains(&service) {
                 let state = "what is being placed there still is waited for".to_owned();
                 self.update(service, |_| {});
                 lock(&self.progress).waiting.insert(service, state);
-            } else if !any {
+            } else if search.is_empty() {
                 nothing_on.push(service);
+            } else if search.has_found() || unanswered.first().is_none() {
+                // The disk has files of other shares, or what this janitor had left is gone.
+                self.update(service, |_| {});
             }
         }
         (nothing_on, unanswered.result())
     }
 
     async fn find_reported(&self) -> Result<(), ClientError> {
-        let reports = match self.context.bad_blocks(Vec::new()).await {
+        let mut reports = match self.context.bad_blocks(Vec::new()).await {
             Ok(reports) => reports,
             Err(error) => {
                 tracing::debug!(%error, "what was reported is not known");
                 return Ok(());
             }
         };
+        reports.retain(|report| self.share.has(InodeId(report.file)));
         if reports.is_empty() {
             return Ok(());
         }
@@ -400,6 +439,7 @@ impl Round {
                     lock(&self.forget).extend(reports);
                 }
                 if !fixed.replaced.is_empty() {
+                    self.context.headway().succeeded();
                     tracing::debug!(file = %key.file, offset = key.offset, blocks = fixed.replaced.len(), bytes = fixed.bytes(), "span repaired");
                 }
             }
@@ -409,6 +449,9 @@ impl Round {
                     tracing::debug!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
                 } else {
                     tracing::warn!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
+                }
+                if !no_room {
+                    self.context.headway().failed(self.context.now());
                 }
                 let trouble = error.to_string();
                 let why = if no_room { Left::NoRoom(trouble) } else { Left::Failed(trouble) };

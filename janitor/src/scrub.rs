@@ -1,15 +1,15 @@
 //! Scrub: checks every block of every file on its disk, once in a period.
 //!
-//! It goes through the shards in a circle. A file whose blocks were all right gets the time of the check. A bad block
-//! is reported as a reader would do, and repaired like other reported blocks. Blocks on a disk that is away are checked
-//! when it is back.
+//! Each janitor goes through the shards in a circle, and checks the files of its share. A file whose blocks were all
+//! right gets the time of the check. A bad block is reported as a reader would do, and repaired like other reported
+//! blocks. Blocks on a disk that is away are checked when it is back.
 
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::BlockVerdict;
 use eggs_client::{ClientError, Span};
 use eggs_janitor_core::scrub::{self, Round};
-use eggs_janitor_core::{Disks, Presence};
+use eggs_janitor_core::{Disks, Presence, Share};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
@@ -22,7 +22,7 @@ use crate::find::expected;
 const BATCH_BLOCKS: usize = 64;
 const BATCH_BYTES: u64 = 64 << 20;
 const FILES_IN_FLIGHT: usize = 16;
-/// The shortest and the longest pause between rounds.
+/// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors that list each shard.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(3600);
 /// The longest pause before the first round, since a cluster that starts has other things to do.
@@ -49,29 +49,31 @@ pub(crate) async fn run(context: &Context) {
     if period.is_zero() {
         std::future::pending::<()>().await;
     }
-    let between = (period / 64).clamp(ROUND_MIN, ROUND_MAX);
-    let mut wait = between.min(FIRST_MAX);
-    let mut last = None;
+    let between = |share: Share| (period / 64).clamp(ROUND_MIN, ROUND_MAX * share.per_shard().max(1));
+    let mut wait = between(Share::ALL).min(FIRST_MAX);
+    let (mut round, mut last) = (Round::default(), None);
     loop {
         tokio::time::sleep(wait).await;
-        wait = between;
-        context.until_it_works().await;
-        let began = context.now();
-        let mut round = Round::default();
+        let share = context.until_it_shares().await;
+        let (began, mut is_whole) = (context.now(), true);
         for shard in ShardId::all() {
             pace(context, period);
             if let Err(error) = shard_round(context, shard, period, &mut round).await {
                 tracing::debug!(%shard, %error, "shard not scrubbed yet");
-                wait = ROUND_MIN;
+                is_whole = false;
             }
+            // The round goes on with a new share, so that it reaches the last shards however often shares change.
+            is_whole &= context.share() == share;
             tell(context, &round, u64::from(shard.0) + 1, last);
         }
-        if wait == between {
+        wait = if is_whole { between(share) } else { ROUND_MIN };
+        if is_whole {
             last = Some(began);
         }
         tell(context, &round, 256, last);
         metrics::gauge!("eggs_janitor_scrub_oldest_seconds")
             .set(context.now().since(round.oldest).as_secs_f64());
+        round = round.next();
     }
 }
 
@@ -114,25 +116,19 @@ async fn shard_round(
     round: &mut Round,
 ) -> Result<(), ClientError> {
     let mut after = InodeId::NULL;
-    loop {
+    while context.share().meets(shard) {
         let page = context.upkeep.files_of_shard(shard, after, PAGE).await?;
-        let Some(last) = page.files.last() else { return Ok(()) };
+        let Some(last) = page.files.last() else { break };
         after = InodeId(last.file);
-        let now = context.now();
-        let mut due = Vec::new();
-        for file in &page.files {
-            let (scrubbed, created) = (Time(file.scrubbed_at), Time(file.created_at));
-            if scrub::due(scrubbed, created, period, now) {
-                due.push(InodeId(file.file));
-            } else {
-                round.pass(scrubbed.max(created));
-            }
-        }
+        let (share, now) = (context.share(), context.now());
+        let due = page.files.iter().filter(|file| round.checks(file, share, period, now));
+        let due = due.map(|file| InodeId(file.file)).collect();
         look(context, shard, due, round).await?;
         if !page.more {
-            return Ok(());
+            break;
         }
     }
+    Ok(())
 }
 
 /// Checks files, several at a time.
@@ -188,7 +184,7 @@ impl Batch {
         while blocks.peek().is_some() {
             let part: Vec<(usize, pb::ExpectedBlock)> = blocks.by_ref().take(BATCH_BLOCKS).collect();
             let size = part.iter().map(|(_, block)| u64::from(block.size)).sum();
-            context.scrub.take(size).await;
+            context.scrub.take(context.share().charge(size)).await;
             let verdicts = context.upkeep.check_blocks(part.iter().map(|(_, block)| *block).collect()).await;
             for ((file, block), verdict) in part.into_iter().zip(verdicts) {
                 let kind = match verdict {

@@ -1,4 +1,5 @@
-//! The life of a janitor: it joins the cluster, registers, and works while the registry has chosen it.
+//! The life of a janitor: it joins the cluster, registers, does its share of the work, and the rest too while the
+//! registry has chosen it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,12 +84,13 @@ impl Service {
                 || tracing::info!("registered"),
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 11] = [
+            let kinds: [BoxFuture<'_, ()>; 12] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
                 Box::pin(scrub::run(&context)),
                 Box::pin(garbage::run(&context)),
+                Box::pin(garbage::follow_others(&context)),
                 Box::pin(rebalance::run(&context)),
                 Box::pin(restripe::run(&context)),
                 Box::pin(spread::run(&context)),

@@ -212,7 +212,7 @@ sections! {
         Histogram "eggs_janitor_repair_seconds" [] "seconds":
             "Time to read or rebuild a block and write it again";
         Gauge "eggs_janitor_lost_spans" [] "spans":
-            "Pieces of files that have lost more blocks than their parity replaces";
+            "Pieces of files in the share of this janitor that have lost more blocks than their parity replaces";
         Counter "eggs_janitor_disks_given_up_total" [] "disks":
             "Disks that the janitor gave up because they were away for too long";
         Counter "eggs_janitor_bad_blocks_total" [] "blocks":

@@ -144,7 +144,7 @@ impl RunningHost {
             };
             Ok(service.run_registration(&registry, host, address, stop).await?)
         });
-        // Every host has one: the first works, the others take its place when it is gone.
+        // Every host has one, and they share the work.
         let Some(settings) = common.janitor.clone() else { return };
         let janitor = eggs_janitor::Service::new(eggs_janitor::Config {
             shuckle: common.shuckles(),

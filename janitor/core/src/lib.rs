@@ -3,8 +3,8 @@
 //! Pure: no sockets, no clock, no randomness; time is an argument. `janitor/` does what is decided here, the
 //! simulation the same over a simulated network.
 //!
-//! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order),
-//! [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
+//! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order), [`share`] (by
+//! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
 //! [`spread`] and its [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`backlog`] (how much
 //! that is), [`snapshots`] (which the janitor makes).
 //!
@@ -22,12 +22,17 @@
 //!   half of all disks, it gives up no disk, and reports that.
 //! - **JA-5** The janitor's memory is bounded, whatever the size of the cluster: the least urgent spans are dropped
 //!   when the queue is full, and found again later.
-//! - **JA-6** In any period, the janitor moves at most the bytes that its rate allows for that period, and one burst.
+//! - **JA-6** In any period, the janitors together move at most the bytes that their rate allows for that period, and one
+//!   burst each.
 //! - **JA-7** Rebalancing terminates: a block moves only to a disk that stays emptier than the one it leaves,
 //!   and never to a failure domain where more blocks of its span are than in the one it leaves.
 //! - **JA-8** Spreading terminates: a block moves only to a failure domain that has at least two fewer blocks of its span
 //!   than the one it leaves. So every move leaves fewer pairs of blocks that share a domain, and rebalancing adds no pairs.
 //!   Spans that need repair, or have blocks that are away, do not move.
+//! - **JA-10** For any number of janitors, each span is in exactly one share. While shares change, work may wait or be done
+//!   twice, and nothing else.
+//! - **JA-11** A janitor calls a disk empty only if it has itself listed the disk's files of all shares in all shards, and
+//!   none of them needs the disk.
 //!
 //! Collection removes deleted files and old versions that no policy and no snapshot keeps any more:
 //!
@@ -62,6 +67,7 @@ pub mod rebalance;
 pub mod risk;
 pub mod rounds;
 pub mod scrub;
+pub mod share;
 pub mod snapshots;
 pub mod spread;
 pub mod throttle;
@@ -70,3 +76,4 @@ pub mod ways;
 pub use disks::{Disk, Disks, Presence};
 pub use need::Need;
 pub use queue::{NoRoom, Queue, SpanKey, Urgency};
+pub use share::Share;

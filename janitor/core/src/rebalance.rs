@@ -1,15 +1,25 @@
 //! Which disks are fuller than the others, and what moves where (JA-7).
+//!
+//! Every janitor makes the same plan from the map, and moves its part of the bytes from among its own files.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use eggs_proto::{BlockServiceId, pb};
+use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 
 use crate::disks::{Disk, Disks, Presence};
+use crate::{Share, SpanKey};
 
 /// In parts per thousand of a disk. A disk that is so much fuller than its class on the whole is relieved …
 pub const FULLER: u64 = 50;
 /// … until it is no more than this above. The distance keeps it from going to and fro.
 pub const RELIEVED: u64 = 10;
+/// The most spans that a janitor moves for one plan, so that no more than this is remembered.
+const SPANS_MAX: usize = 4096;
+/// The most files of its share that a janitor looks at for one plan, however few of them can move.
+const FILES_MAX: usize = 4 * SPANS_MAX;
+/// A disk on which nothing could move is listed again after this time, or when takers or shares have changed.
+const FRUITLESS_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A disk that gives blocks, and those that may take them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,8 +31,21 @@ pub struct Plan {
     pub bytes: u64,
 }
 
-/// The fullest disk that is too full, in comparison with its class; None: all is even, or nothing can move.
-pub fn plan(disks: &Disks) -> Option<Plan> {
+impl Plan {
+    /// The disks of the plan that still take blocks, and none once the giver is relieved. Other janitors move blocks meanwhile.
+    pub fn takers(&self, disks: &Disks) -> Vec<BlockServiceId> {
+        let Some(giver) = disks.get(self.from) else { return Vec::new() };
+        let class = classes(disks).remove(&giver.storage_class).unwrap_or_default();
+        let mean = mean(&class);
+        if fullness(giver) <= mean.saturating_add(RELIEVED) {
+            return Vec::new();
+        }
+        takers(&class, mean).filter(|id| self.to.binary_search(id).is_ok()).collect()
+    }
+}
+
+/// The disks that take part, by storage class.
+fn classes(disks: &Disks) -> BTreeMap<u32, Vec<(BlockServiceId, &Disk)>> {
     let mut classes: BTreeMap<u32, Vec<(BlockServiceId, &Disk)>> = BTreeMap::new();
     for (id, disk) in disks.iter() {
         // How full a read-only disk is nobody says; what leaves it could not be erased there.
@@ -31,25 +54,36 @@ pub fn plan(disks: &Disks) -> Option<Plan> {
             classes.entry(disk.storage_class).or_default().push((id, disk));
         }
     }
+    classes
+}
+
+/// The fullness of a class as a whole.
+fn mean(class: &[(BlockServiceId, &Disk)]) -> u64 {
+    let filled: u128 = class.iter().map(|(_, disk)| u128::from(disk.filled_bytes())).sum();
+    let capacity: u128 = class.iter().map(|(_, disk)| u128::from(disk.capacity_bytes)).sum();
+    u64::try_from(filled * 1000 / capacity.max(1)).unwrap_or(u64::MAX)
+}
+
+fn takers(class: &[(BlockServiceId, &Disk)], mean: u64) -> impl Iterator<Item = BlockServiceId> {
+    class.iter().filter(move |(_, disk)| disk.takes_blocks() && fullness(disk) < mean).map(|(id, _)| *id)
+}
+
+/// The fullest disk that is too full, in comparison with its class; None: all is even, or nothing can move.
+pub fn plan(disks: &Disks) -> Option<Plan> {
+    let classes = classes(disks);
     let plans = classes.values().filter_map(|class| plan_class(class));
     plans.max_by_key(|(fullness, plan)| (*fullness, std::cmp::Reverse(plan.from))).map(|(_, plan)| plan)
 }
 
 fn plan_class(class: &[(BlockServiceId, &Disk)]) -> Option<(u64, Plan)> {
-    let filled: u128 = class.iter().map(|(_, disk)| u128::from(disk.filled_bytes())).sum();
-    let capacity: u128 = class.iter().map(|(_, disk)| u128::from(disk.capacity_bytes)).sum();
-    let mean = u64::try_from(filled * 1000 / capacity.max(1)).unwrap_or(u64::MAX);
+    let mean = mean(class);
     let (from, disk) =
         class.iter().max_by_key(|(id, disk)| (fullness(disk), std::cmp::Reverse(*id))).copied()?;
     let full = fullness(disk);
     if full < mean.saturating_add(FULLER) {
         return None;
     }
-    let to: Vec<BlockServiceId> = class
-        .iter()
-        .filter(|(_, disk)| disk.takes_blocks() && fullness(disk) < mean)
-        .map(|(id, _)| *id)
-        .collect();
+    let to: Vec<BlockServiceId> = takers(class, mean).collect();
     if to.is_empty() {
         return None;
     }
@@ -58,6 +92,96 @@ fn plan_class(class: &[(BlockServiceId, &Disk)]) -> Option<(u64, Plan)> {
     let room = room.map(|(_, disk)| bytes(disk.capacity_bytes, mean - fullness(disk)));
     let room = room.fold(0u64, u64::saturating_add);
     Some((full, Plan { from, to, bytes: above.min(room) }))
+}
+
+/// A janitor's position in the index of one disk. Each plan continues where the last one stopped, so all plans together list the
+/// disk once.
+#[derive(Debug, Clone, Default)]
+pub struct Cursor {
+    shard: u8,
+    after: InodeId,
+    /// Something was chosen since the cursor was at the beginning.
+    has_chosen: bool,
+    /// When, and for which takers and share, a pass over the whole disk has chosen nothing.
+    fruitless: Option<(Time, Vec<BlockServiceId>, Share)>,
+}
+
+/// Chooses the spans that one janitor moves for one plan.
+#[derive(Debug)]
+pub struct Choice<'a> {
+    plan: &'a Plan,
+    share: Share,
+    cursor: &'a mut Cursor,
+    now: Time,
+    files: usize,
+    is_at_end: bool,
+    pub spans: Vec<SpanKey>,
+    /// The bytes that leave the disk with them.
+    pub bytes: u64,
+}
+
+impl<'a> Choice<'a> {
+    pub fn new(plan: &'a Plan, share: Share, cursor: &'a mut Cursor, now: Time) -> Choice<'a> {
+        let is_at_end = cursor.fruitless.as_ref().is_some_and(|(at, to, then)| {
+            now.since(*at) < FRUITLESS_PAUSE && *to == plan.to && *then == share
+        });
+        Choice { plan, share, cursor, now, files: 0, is_at_end, spans: Vec::new(), bytes: 0 }
+    }
+
+    /// The shard to list, and the file after which to list it. `None` when the choice is made.
+    pub fn next_page(&mut self) -> Option<(ShardId, InodeId)> {
+        while !self.is_made() && !self.share.meets(ShardId(self.cursor.shard)) {
+            self.end_of_shard();
+        }
+        (!self.is_made()).then_some((ShardId(self.cursor.shard), self.cursor.after))
+    }
+
+    /// Whether the spans of a listed file are needed.
+    pub fn reads(&self, file: &pb::ServiceFile) -> bool {
+        file.published && self.share.has_some_of(file)
+    }
+
+    /// Chooses among the spans of the next file that it [`reads`](Choice::reads).
+    pub fn offer(&mut self, file: &pb::ServiceFile, spans: &[pb::Span], disks: &Disks) {
+        let Plan { from, to, .. } = self.plan;
+        for span in spans {
+            let Some(blocks) = &span.blocks else { continue };
+            let is_there = blocks.blocks.iter().any(|block| block.block_service == from.0);
+            let is_own = is_there && self.share.has_span(file, span.offset);
+            if is_own && !self.is_made() && can_move(span, disks, *from, to) {
+                self.bytes =
+                    self.bytes.saturating_add(u64::from(blocks.stripes) * u64::from(blocks.cell_size));
+                self.spans.push(SpanKey { file: InodeId(file.file), offset: span.offset });
+                self.cursor.has_chosen = true;
+            }
+        }
+        self.files += 1;
+        self.cursor.after = InodeId(file.file);
+    }
+
+    /// Moves on after all files of a page were offered.
+    pub fn end_of_page(&mut self, page: &pb::ListServiceFilesReply) {
+        match page.files.last().filter(|_| page.more) {
+            Some(last) => self.cursor.after = InodeId(last.file),
+            None => self.end_of_shard(),
+        }
+    }
+
+    /// Moves on to the next shard. After the last one, the next plan begins with the first.
+    pub fn end_of_shard(&mut self) {
+        if let Some(next) = self.cursor.shard.checked_add(1) {
+            (self.cursor.shard, self.cursor.after) = (next, InodeId::NULL);
+            return;
+        }
+        let fruitless = (!self.cursor.has_chosen).then(|| (self.now, self.plan.to.clone(), self.share));
+        *self.cursor = Cursor { fruitless, ..Cursor::default() };
+        self.is_at_end = true;
+    }
+
+    pub fn is_made(&self) -> bool {
+        let is_enough = self.bytes >= self.share.part_of(self.plan.bytes);
+        self.is_at_end || is_enough || self.spans.len() >= SPANS_MAX || self.files >= FILES_MAX
+    }
 }
 
 /// Whether a block of a span can move from a disk to one of these: to one that has no block of the span, and where it shares
@@ -85,6 +209,8 @@ fn bytes(capacity: u64, parts: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use eggs_proto::flags::{DECOMMISSIONED, LOST, NO_WRITE};
     use proptest::prelude::*;
 
@@ -147,6 +273,78 @@ mod tests {
         assert!(can(&[1, 3, 4], 3, &[2]), "it shares one with as many already");
         assert!(!can(&[1, 3], 3, &[1]), "nor two on one disk");
         assert!(!can(&[1, 3], 3, &[]));
+    }
+
+    /// Chooses as a janitor does, on disk 1 with `files` files in shard 9. Each has a block of 100 bytes there, and one on `beside`.
+    /// Also returns the number of listed files.
+    fn choose(mut choice: Choice<'_>, files: u64, beside: u64) -> (Vec<SpanKey>, usize) {
+        let blocks = [1, beside].map(|block_service| pb::Block { block_service, ..Default::default() });
+        let blocks = pb::Blocks { blocks: blocks.to_vec(), stripes: 1, cell_size: 100, ..Default::default() };
+        let spans = [pb::Span { blocks: Some(blocks), ..Default::default() }];
+        let (all, mut listed) = (disks(&[(0, 0); 4]), 0);
+        'pages: while let Some((shard, after)) = choice.next_page() {
+            let counters = (after.counter() + 1..=files).filter(|_| shard.0 == 9).take(100);
+            let ids = counters.map(|counter| InodeId::new(eggs_proto::InodeType::File, shard, counter).0);
+            let file = |file| pb::ServiceFile { file, blocks: 1, published: true, ..Default::default() };
+            let files: Vec<_> = ids.map(file).collect();
+            let page = pb::ListServiceFilesReply { more: files.len() == 100, files };
+            listed += page.files.len();
+            for file in &page.files {
+                if choice.reads(file) {
+                    choice.offer(file, &spans, &all);
+                }
+                if choice.is_made() {
+                    break 'pages;
+                }
+            }
+            choice.end_of_page(&page);
+        }
+        (choice.spans, listed)
+    }
+
+    fn to_fourth(bytes: u64) -> Plan {
+        Plan { from: BlockServiceId(1), to: vec![BlockServiceId(4)], bytes }
+    }
+
+    #[test]
+    fn janitors_together_move_what_a_plan_asks_for_and_list_little_more() {
+        let plan = to_fourth(60_000);
+        for count in [1, 3, 6] {
+            let (mut cursors, mut chosen) = (vec![Cursor::default(); count as usize], BTreeSet::new());
+            for plans in 1..=3 {
+                for (index, cursor) in (0..).zip(&mut cursors) {
+                    let choice = Choice::new(&plan, Share::new(index, count), cursor, Time(1));
+                    let (spans, listed) = choose(choice, 100_000, 2);
+                    assert!(listed <= 1000, "{listed} files were listed for {} spans", spans.len());
+                    chosen.extend(spans);
+                }
+                assert_eq!(chosen.len(), 600 * plans, "no span twice, and no more than was asked for");
+            }
+        }
+    }
+
+    #[test]
+    fn a_disk_on_which_nothing_can_move_is_listed_once_and_in_parts() {
+        let (plan, mut cursor, files) = (to_fourth(60_000), Cursor::default(), 40_000);
+        let mut listed =
+            |plan: &Plan, now| choose(Choice::new(plan, Share::ALL, &mut cursor, now), files, 4).1;
+        let plans = [(); 5].map(|()| listed(&plan, Time(1)));
+        assert!(plans.iter().all(|&listed| listed < FILES_MAX + 100) && plans[3..] == [0, 0], "{plans:?}");
+        assert!(plans.iter().sum::<usize>() >= files as usize);
+        assert!(listed(&plan, Time(1).saturating_add(FRUITLESS_PAUSE)) > 0);
+        assert!(
+            listed(&Plan { to: vec![BlockServiceId(3)], ..plan }, Time(1)) > 0,
+            "another disk takes blocks"
+        );
+    }
+
+    #[test]
+    fn a_plan_ends_when_other_janitors_have_done_the_rest() {
+        let plan = plan(&disks(&[(900, 0), (600, 0), (300, 0), (200, 0)])).unwrap();
+        let takers = |filled: [u64; 4]| plan.takers(&disks(&filled.map(|filled| (filled, 0))));
+        assert_eq!(takers([900, 600, 300, 200]), plan.to);
+        assert_eq!(takers([700, 600, 500, 200]), [BlockServiceId(4)]);
+        assert_eq!(takers([510, 600, 450, 440]), []);
     }
 
     proptest! {

@@ -7,8 +7,10 @@
 
 use std::time::Duration;
 
-use eggs_proto::Time;
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
+use eggs_proto::{InodeId, Time, pb};
+
+use crate::Share;
 
 /// A period shorter than this cannot be meant.
 pub const PERIOD_MIN: Duration = Duration::from_secs(10);
@@ -46,11 +48,35 @@ pub struct Round {
     pub files_checked: u64,
     pub bytes_checked: u64,
     pub blocks_bad: u64,
+    /// Files of the janitor's own share that were [`overdue`].
+    pub files_overdue: u64,
+    /// The janitor also checks overdue files of other shares. Their janitor may not reach the disks.
+    pub helps: bool,
     /// The file that was looked at longest ago, when the round passed it: no file waits since before. Unset: none yet.
     pub oldest: Time,
 }
 
 impl Round {
+    /// The round after this one. A janitor that is behind itself does not help: after a long stop, all would check the same files.
+    pub fn next(&self) -> Round {
+        Round { helps: self.files_overdue == 0, ..Round::default() }
+    }
+
+    /// Notes a listed file, and returns whether this janitor checks it now.
+    pub fn checks(&mut self, file: &pb::StoredFile, share: Share, period: Duration, now: Time) -> bool {
+        let (scrubbed, created) = (Time(file.scrubbed_at), Time(file.created_at));
+        let is_overdue = overdue(scrubbed, created, period, now);
+        if !share.has(InodeId(file.file)) {
+            return self.helps && is_overdue;
+        }
+        self.files_overdue += u64::from(is_overdue);
+        let is_due = due(scrubbed, created, period, now);
+        if !is_due {
+            self.pass(scrubbed.max(created));
+        }
+        is_due
+    }
+
     /// A file was passed; `at`: when it was found right, just now perhaps.
     pub fn pass(&mut self, at: Time) {
         self.files += 1;
@@ -67,6 +93,22 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn files_of_other_shares_are_checked_when_they_are_overdue_and_the_own_ones_are_not() {
+        let (period, share) = (Duration::from_secs(100), Share::new(0, 2));
+        let check = |round: &mut Round, own: bool, age: u64| {
+            let file = (1..).find(|&file| share.has(InodeId(file)) == own).unwrap();
+            let file = pb::StoredFile { file, scrubbed_at: (1000 - age) * SECOND, ..Default::default() };
+            round.checks(&file, share, period, Time(1000 * SECOND))
+        };
+        let mut round = Round::default();
+        assert_eq!([10, 60, 110].map(|age| check(&mut round, true, age)), [false, true, true]);
+        let mut round = round.next();
+        assert!(!check(&mut round, false, 110), "it was behind itself");
+        let mut round = round.next();
+        assert_eq!([10, 60, 110].map(|age| check(&mut round, false, age)), [false, false, true]);
+    }
 
     #[test]
     fn a_file_is_due_half_a_period_after_it_was_found_right_or_made() {

@@ -1,0 +1,206 @@
+//! Which files a janitor looks after (JA-10), when it may call a disk empty (JA-11), and when it asks to be relieved.
+//!
+//! The registry only numbers the janitors. Files are divided by a hash of their id, because a large directory is on one shard.
+
+use std::time::Duration;
+
+use eggs_proto::{InodeId, ShardId, Time, pb};
+
+/// The most janitors that divide the files of one shard. Each of them lists all of its files, so this bounds what a shard pays.
+const JANITORS_PER_SHARD_MAX: u32 = 8;
+/// A file with more blocks than this on a disk is divided by span, so that a few huge files keep all its janitors busy.
+const LONG_FILE_BLOCKS: u32 = 16;
+/// A janitor is stuck when all of its repairs have failed for this long. A restart of a host takes less.
+pub const STUCK_AFTER: Duration = Duration::from_secs(30);
+/// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
+pub const STUCK_FOR: Duration = Duration::from_secs(120);
+
+/// The part of all files that one janitor repairs, scrubs and moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Share {
+    index: u32,
+    count: u32,
+}
+
+impl Share {
+    pub const NONE: Share = Share { index: 0, count: 0 };
+    pub const ALL: Share = Share { index: 0, count: 1 };
+
+    /// Part `index` of `count`, or none if there is no such part.
+    pub fn new(index: u32, count: u32) -> Share {
+        if index < count { Share { index, count } } else { Share::NONE }
+    }
+
+    /// The share that the registry has given to the janitor with this `boot`.
+    pub fn of(map: &pb::ClusterMapReply, boot: u64) -> Share {
+        let Some(janitor) = &map.janitor else { return Share::NONE };
+        // A registry of 0.2.0 lists no members, and hears only the chosen janitor.
+        if janitor.members.is_empty() && janitor.alive && janitor.boot == boot {
+            return Share::ALL;
+        }
+        let member = janitor.members.iter().find(|member| member.boot == boot);
+        member
+            .and_then(|member| member.share)
+            .map_or(Share::NONE, |share| Share::new(share.index, share.count))
+    }
+
+    /// The number of janitors that have a share; at least 1.
+    pub fn count(self) -> u32 {
+        self.count.max(1)
+    }
+
+    /// The number of janitors that list each shard.
+    pub fn per_shard(self) -> u32 {
+        self.count.min(JANITORS_PER_SHARD_MAX)
+    }
+
+    /// The first janitor also finds out whether a disk is empty.
+    pub fn is_first(self) -> bool {
+        self.count > 0 && self.index == 0
+    }
+
+    /// The shards in which this share has files.
+    pub fn shards(self) -> impl Iterator<Item = ShardId> {
+        ShardId::all().filter(move |&shard| self.meets(shard))
+    }
+
+    pub fn meets(self, shard: ShardId) -> bool {
+        (0..self.per_shard()).any(|part| self.has_part(shard, part))
+    }
+
+    pub fn has(self, file: InodeId) -> bool {
+        self.has_at(file, 0)
+    }
+
+    /// Whether this share has any of the spans that a listed file has on a disk.
+    pub fn has_some_of(self, file: &pb::ServiceFile) -> bool {
+        let id = InodeId(file.file);
+        if file.blocks > LONG_FILE_BLOCKS { self.meets(id.shard()) } else { self.has(id) }
+    }
+
+    /// Whether this share has the span at `offset` of a file that is listed for a disk.
+    pub fn has_span(self, file: &pb::ServiceFile, offset: u64) -> bool {
+        self.has_at(InodeId(file.file), if file.blocks > LONG_FILE_BLOCKS { offset } else { 0 })
+    }
+
+    /// This janitor's part of an amount that is meant for all of them, rounded up.
+    pub fn part_of(self, amount: u64) -> u64 {
+        amount.div_ceil(u64::from(self.count()))
+    }
+
+    /// What `bytes` count as against a rate that is meant for all janitors together (JA-6).
+    pub fn charge(self, bytes: u64) -> u64 {
+        bytes.saturating_mul(u64::from(self.count()))
+    }
+
+    fn has_at(self, file: InodeId, offset: u64) -> bool {
+        let part = mix(mix(file.0) ^ offset).checked_rem(u64::from(self.per_shard()));
+        part.is_some_and(|part| self.has_part(file.shard(), part as u32))
+    }
+
+    fn has_part(self, shard: ShardId, part: u32) -> bool {
+        (u32::from(shard.0) * self.per_shard() + part) % self.count == self.index
+    }
+}
+
+impl From<Share> for pb::JanitorShare {
+    fn from(Share { index, count }: Share) -> pb::JanitorShare {
+        pb::JanitorShare { index, count }
+    }
+}
+
+/// The finalizer of SplitMix64. Janitors of all versions must agree on it.
+fn mix(number: u64) -> u64 {
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
+
+/// One janitor's search of the shards' index for a disk that should be emptied.
+///
+/// The findings of several janitors are never added up to "empty", since shares change at any time. The first janitor looks at the
+/// files of all shares instead, until it meets one (JA-11).
+#[derive(Debug, Clone)]
+pub struct Search {
+    share: Share,
+    has_found: bool,
+    is_in_doubt: bool,
+}
+
+impl Search {
+    pub fn new(share: Share) -> Search {
+        Search { share, has_found: false, is_in_doubt: false }
+    }
+
+    /// Whether the next page of this shard is needed.
+    pub fn lists(&self, shard: ShardId) -> bool {
+        self.share.meets(shard) || self.is_empty()
+    }
+
+    /// Notes a listed file, and returns whether its spans are needed.
+    pub fn reads(&mut self, file: &pb::ServiceFile) -> bool {
+        // Expired files are garbage, and erased as such.
+        if !file.published && file.expired {
+            return false;
+        }
+        if self.share.has_some_of(file) {
+            return true;
+        }
+        self.has_found |= file.published;
+        // Only its spans tell whether a file in writing still needs the disk.
+        !file.published && self.share.is_first()
+    }
+
+    /// Notes a span with a block on the disk, and returns whether this janitor repairs it.
+    pub fn takes(&mut self, file: &pb::ServiceFile, offset: u64) -> bool {
+        self.has_found = true;
+        self.share.has_span(file, offset)
+    }
+
+    /// Notes that the disk may have more: a shard has not answered, or a writer must be awaited.
+    pub fn doubt(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    /// Whether a file of any share was seen to need the disk.
+    pub fn has_found(&self) -> bool {
+        self.has_found
+    }
+
+    /// Whether the disk is empty, once all that [`Search::lists`] asks for was listed.
+    pub fn is_empty(&self) -> bool {
+        self.share.is_first() && !self.has_found && !self.is_in_doubt
+    }
+}
+
+/// Notices that a janitor's repairs get nowhere, for example because it reaches the registry but no disks.
+#[derive(Debug, Clone, Default)]
+pub struct Headway {
+    failing_since: Option<Time>,
+    stuck_at: Option<Time>,
+}
+
+impl Headway {
+    pub fn succeeded(&mut self) {
+        *self = Headway::default();
+    }
+
+    /// Nothing fails any more, because nothing is left to try.
+    pub fn pause(&mut self) {
+        self.failing_since = None;
+    }
+
+    pub fn failed(&mut self, now: Time) {
+        if now.since(*self.failing_since.get_or_insert(now)) >= STUCK_AFTER {
+            *self = Headway { failing_since: None, stuck_at: Some(now) };
+        }
+    }
+
+    pub fn is_stuck(&self, now: Time) -> bool {
+        self.stuck_at.is_some_and(|at| now.since(at) < STUCK_FOR)
+    }
+}
+
+#[cfg(test)]
+#[path = "share_tests.rs"]
+mod tests;

@@ -1,0 +1,118 @@
+//! Tests that shares divide all work evenly, and that no share is mistaken for a whole disk.
+
+use eggs_proto::InodeType;
+use proptest::prelude::*;
+
+use super::*;
+
+fn shares(count: u32) -> impl Iterator<Item = Share> {
+    (0..count).map(move |index| Share::new(index, count))
+}
+
+fn listed(shard: u8, counter: u64, blocks: u32) -> pb::ServiceFile {
+    let file = InodeId::new(InodeType::File, ShardId(shard), counter).0;
+    pb::ServiceFile { file, blocks, published: true, ..Default::default() }
+}
+
+/// Searches as a janitor does, on a disk where each file has one span.
+fn search(share: Share, files: &[pb::ServiceFile]) -> (Vec<u64>, bool) {
+    let (mut search, mut taken) = (Search::new(share), Vec::new());
+    for file in files {
+        if search.lists(InodeId(file.file).shard()) && search.reads(file) && search.takes(file, 0) {
+            taken.push(file.file);
+        }
+    }
+    (taken, search.is_empty())
+}
+
+fn assert_even(count: u32, has: impl Fn(Share, u64) -> bool) {
+    let items = 1000 * u64::from(count);
+    for share in shares(count) {
+        let own = (0..items).filter(|&item| has(share, item)).count();
+        assert!((800..1200).contains(&own), "{share:?} has {own} of {items}");
+    }
+}
+
+#[test]
+fn one_directory_and_one_long_file_are_divided_evenly() {
+    for count in 1..=JANITORS_PER_SHARD_MAX {
+        assert_even(count, |share, counter| share.has_span(&listed(7, counter, 1), 0));
+        assert_even(count, |share, span| share.has_span(&listed(7, 1, 1000), span << 26));
+    }
+}
+
+#[test]
+fn many_janitors_divide_the_shards_too() {
+    assert_even(40, |share, counter| share.has(InodeId(listed(counter as u8, counter, 1).file)));
+    let listings: usize = shares(40).map(|share| share.shards().count()).sum();
+    assert_eq!(listings, 256 * JANITORS_PER_SHARD_MAX as usize);
+}
+
+#[test]
+fn a_janitor_has_what_the_map_gives_it() {
+    let mut janitor = pb::JanitorInfo { boot: 7, alive: true, ..Default::default() };
+    let of = |janitor: &pb::JanitorInfo, boot| {
+        Share::of(&pb::ClusterMapReply { janitor: Some(janitor.clone()), ..Default::default() }, boot)
+    };
+    assert_eq!([7, 8].map(|boot| of(&janitor, boot)), [Share::ALL, Share::NONE], "a registry of 0.2.0");
+    let member = |boot, index, count| pb::JanitorMember {
+        boot,
+        share: Some(pb::JanitorShare { index, count }),
+        ..Default::default()
+    };
+    janitor.members = vec![member(7, 0, 0), member(8, 1, 2), member(9, 2, 2)];
+    let none = Share::NONE;
+    assert_eq!([7, 8, 9, 10].map(|boot| of(&janitor, boot)), [none, Share::new(1, 2), none, none]);
+    assert_eq!((none.shards().count(), search(none, &[listed(1, 1, 99)])), (0, (vec![], false)));
+}
+
+#[test]
+fn a_janitor_is_stuck_for_a_while_when_nothing_succeeds() {
+    let (mut headway, start) = (Headway::default(), Time(1));
+    let later = start.saturating_add(STUCK_AFTER);
+    headway.failed(start);
+    headway.succeeded();
+    headway.failed(later);
+    assert!(!headway.is_stuck(later), "something has succeeded in between");
+    let stuck = later.saturating_add(STUCK_AFTER);
+    headway.failed(stuck);
+    assert!(headway.is_stuck(stuck));
+    let again = stuck.saturating_add(STUCK_FOR);
+    headway.failed(again);
+    assert!(!headway.is_stuck(again), "it gets the whole time again");
+}
+
+proptest! {
+    /// JA-10.
+    #[test]
+    fn every_span_is_in_one_share(count in 1u32..300, shard: u8, counter: u32, blocks in 0u32..40, offset: u64) {
+        let file = listed(shard, u64::from(counter), blocks);
+        let owners: Vec<Share> = shares(count).filter(|share| share.has_span(&file, offset)).collect();
+        prop_assert_eq!(owners.len(), 1);
+        prop_assert!(owners[0].has_some_of(&file) && owners[0].meets(ShardId(shard)));
+    }
+
+    /// JA-10, JA-11.
+    #[test]
+    fn a_disk_is_empty_only_without_files_of_any_share(
+        count in 1u32..40,
+        files in prop::collection::vec((any::<u8>(), 0u32..40, 0u8..3), 0..4),
+    ) {
+        let file = |(counter, &(shard, blocks, state))| pb::ServiceFile {
+            published: state == 0,
+            expired: state == 1,
+            ..listed(shard, counter, blocks)
+        };
+        let files: Vec<pb::ServiceFile> = (0..).zip(&files).map(file).collect();
+        let mut needed: Vec<u64> = files.iter().filter(|file| !file.expired).map(|file| file.file).collect();
+        let mut taken = Vec::new();
+        for share in shares(count) {
+            let (own, is_empty) = search(share, &files);
+            prop_assert_eq!(is_empty, needed.is_empty() && share.is_first());
+            taken.extend(own);
+        }
+        taken.sort_unstable();
+        needed.sort_unstable();
+        prop_assert_eq!(taken, needed);
+    }
+}
