@@ -15,12 +15,26 @@ pub struct Upkeep {
     pub address: String,
     pub alive: bool,
     pub last_seen_ms_ago: Option<u64>,
+    /// All janitors that are alive.
+    pub janitors: Vec<Member>,
     pub tasks: Vec<Task>,
     pub jobs: Vec<Job>,
     /// Null before the first count.
     pub under_spread: Option<UnderSpread>,
     /// The removal of deleted files; null until a janitor reports it.
     pub collection: Option<Collection>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Member {
+    pub host: String,
+    pub address: String,
+    /// Whether it has a share of the files.
+    pub shares: bool,
+    /// Its repairs fail.
+    pub stuck: bool,
+    /// Bytes of blocks that it has written since it started.
+    pub bytes_moved: u64,
 }
 
 /// The space of deleted files, since the janitor started.
@@ -91,7 +105,15 @@ impl Known {
                 done: progress.done,
             }
         };
+        let member = |member: &pb::JanitorMember| Member {
+            host: member.host.clone(),
+            address: member.address.clone(),
+            shares: member.share.is_some(),
+            stuck: member.stuck,
+            bytes_moved: member.bytes_moved,
+        };
         Upkeep {
+            janitors: janitor.members.iter().map(member).collect(),
             tasks: janitor.tasks.iter().map(|task| self.task(task)).collect(),
             host: janitor.host,
             address: janitor.address,

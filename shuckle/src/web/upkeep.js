@@ -4,6 +4,8 @@ import { ago, bytes, count, counted, percent, span } from "./words.js";
 import { $, element, folder, progress, text } from "./elements.js";
 import { ALIKE_MAX, cell, fill, fillParts, gather, ROWS_MAX, sumOf } from "./rows.js";
 
+const HOSTS_NAMED_MAX = 6;
+
 const isDiskRepair = (task) => task.kind === "repair" && task.about !== "";
 // On a disk under repair there are spans that cannot lose another block; `eggsctl repairs` shows 0 under CAN LOSE.
 const isAtRisk = (task) => isDiskRepair(task) && task.least_redundancy === 0 && task.spans_total > task.spans_done + task.spans_lost;
@@ -26,10 +28,20 @@ function collectionWords(collection) {
   return `Space of deleted files: ${parts.join(", ")}`;
 }
 
+// The janitors that share the work, and those that cannot.
+function janitorWords({ host, janitors }) {
+  if (janitors.length < 2) return `janitor on ${host}`;
+  const hosts = (all) => (all.length > HOSTS_NAMED_MAX ? counted(all.length, "host") : all.map((one) => one.host).join(", "));
+  const stuck = janitors.filter((one) => one.stuck);
+  const sharing = janitors.filter((one) => one.shares);
+  const words = `${sharing.length === 1 ? "janitor" : "janitors"} on ${hosts(sharing)}`;
+  return stuck.length > 0 ? `${words}; repairs fail on ${hosts(stuck)}` : words;
+}
+
 export function showUpkeep(state) {
   const janitor = state.janitor;
   const who = !janitor.host ? "no janitor has registered: nothing is repaired, checked or erased"
-    : janitor.alive ? `janitor on ${janitor.host}`
+    : janitor.alive ? janitorWords(janitor)
     : `the janitor on ${janitor.host} was last seen ${ago(janitor.last_seen_ms_ago)}: nothing is repaired, checked or erased`;
   text($("upkeep-note"), who);
   $("upkeep-note").className = janitor.alive ? "quiet" : "quiet warn";

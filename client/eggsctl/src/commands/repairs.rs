@@ -21,7 +21,7 @@ const WATCH: Duration = Duration::from_secs(1);
 
 /// Show what the janitor does: repair, scrub, balancing, spreading, garbage, collection, jobs
 ///
-/// Prints the progress, speed and remaining time of each task. CAN LOSE is how many more blocks can be lost before one
+/// Prints the janitors that share the work, and the progress, speed and remaining time of each task. CAN LOSE is how many more blocks can be lost before one
 /// of its files loses data. For "spread", it prints how many spans have several blocks in one failure domain, and how
 /// many of these can be spread now. Example: eggsctl repairs --watch
 #[derive(Debug, Args)]
@@ -37,6 +37,8 @@ pub struct Repairs {
 #[derive(Debug, Serialize)]
 struct JsonRepairs {
     janitor: Option<JsonJanitor>,
+    /// All that are alive.
+    janitors: Vec<JsonMember>,
     tasks: Vec<JsonTask>,
     jobs: Vec<JsonJob>,
     /// Null before the first count.
@@ -58,6 +60,18 @@ struct JsonJanitor {
     alive: bool,
     last_seen_ns: u64,
     last_seen: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonMember {
+    host: String,
+    address: String,
+    /// Whether it has a share of the files.
+    shares: bool,
+    /// Its repairs fail.
+    stuck: bool,
+    /// Bytes of blocks that it has written since it started.
+    bytes_moved: u64,
 }
 
 /// A task in JSON.
@@ -189,7 +203,15 @@ fn json(map: &pb::ClusterMapReply) -> JsonRepairs {
     });
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks).map(task).collect();
     let under_spread = under_spread(map).map(|(spans, of)| JsonUnderSpread { spans, of });
-    JsonRepairs { janitor, tasks, jobs: map.jobs.iter().map(JsonJob::of).collect(), under_spread }
+    let member = |member: &pb::JanitorMember| JsonMember {
+        host: member.host.clone(),
+        address: member.address.clone(),
+        shares: member.share.is_some(),
+        stuck: member.stuck,
+        bytes_moved: member.bytes_moved,
+    };
+    let janitors = map.janitor.iter().flat_map(|janitor| &janitor.members).map(member).collect();
+    JsonRepairs { janitor, janitors, tasks, jobs: map.jobs.iter().map(JsonJob::of).collect(), under_spread }
 }
 
 fn text(map: &pb::ClusterMapReply) -> String {
@@ -198,6 +220,7 @@ fn text(map: &pb::ClusterMapReply) -> String {
             .to_owned();
     };
     let mut text = match janitor.alive {
+        true if janitor.members.len() > 1 => members(janitor),
         true => format!("janitor on host {} at {}", janitor.host, janitor.address),
         false => format!(
             "janitor on host {} at {}: AWAY, {}",
@@ -218,6 +241,27 @@ fn text(map: &pb::ClusterMapReply) -> String {
     text.push('\n');
     text.push_str(&table_text(&table));
     text
+}
+
+/// A table of the janitors, and an empty line.
+fn members(janitor: &pb::JanitorInfo) -> String {
+    let mut table = table(&["JANITOR", "ADDRESS", "MOVED", "SHARE"], &[2]);
+    for member in &janitor.members {
+        let chosen = if member.boot == janitor.boot { "; does the work that is not shared" } else { "" };
+        let share = format!("{}{chosen}", share(member));
+        table.add_row([member.host.clone(), member.address.clone(), size(member.bytes_moved), share]);
+    }
+    format!("{}\n", table_text(&table))
+}
+
+/// What a janitor does, in words: `1/3 of the files`, or why it has no share.
+fn share(member: &pb::JanitorMember) -> String {
+    match member.share.map_or(0, |share| share.count) {
+        0 if member.stuck => "none: its repairs fail, see its log".to_owned(),
+        0 => "none until all janitors are upgraded".to_owned(),
+        1 => "all files".to_owned(),
+        count => format!("1/{count} of the files"),
+    }
 }
 
 fn row(map: &pb::ClusterMapReply, task: &pb::JanitorTask) -> [String; 8] {
