@@ -106,6 +106,8 @@ bugs! {
     SwapForgetsBlocks = "swap-forgets-blocks", seed 1;
     /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the copies.
     ForgetMoved = "forget-moved", seed 1;
+    /// A janitor calls a disk empty when it has no file of its own share.
+    ShareIsDisk = "share-is-disk", seed 1;
     /// A client does not tell the shards that it is still writing.
     SilentWriters = "silent-writers", seed 1;
     /// A block of a living file is listed to be erased now and then.

@@ -120,8 +120,8 @@ pub(crate) struct World {
     pub(crate) up: Vec<bool>,
     pub common: Rc<Common>,
     pub counts: Counts,
-    /// Where the janitor runs.
-    pub(crate) janitor: NodeId,
+    /// Where the janitors run.
+    pub(crate) janitors: Vec<NodeId>,
     /// The client that manages who is let in.
     keeper: NodeId,
     /// Nodes that crash right after their next so many events: in the middle of what they do.
@@ -164,10 +164,11 @@ impl World {
         match node {
             Node::Client(client) => {
                 let (common, seed) = (Rc::clone(&self.common), self.kernel.rng.next_u64());
-                let (janitor, keeper) = (self.janitor, self.keeper);
+                let (janitor, keeper) =
+                    (self.janitors.iter().position(|&janitor| janitor == id), self.keeper);
                 client.start(&mut self.kernel, seed, |port| -> Task {
-                    if id == janitor {
-                        Box::pin(janitor::run(port, common))
+                    if let Some(number) = janitor {
+                        Box::pin(janitor::run(number, port, common))
                     } else if id == keeper {
                         Box::pin(access::run(life, port, common))
                     } else {
@@ -377,9 +378,8 @@ impl World {
     /// Until every client has done its part.
     pub fn run_clients(&mut self) -> Result<(), String> {
         loop {
-            let janitor = self.janitor.0;
             let done = |(at, (node, up)): (usize, (&Node, &bool))| match node {
-                Node::Client(client) => at == janitor || (*up && client.is_done()),
+                Node::Client(client) => self.janitors.contains(&NodeId(at)) || (*up && client.is_done()),
                 _ => true,
             };
             if *self.common.left.borrow() == 0 && self.nodes.iter().zip(&self.up).enumerate().all(done) {

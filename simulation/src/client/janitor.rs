@@ -2,17 +2,21 @@
 //!
 //! A round: disks that are away for long are given up; what is due of the past is collected ([`super::collecting`]); every span of every
 //! file is looked at, now and then all its blocks too; what needs repair is repaired, the most urgent first; what nobody needs is erased.
+//! Each janitor looks at the files of its share ([`super::sharing`]). Janitor 0 does the rest, whichever one the registry has chosen.
 //!
 //! It notes when a block that is the span's is not there although its disk is: nobody may erase what lives, or take for
 //! written what is not, so faults must have damaged it.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_janitor_core::lost::{Limits, Watch};
-use eggs_janitor_core::{Need, Presence, Queue, SpanKey};
+use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey};
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
@@ -22,6 +26,7 @@ use super::calls::{Calls, GaveUp};
 use super::collecting::Collector;
 use super::files::FileError;
 use super::port::Port;
+use super::sharing::Member;
 use super::workload::Common;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
@@ -44,6 +49,9 @@ pub(crate) struct Janitor {
     calls: Calls,
     common: Rc<Common>,
     collector: Collector,
+    share: Rc<Cell<Share>>,
+    /// It also gives up disks, collects and erases.
+    does_the_rest: bool,
     watch: Watch,
     /// Blocks that were found not to be right; true: not to be there.
     bad: BTreeMap<Place, bool>,
@@ -68,14 +76,25 @@ pub(crate) struct Found {
     pub silent: usize,
 }
 
-/// The task of one life of the janitor.
-pub(crate) async fn run(port: Port, common: Rc<Common>) {
-    let mut janitor = Janitor::new(port, common).await;
-    while !janitor.common.janitor_rests.get() {
-        janitor.round().await;
-        let pause = janitor.calls.port.below(2000) as u64 * MILLISECOND;
-        janitor.calls.port.sleep(300 * MILLISECOND + pause).await;
-    }
+/// The task of one life of janitor `number`.
+pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
+    let mut janitor = Janitor::new(port, Rc::clone(&common)).await;
+    janitor.does_the_rest = number == 0;
+    janitor.share.set(Share::NONE);
+    let (calls, share) = (janitor.calls.clone(), Rc::clone(&janitor.share));
+    let mut member = pin!(Member { calls, common, host: format!("janitor{number}"), share }.run());
+    let mut rounds = pin!(async {
+        while !janitor.common.janitor_rests.get() {
+            janitor.round().await;
+            let pause = janitor.calls.port.below(2000) as u64 * MILLISECOND;
+            janitor.calls.port.sleep(300 * MILLISECOND + pause).await;
+        }
+    });
+    poll_fn(|context| {
+        let _ = member.as_mut().poll(context);
+        rounds.as_mut().poll(context)
+    })
+    .await;
 }
 
 /// Works until nothing is left to do; `Err`: what is left after so many rounds.
@@ -107,6 +126,8 @@ impl Janitor {
             collector: Collector::new(calls.clone(), Rc::clone(&common)),
             calls,
             common,
+            share: Rc::new(Cell::new(Share::ALL)),
+            does_the_rest: true,
             watch: Watch::default(),
             bad: BTreeMap::new(),
             rounds: 0,
@@ -122,12 +143,14 @@ impl Janitor {
     async fn round(&mut self) -> Found {
         let mut found = Found::default();
         self.calls.refresh().await;
-        self.give_up().await;
         self.rounds += 1;
-        let until = self.until();
-        match self.collector.round(self.thorough, until).await {
-            Ok(gone) => found.collected = gone,
-            Err(GaveUp) => found.silent += 1,
+        if self.does_the_rest {
+            self.give_up().await;
+            let until = self.until();
+            match self.collector.round(self.thorough, until).await {
+                Ok(gone) => found.collected = gone,
+                Err(GaveUp) => found.silent += 1,
+            }
         }
         let mut queue = Queue::default();
         let mut living = BTreeSet::new();
@@ -146,6 +169,9 @@ impl Janitor {
             if let Err(FileError::Wrong(what)) = self.repair(span).await {
                 self.common.history.borrow_mut().fail(what);
             }
+        }
+        if !self.does_the_rest {
+            return found;
         }
         for shard in (0..self.common.shards).map(|shard| ShardId(shard as u8)) {
             match self.sweep(shard).await {
@@ -182,7 +208,8 @@ impl Janitor {
             let page = self.calls.files_after(shard, after, 50, self.until()).await?;
             let Some(last) = page.files.last() else { return Ok(silent) };
             after = last.file;
-            let ids: Vec<u64> = page.files.iter().map(|file| file.file).collect();
+            let ids = page.files.iter().map(|file| file.file);
+            let ids: Vec<u64> = ids.filter(|&file| self.share.get().has(InodeId(file))).collect();
             let opened = self.open_all(shard, ids).await?;
             if self.thorough || self.rounds.is_multiple_of(SCRUB_EVERY) {
                 let (right, unseen) = self.check(&opened).await;
@@ -197,6 +224,7 @@ impl Janitor {
             for (file, span) in
                 opened.iter().flat_map(|(file, spans)| spans.iter().map(move |span| (*file, span)))
             {
+                self.common.witnessed.note(InodeId(file), span);
                 living.extend(blocks_of(span).map(place));
                 let need = Need::of(span, &places.disks, &bad);
                 if need.any() {

@@ -18,6 +18,7 @@ mod moving;
 pub(crate) mod port;
 mod removing;
 mod reviving;
+pub(crate) mod sharing;
 pub(crate) mod traps;
 pub(crate) mod workload;
 

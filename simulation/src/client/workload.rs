@@ -50,6 +50,7 @@ pub(crate) struct Common {
     pub moving: RefCell<Vec<InodeId>>,
     /// Blocks of spans that were not there, although their disks were.
     pub missing: RefCell<Vec<(InodeId, BlockServiceId, BlockId)>>,
+    pub witnessed: super::sharing::Witnessed,
     /// Spans it has repaired while faults went on.
     pub repaired: Cell<u64>,
     /// Since when all shards remember what was, in virtual time.

@@ -13,6 +13,7 @@ use super::{CLIENT_AHEAD, Counts, FAIR, Node, World};
 use crate::Options;
 use crate::bug::Bug;
 use crate::client::Client;
+use crate::client::sharing::Witnessed;
 use crate::client::workload::Common;
 use crate::faults::Fault;
 use crate::history::History;
@@ -25,6 +26,8 @@ use crate::nodes::{Cluster, Me};
 use crate::release::Release;
 use crate::trace::Trace;
 
+/// They share repair and scrub.
+const JANITORS: usize = 3;
 /// Disks on one host.
 const DISKS_PER_HOST: usize = 2;
 
@@ -89,6 +92,7 @@ impl World {
             janitor_rests: Cell::new(false),
             moving: RefCell::default(),
             missing: RefCell::default(),
+            witnessed: Witnessed::default(),
             repaired: Cell::new(0),
             raised_at: Cell::new(None),
             snapshots: RefCell::default(),
@@ -105,7 +109,7 @@ impl World {
             up: Vec::new(),
             common,
             counts: Counts::default(),
-            janitor: NodeId(usize::MAX),
+            janitors: Vec::new(),
             keeper: NodeId(usize::MAX),
             armed: BTreeMap::new(),
             paused: BTreeMap::new(),
@@ -174,14 +178,19 @@ impl World {
             let host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
             self.add(Node::Blocks(Box::new(host)));
         }
-        // The first of the clients is the janitor.
-        self.janitor = NodeId(self.nodes.len());
+        // The first of the clients is a janitor.
+        self.janitors.push(NodeId(self.nodes.len()));
         for n in 0..=options.clients {
             let mut me = self.me(machines + options.block_hosts + n);
             if n == 1 {
                 // Its clock is wrong, by less than what servers do not believe.
                 me.skew = CLIENT_AHEAD;
             }
+            self.add(Node::Client(Box::new(Client::new(me, cluster.clone()))));
+        }
+        for n in 1..JANITORS {
+            self.janitors.push(NodeId(self.nodes.len()));
+            let me = self.me(machines + options.block_hosts + options.clients + 1 + n);
             self.add(Node::Client(Box::new(Client::new(me, cluster.clone()))));
         }
         self.keeper = NodeId(self.nodes.len());

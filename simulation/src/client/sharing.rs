@@ -1,0 +1,195 @@
+//! What a janitor tells the registry and learns from it: its share, and which disks are empty.
+//!
+//! Shares change all the time, since janitors crash, are cut off, wait for shards, and say now and then that they are stuck. Whenever
+//! a janitor or the map calls a disk empty, no span may still have a block that was there before the first search (JA-11, RG-29).
+//! Later blocks do not count: a shard with an old map may place them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use eggs_janitor_core::share::Search;
+use eggs_janitor_core::{Disks, Share, SpanKey};
+use eggs_proto::limits::NOTHING_AT_RISK;
+use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::pb::shard_reply::Result as ShardAnswer;
+use eggs_proto::pb::shard_request::Op as Read;
+use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
+use eggs_shuckle_core::repairs::{Emptying, emptying};
+use rand::RngCore;
+
+use super::calls::{Calls, GaveUp};
+use super::workload::Common;
+use crate::bug::Bug;
+use crate::kernel::SECOND;
+
+/// How long a call may take.
+const PATIENCE: u64 = 3 * SECOND;
+/// In percent: heartbeats that say that the janitor is stuck.
+const STUCK: u32 = 5;
+/// So short that most listings have several pages.
+const PAGE: u32 = 3;
+
+/// Disks with at most this many blocks are searched although they stay, because some share has nothing on them. A disk that is
+/// being emptied is in that state only for a moment.
+const FEW_BLOCKS: usize = 8;
+
+/// Spans by the id of a block of theirs.
+type Blocks = BTreeMap<u64, SpanKey>;
+
+/// Blocks that were seen in spans before any janitor searched their disks to empty them.
+#[derive(Debug, Default)]
+pub(crate) struct Witnessed {
+    blocks: RefCell<BTreeMap<BlockServiceId, Blocks>>,
+    searched: RefCell<BTreeSet<BlockServiceId>>,
+}
+
+impl Witnessed {
+    /// Each block is checked once.
+    fn take(&self, disk: BlockServiceId) -> Blocks {
+        self.blocks.borrow_mut().remove(&disk).unwrap_or_default()
+    }
+
+    pub fn note(&self, file: InodeId, span: &pb::Span) {
+        for block in span.blocks.iter().flat_map(|blocks| &blocks.blocks) {
+            let (disk, key) = (BlockServiceId(block.block_service), SpanKey { file, offset: span.offset });
+            if !self.searched.borrow().contains(&disk) {
+                self.blocks.borrow_mut().entry(disk).or_default().insert(block.block, key);
+            }
+        }
+    }
+}
+
+pub(crate) struct Member {
+    pub calls: Calls,
+    pub common: Rc<Common>,
+    pub host: String,
+    pub share: Rc<Cell<Share>>,
+}
+
+impl Member {
+    /// Runs beside the janitor's rounds, and is dropped with them.
+    pub async fn run(self) {
+        let (boot, mut tasks) = (self.calls.port.random(RngCore::next_u64).max(1), Vec::new());
+        loop {
+            let report = pb::RegisterJanitor {
+                boot,
+                host: self.host.clone(),
+                address: "127.0.0.1:5005".to_owned(),
+                share: Some(self.share.get().into()),
+                stuck: self.calls.port.chance(STUCK),
+                tasks: tasks.clone(),
+                ..Default::default()
+            };
+            let _ = self.calls.registry(Op::RegisterJanitor(report), self.until()).await;
+            let map = self.calls.registry(Op::Map(pb::ClusterMap::default()), self.until()).await;
+            if let Ok(RegistryAnswer::Map(map)) = map {
+                self.share.set(Share::of(&map, boot));
+                tasks = self.search_all(&map).await;
+            }
+            self.calls.port.sleep(SECOND).await;
+        }
+    }
+
+    fn until(&self) -> u64 {
+        self.calls.port.now() + PATIENCE
+    }
+
+    async fn search_all(&self, map: &pb::ClusterMapReply) -> Vec<pb::JanitorTask> {
+        let witnessed = &self.common.witnessed;
+        for (disk, _) in emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty) {
+            let disk = BlockServiceId(disk.id);
+            self.check_empty(disk, witnessed.take(disk), "the map").await;
+        }
+        let few = (witnessed.blocks.borrow().iter())
+            .filter(|(_, blocks)| blocks.len() <= FEW_BLOCKS && self.share.get().is_first())
+            .min_by_key(|(_, blocks)| blocks.len())
+            .map(|(&disk, blocks)| (disk, blocks.clone()));
+        if let Some((disk, blocks)) = few
+            && self.search(disk).await.0.is_empty()
+        {
+            self.check_empty(disk, blocks, &self.host).await;
+        }
+        let mut tasks = Vec::new();
+        for disk in Disks::of(map).to_be_emptied() {
+            witnessed.searched.borrow_mut().insert(disk);
+            let (search, spans_total) = self.search(disk).await;
+            if search.is_empty() {
+                self.check_empty(disk, witnessed.take(disk), &self.host).await;
+            }
+            tasks.push(pb::JanitorTask {
+                kind: pb::JanitorTaskKind::JanitorTaskRepair.into(),
+                about: disk.0,
+                spans_total,
+                least_redundancy: if search.is_empty() { NOTHING_AT_RISK } else { 0 },
+                ..Default::default()
+            });
+        }
+        tasks
+    }
+
+    /// Also returns how many files of its share the disk has.
+    async fn search(&self, disk: BlockServiceId) -> (Search, u64) {
+        let (mut search, mut own) = (Search::new(self.share.get()), 0);
+        for shard in ShardId::all().take(self.common.shards) {
+            match self.search_in(disk, shard, &mut search).await {
+                Ok(more) => own += more,
+                Err(GaveUp) => search.doubt(),
+            }
+        }
+        (search, own)
+    }
+
+    async fn search_in(
+        &self,
+        disk: BlockServiceId,
+        shard: ShardId,
+        search: &mut Search,
+    ) -> Result<u64, GaveUp> {
+        let (mut after_file, mut own) = (0, 0);
+        while search.lists(shard) {
+            let op = Read::ListServiceFiles(pb::ListServiceFiles {
+                block_service: disk.0,
+                after_file,
+                limit: PAGE,
+            });
+            let Ok(ShardAnswer::ListServiceFiles(page)) =
+                self.calls.shard(shard, op, None, self.until()).await?
+            else {
+                return Err(GaveUp);
+            };
+            for file in &page.files {
+                after_file = file.file;
+                if self.calls.port.cluster.bug == Some(Bug::ShareIsDisk)
+                    && !self.share.get().has_some_of(file)
+                {
+                    continue;
+                }
+                own += u64::from(search.reads(file) && search.takes(file, 0));
+            }
+            if !page.more {
+                break;
+            }
+        }
+        Ok(own)
+    }
+
+    /// Looks whether the blocks that were on a disk have left their spans.
+    async fn check_empty(&self, disk: BlockServiceId, blocks: Blocks, by: &str) {
+        for (block, SpanKey { file, offset }) in blocks {
+            let op = Read::GetSpans(pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false });
+            let Ok(Ok(ShardAnswer::GetSpans(reply))) =
+                self.calls.shard(file.shard(), op, None, self.until()).await
+            else {
+                continue;
+            };
+            let mut blocks =
+                reply.spans.iter().flat_map(|span| &span.blocks).flat_map(|blocks| &blocks.blocks);
+            if blocks.any(|there| there.block == block && there.block_service == disk.0) {
+                let what = format!("{by} calls disk {disk} empty, and {file} has block {block:#x} there");
+                self.common.history.borrow_mut().fail(what);
+            }
+        }
+    }
+}
