@@ -117,8 +117,16 @@ impl Daemons {
     /// # Panics
     /// When it does not start.
     pub fn launch(&mut self, name: &'static str) {
+        self.launch_with(name, &[]);
+    }
+
+    /// The same, with more options.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub fn launch_with(&mut self, name: &'static str, options: &[&str]) {
         self.addresses.entry(name).or_insert_with(reserve_port);
-        let process = self.spawn(name);
+        let process = Process::spawn(name, self.command(name).args(options));
         process.wait_for("its address", TOO_LONG, listening_address);
         self.running.insert(name, process);
     }

@@ -46,6 +46,7 @@ mod repair;
 mod replicas;
 mod resume;
 mod settings;
+mod sharing;
 mod snapshots;
 mod spread;
 mod starting;

@@ -1,0 +1,187 @@
+//! Several janitors share repair and scrub, and take over from one that hangs.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use eggs_tests::{Ctl, Daemons, TOO_LONG, assert_same_tree, bytes, get, remove_folder, scratch, until};
+use rustix::process::Signal;
+use serde_json::Value;
+
+const JANITORS: [&str; 6] = ["janitor-a", "janitor-b", "janitor-c", "janitor-d", "janitor-e", "janitor-f"];
+const HOSTS: [&str; 6] = ["blockd-a", "blockd-b", "blockd-c", "blockd-d", "blockd-e", "blockd-f"];
+/// Stored as 4+2.
+const FILE_BYTES: usize = 70_000;
+
+/// Hosts with four disks and a janitor each, and one directory of files. So all files are on one shard.
+struct Cluster {
+    daemons: Daemons,
+    ctl: Ctl,
+    janitors: &'static [&'static str],
+    folder: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start(hosts: usize, files: usize, file_bytes: usize) -> Cluster {
+        let folder = scratch();
+        let source = folder.path().join("source");
+        fs::create_dir(&source).unwrap();
+        for n in 0..files {
+            fs::write(source.join(n.to_string()), bytes(file_bytes, n as u64)).unwrap();
+        }
+        let mut daemons = Daemons::start(&folder.path().join("cluster"));
+        HOSTS[2..hosts].iter().for_each(|host| daemons.launch(host));
+        let ctl = daemons.ctl().with_secret(daemons.secret()).in_folder(folder.path());
+        let disks = || ctl.ok("disk ls --json").json().as_array().unwrap().len();
+        until("all disks are there", TOO_LONG, || (disks() == 4 * hosts).then_some(()));
+        // The shards hear of new disks a moment later. Files that were stored before would be spread, and that moves bytes too.
+        until("blocks go to all hosts", TOO_LONG, || {
+            ctl.ok("put source/0 /trial");
+            let domains: BTreeSet<String> = blocks(&ctl.ok("stat --json /trial").json())
+                .map(|block| block["failure_domain"].to_string())
+                .collect();
+            ctl.ok("rm /trial");
+            ctl.ok("purge /trial --yes");
+            (domains.len() == hosts).then_some(())
+        });
+        ctl.ok("put -r source /data");
+        Cluster { daemons, ctl, janitors: &JANITORS[..hosts], folder }
+    }
+
+    /// Starts the janitors, and waits until each has a share.
+    fn launch_janitors(&mut self, options: &[&str]) {
+        for janitor in self.janitors {
+            self.daemons.launch_with(janitor, options);
+        }
+        self.until_shared_by(self.janitors.len());
+    }
+
+    fn repairs(&self) -> Value {
+        self.ctl.ok("repairs --json").json()
+    }
+
+    fn until_shared_by(&self, count: usize) {
+        until("the janitors have their shares", TOO_LONG, || {
+            let janitors = self.repairs()["janitors"].as_array().unwrap().clone();
+            (janitors.iter().filter(|janitor| janitor["shares"] == true).count() == count).then_some(())
+        });
+    }
+
+    /// A counter of each janitor.
+    fn counters(&self, name: &str) -> Vec<u64> {
+        let counter = |janitor: &&str| {
+            let page = get(self.daemons.address(janitor), "/metrics").body;
+            page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or(0)
+        };
+        self.janitors.iter().map(counter).collect()
+    }
+
+    fn disks_of(&self, host: &str) -> Vec<Value> {
+        let disks = self.ctl.ok("disk ls --json").json();
+        disks.as_array().unwrap().iter().filter(|disk| disk["failure_domain"] == host).cloned().collect()
+    }
+
+    /// The blocks that the files have on the disks of a host.
+    fn blocks_on(&self, host: &str) -> usize {
+        let files = self.ctl.ok("stat --json /data/*").json();
+        blocks(&files).filter(|block| block["failure_domain"] == host).count()
+    }
+
+    /// Kills a host's disks, and gives them up.
+    fn lose(&mut self, host: &'static str) {
+        let ids: Vec<String> =
+            self.disks_of(host).iter().map(|disk| disk["id"].as_str().unwrap().into()).collect();
+        self.daemons.kill(host);
+        (0..ids.len()).for_each(|n| remove_folder(self.daemons.disk(host, n)));
+        self.ctl.ok(&format!("disk decommission --yes {}", ids.join(" ")));
+    }
+
+    /// Waits until the disks of a host are called empty, and checks that they are.
+    fn until_empty(&self, host: &str, limit: std::time::Duration) {
+        let is_empty = |disk: &Value| disk["emptying"] == "empty";
+        until("the disks are empty", limit, || self.disks_of(host).iter().all(is_empty).then_some(()));
+        assert_eq!(self.blocks_on(host), 0, "JA-11");
+        self.ctl.ok("get -r /data back");
+        assert_same_tree(&self.folder.path().join("source"), &self.folder.path().join("back"));
+    }
+}
+
+/// The blocks in what `stat --json` prints of one file or of several.
+fn blocks(stat: &Value) -> impl Iterator<Item = &Value> {
+    let files = stat.as_array().map_or(std::slice::from_ref(stat), Vec::as_slice);
+    let spans = files.iter().filter_map(|file| file["spans"].as_array()).flatten();
+    spans.filter_map(|span| span["blocks"].as_array()).flatten()
+}
+
+/// No janitor has done more than 1.6 times an equal part, nor less than 0.4 times. With 100 files for each, that is six standard
+/// deviations.
+fn assert_shared(what: &str, bytes: &[u64]) {
+    let (all, count) = (bytes.iter().sum::<u64>(), bytes.len() as u64);
+    let most = bytes.iter().max().unwrap();
+    println!("{count} janitors {what} {all} bytes: {bytes:?}; at most {} % through one", most * 100 / all);
+    assert!(bytes.iter().all(|bytes| (4 * all..=16 * all).contains(&(10 * count * bytes))), "{bytes:?}");
+}
+
+/// A host is lost. `EGGS_TEST_FILES` sets the number of files.
+fn a_lost_host_is_repaired_by_all(hosts: usize) {
+    let files = std::env::var("EGGS_TEST_FILES").map_or(100 * hosts, |files| files.parse().unwrap());
+    let mut cluster = Cluster::start(hosts, files, FILE_BYTES);
+    cluster.launch_janitors(&[]);
+    let lost = cluster.blocks_on("blockd-b") as u64;
+    cluster.lose("blockd-b");
+    cluster.until_empty("blockd-b", TOO_LONG * (4 + files as u32 / 2000));
+    assert_shared("rebuilt", &cluster.counters("eggs_janitor_repaired_bytes_total"));
+    let written: u64 = cluster.counters("eggs_janitor_repaired_blocks_total").iter().sum();
+    println!("{written} blocks were written for {lost} lost ones");
+    assert!((lost..lost + lost / 4).contains(&written), "little is done twice");
+}
+
+#[test]
+fn a_third_of_a_repair_passes_through_each_of_three_janitors() {
+    a_lost_host_is_repaired_by_all(3);
+}
+
+#[test]
+fn a_sixth_of_a_repair_passes_through_each_of_six_janitors() {
+    a_lost_host_is_repaired_by_all(6);
+}
+
+#[test]
+fn each_janitor_scrubs_its_share() {
+    let files = 300;
+    let mut cluster = Cluster::start(3, files, FILE_BYTES);
+    cluster.launch_janitors(&["--scrub-period", "10s"]);
+    // Rounds repeat, so whatever was checked before all had their shares soon counts for little.
+    let before = cluster.counters("eggs_janitor_scrubbed_bytes_total");
+    let checked = until("all files were checked twice", 4 * TOO_LONG, || {
+        let now = cluster.counters("eggs_janitor_scrubbed_bytes_total");
+        let checked: Vec<u64> = now.iter().zip(&before).map(|(now, before)| now - before).collect();
+        (checked.iter().sum::<u64>() >= (3 * files * FILE_BYTES) as u64).then_some(checked)
+    });
+    assert_shared("checked", &checked);
+    assert!(cluster.ctl.ok("scrub --json").json()["shards_done"].as_u64() <= Some(256));
+}
+
+#[test]
+fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_empty() {
+    let mut cluster = Cluster::start(3, 90, 1 << 20);
+    cluster.janitors = &JANITORS[..2];
+    cluster.launch_janitors(&[]);
+    cluster.daemons.launch("janitor-slow");
+    cluster.janitors = &["janitor-slow"];
+    cluster.until_shared_by(3);
+    cluster.lose("blockd-b");
+    // At a third of 1 MB a second, the others have long finished, and no disk is waited for because it was given up a moment ago.
+    until("the slow one has done a part of its share", TOO_LONG, || {
+        (cluster.counters("eggs_janitor_repaired_bytes_total")[0] > 6_000_000).then_some(())
+    });
+    let is_empty = |disk: &Value| disk["emptying"] == "empty";
+    assert!(!cluster.disks_of("blockd-b").iter().all(is_empty), "JA-11");
+    cluster.daemons.process("janitor-slow").signal(Signal::STOP);
+    assert!(cluster.blocks_on("blockd-b") > 0, "it hangs in the middle");
+    cluster.until_empty("blockd-b", 2 * TOO_LONG);
+    cluster.until_shared_by(2);
+    cluster.daemons.process("janitor-slow").signal(Signal::CONT);
+    cluster.until_shared_by(3);
+    let text = cluster.ctl.ok("repairs").text().to_owned();
+    assert_eq!(text.matches("1/3 of the files").count(), 3, "{text}");
+}
