@@ -47,8 +47,10 @@
 //!   the last death that was removed from the directory.
 //! - **SH-23** A placeholder is a living edge to an empty file of its own shard. No instant shows it, it is never marked as thinned, and it
 //!   leaves no dead edge. Its file goes in the step that replaces or unlinks it.
+//! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
+//!   has no dead entries, and neither it nor the edge is locked.
 //!
-//! What the collector may remove is said by GC-1 to GC-8 in `janitor/core`. This crate checks what one shard can see of them
+//! What the collector may remove is said by GC-1 to GC-9 in `janitor/core`. This crate checks what one shard can see of them
 //! (`removal`, `ops/collect`).
 
 mod admit;

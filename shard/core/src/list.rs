@@ -22,6 +22,8 @@ use crate::schema::{self, Key};
 const SCAN_ROWS_MAX: usize = 1 << 16;
 /// Rows one page looks at when the asker goes on between entries: a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
+/// Skipping this many rows takes about as long as adding an entry with its attributes.
+const ROWS_PER_ENTRY: usize = 16;
 /// Finding the first row of a read takes about as long as reading this many rows in order. It counts as much in the limits above.
 const SEEK_ROWS: usize = 8;
 /// The most rows that are read together.
@@ -242,6 +244,10 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
     /// between entries get one first, however long that takes.
     fn has_looked_enough(&self, rows: usize) -> bool {
         match self.op.goes_on {
+            // The collector asks for short pages so that clients do not wait, and may skip most entries.
+            true if self.op.dead && self.op.until != 0 => {
+                rows >= (self.limit * ROWS_PER_ENTRY).min(LOOKED_AT_MAX)
+            }
             true => rows >= LOOKED_AT_MAX,
             false => rows >= SCAN_ROWS_MAX && !self.reply.entries.is_empty(),
         }

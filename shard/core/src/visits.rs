@@ -83,9 +83,9 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     due.sort_unstable();
     let more = due.len() > limit;
     due.truncate(limit);
-    let last_visit = due.last().map_or(0, |(at, _)| at.0);
+    let [first_visit, last_visit] = [due.first(), due.last()].map(|due| due.map_or(0, |(at, _)| at.0));
     let directories = due.into_iter().map(|(_, directory)| directory.0).collect();
-    Ok(pb::ListDueReply { directories, more, last_visit, ..Default::default() })
+    Ok(pb::ListDueReply { directories, more, last_visit, first_visit })
 }
 
 /// Whether nothing is left in the dead map of a directory.

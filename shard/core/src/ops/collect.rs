@@ -1,23 +1,24 @@
-//! Collect: dead edges of one directory go that nothing keeps any more, with the files of this shard that they own.
+//! Collect: dead edges of one directory go that nothing keeps any more, with the files and the empty directories of this shard that
+//! they own.
 //!
-//! The collector says what is due; what must not go whatever it says is checked here (GC-2, GC-4, GC-5), and left out. Directories and files
-//! of other shards take a transaction.
+//! The collector says what is due; what must not go whatever it says is checked here (GC-2, GC-4, GC-5, GC-7), and left out. Inodes of
+//! other shards take a transaction, and so do directories below level 3.
 
-use eggs_machine::Table;
-use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, local_directory};
 use crate::dead_edges::Death;
 use crate::ops::purge_file;
-use crate::{removal, schema};
+use crate::{removal, schema, visits};
 
 /// What became of an entry.
 enum Collected {
     Left,
     /// With a file of this size.
     File(u64),
-    /// It owned nothing, or is gone already.
+    /// It owned a directory or nothing, or is gone already.
     Name,
 }
 
@@ -55,16 +56,34 @@ fn collect<T: Table + ?Sized>(
         Err(error) => return Err(error),
     };
     let target = InodeId(row.target);
-    let takes_transaction = row.owned && (target.is_directory() || target.shard() != context.shard);
-    if takes_transaction || !context.may_collect(&row, death.died_at, order)? {
+    if (row.owned && target.shard() != context.shard) || !context.may_collect(&row, death.died_at, order)? {
         return Ok(Collected::Left);
     }
     let mut collected = Collected::Name;
-    if row.owned {
+    if row.owned && target.is_directory() {
+        if !may_collect_directory(context, target)? {
+            return Ok(Collected::Left);
+        }
+        context.delete_directory(target)?;
+    } else if row.owned {
         let file: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(target))?;
         collected = Collected::File(file.map_or(0, |file| file.size));
         purge_file::purge(context, target)?;
     }
     context.purge_edge(death, &row, order)?;
     Ok(collected)
+}
+
+/// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and fails there if it is gone.
+/// A removed directory has no living entries (SH-4).
+fn may_collect_directory<T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    directory: InodeId,
+) -> Result<bool, TableError> {
+    if context.meta().level < LEVEL_PLACEHOLDERS {
+        return Ok(false);
+    }
+    let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(directory))?;
+    let is_free = row.is_some_and(|row| row.owner == 0 && row.transaction == 0);
+    Ok(is_free && visits::has_no_dead(&*context.tx, directory)?)
 }

@@ -1,6 +1,6 @@
 //! Collecting the past: what a shard removes when the collector says so, what it does not, and what it says of it afterwards.
 
-use eggs_proto::limits::{BATCH_OPS_MAX, PINS_MAX};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PAST, LEVEL_PLACEHOLDERS, PINS_MAX};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
@@ -159,7 +159,6 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
         owned: true,
         ..Default::default()
     }));
-    shard.ok(Op::RemoveDirectory(pb::RemoveDirectory { transaction, directory }));
     shard.now += 2 * HOUR;
     let deaths = dead(&shard, ROOT);
     let [back, held, locked, _] = &deaths[..] else { panic!("{deaths:?}") };
@@ -180,7 +179,7 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
         target: locked.target,
     }));
     let now = order(&shard, &[], 0);
-    // Of what lives again only the old name goes. A directory takes a transaction.
+    // Of what lives again only the old name goes. The directory is locked until its removal has ended.
     assert_eq!(
         collect(&mut shard, &now, &deaths),
         pb::CollectReply { left: vec![1, 2, 3], ..Default::default() }
@@ -189,6 +188,38 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
     shard.now += HOUR;
     assert_eq!(collect(&mut shard, &now, &deaths).left, [2, 3], "nobody has read it for an hour");
     shard.verify();
+}
+
+/// GC-7, SH-26, SH-21
+#[test]
+fn a_removed_directory_goes_with_its_name_once_it_is_empty_and_free() {
+    for level in [LEVEL_PAST, LEVEL_PLACEHOLDERS] {
+        let mut shard = Shard::at_level(level);
+        let directory = shard.mkdir(1, ROOT, "d");
+        shard.put(directory, "f", b"1");
+        shard.ok(unlink(directory, "f"));
+        shard.ok(Op::LocalRmdir(pb::LocalRmdir { parent: ROOT, name: "d".into(), target: directory }));
+        shard.now += 2 * HOUR;
+        let (now, name) = (order(&shard, &[], shard.now), dead(&shard, ROOT));
+        assert_eq!(collect(&mut shard, &now, &name).left, [0], "it has a dead entry");
+        shard.ok(collected(directory, &now, &dead(&shard, directory)));
+
+        shard.ok(Op::ReviveDirectory(pb::ReviveDirectory { transaction: 2, directory, owner: ROOT }));
+        assert_eq!(collect(&mut shard, &now, &name).left, [0], "it is being undeleted");
+        shard.ok(Op::RemoveDirectory(pb::RemoveDirectory { transaction: 2, directory }));
+        shard.ok(Op::LockDirectory(pb::LockDirectory { transaction: 3, directory, owner: 0, removed: true }));
+        assert_eq!(collect(&mut shard, &now, &name).left, [0], "it is being purged");
+        shard.ok(Op::UnlockDirectory(pb::UnlockDirectory { transaction: 3, directory }));
+
+        let goes = level == LEVEL_PLACEHOLDERS;
+        assert_eq!(collect(&mut shard, &now, &name).left.is_empty(), goes);
+        assert_eq!((shard.stat(directory).is_none(), dead(&shard, ROOT).is_empty()), (goes, goes));
+        if goes {
+            let late = pb::ReviveDirectory { transaction: 4, directory, owner: ROOT };
+            assert_eq!(shard.refused(Op::ReviveDirectory(late)), ShardError::NotFound);
+        }
+        shard.verify();
+    }
 }
 
 #[test]
