@@ -71,7 +71,7 @@ pub struct Settings {
     pub garbage_interval: Duration,
 
     /// How often to look for deleted files and old versions that no policy and no snapshot keeps any more. Where
-    /// nothing is due, the janitor looks less often
+    /// nothing is due, the janitor looks less often. For each such time that it is late, it works twice as hard
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub collect_interval: Duration,
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
@@ -11,6 +12,7 @@ use eggs_janitor_core::backlog::Backlog;
 use eggs_janitor_core::collect::Pinned;
 use eggs_janitor_core::share::Headway;
 use eggs_janitor_core::{Disks, Share};
+use eggs_janitor_core::effort::Lateness;
 use eggs_proto::limits::{GRACE, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
 use eggs_proto::pb::registry_reply::Result as Answer;
@@ -24,6 +26,7 @@ use crate::budget::Budget;
 
 /// The files in one page of a listing. Their spans are read before the next page.
 pub(crate) const PAGE: u32 = 512;
+const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Context {
@@ -52,6 +55,8 @@ pub(crate) struct Context {
     pub pinned: Mutex<Pinned>,
     /// What the collector has still to remove.
     backlog: Mutex<Backlog>,
+    /// How long that has waited.
+    lateness: Mutex<Lateness>,
     /// The progress of jobs, until the registry has it.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
 }
@@ -77,6 +82,7 @@ impl Context {
             at_risk: Mutex::default(),
             pinned: Mutex::default(),
             backlog: Mutex::default(),
+            lateness: Mutex::default(),
             jobs: Mutex::default(),
         }
     }
@@ -181,6 +187,15 @@ impl Context {
         self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn lateness(&self) -> MutexGuard<'_, Lateness> {
+        self.lateness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time between two rounds of the collector.
+    pub fn collect_interval(&self) -> Duration {
+        self.settings.collect_interval.max(COLLECT_INTERVAL_MIN)
+    }
+
     /// Removes reports about blocks that are right now, and returns the others.
     pub async fn bad_blocks(
         &self,
@@ -199,6 +214,7 @@ impl Context {
         let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
         if let Some(task) = collecting.find(|task| task.about == 0) {
             self.backlog().report(task, self.now());
+            self.lateness().report(task, self.collect_interval(), self.now());
         }
         let jobs = to_tell(&mut self.jobs.lock().unwrap_or_else(PoisonError::into_inner), works);
         Op::RegisterJanitor(pb::RegisterJanitor {

@@ -136,6 +136,8 @@ bugs! {
     LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
     LateLooks = "late-looks", seed 4;
+    /// A shard alone collects a removed directory that still has dead entries.
+    CollectFilled = "collect-filled", seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
     BlocksFirst = "blocks-first", seed 1;
     /// What a replica says of the leader gets lost on its way to the client.

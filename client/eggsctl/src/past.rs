@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::{Keepers, Upkeep};
 use eggs_client::{Client, ClientError, Death, ListOptions};
-use eggs_janitor_core::collect::{Sum, Verdict, Visit, page_entries, size};
+use eggs_janitor_core::collect::{Sum, Verdict, Visit, size};
+use eggs_janitor_core::effort::Effort;
 use eggs_janitor_core::places::Rule;
 use eggs_proto::limits::{GRACE, LEVEL_PAST};
 use eggs_proto::retention::ALL_VERSIONS;
@@ -209,7 +210,7 @@ impl DryRun {
         let mut visit = Visit::new(rule, self.past.now);
         let mut entries = self.past.upkeep.dead_entries(node.inode);
         loop {
-            let page = match entries.next_page(page_entries(false)).await {
+            let page = match entries.next_page(Effort::LEAST.doubled(1).page_entries(1)).await {
                 // The directory was purged or collected since it was found.
                 Err(error) if error.is_not_found() => None,
                 page => page.map_err(on_path)?,

@@ -120,6 +120,7 @@ impl Upkeep {
             directory,
             after: Bytes::new(),
             after_died_at: 0,
+            until: Time::ZERO,
             ended: false,
         }
     }
@@ -208,10 +209,14 @@ impl Upkeep {
     }
 
     /// Removes dead entries of one directory that nothing keeps any more. The reply names those that the shard has
-    /// left.
-    pub async fn collect(&self, op: pb::Collect) -> Result<pb::CollectReply> {
+    /// left. With `next`, the same request does what [`Upkeep::visited`] does.
+    pub async fn collect(&self, op: pb::Collect, next: Option<Time>) -> Result<pb::CollectReply> {
         let directory = InodeId(op.directory);
-        match self.client.write_one(directory, write_op::Op::Collect(op)).await?.result {
+        let visited = next.map(|next| pb::Visited { directory: directory.0, next: next.0, over: Vec::new() });
+        let ops = [Some(write_op::Op::Collect(op)), visited.map(write_op::Op::Visited)];
+        let ops = ops.into_iter().flatten().map(|op| pb::WriteOp { op: Some(op) }).collect();
+        let results = self.client.shared.shard_write(directory.shard(), ops).await?;
+        match results.into_iter().next().and_then(|result| result.result) {
             Some(write_result::Result::Collect(reply)) => Ok(reply),
             Some(write_result::Result::Error(error)) => {
                 Err(ClientError::from_shard(&error, format_args!("inode {directory}")))
@@ -220,7 +225,7 @@ impl Upkeep {
         }
     }
 
-    /// Removes one entry that owns a directory, or a file of another shard.
+    /// Has the coordinator remove one entry that owns a directory, or a file of another shard.
     pub async fn collect_inode(&self, op: pb::PurgeInode) -> Result<()> {
         let what = format!("inode {}", InodeId(op.target));
         match self.client.shared.crossdir_write(crossdir_request::Op::PurgeInode(op)).await? {
@@ -254,10 +259,21 @@ pub struct DeadEntries {
     directory: InodeId,
     after: Bytes,
     after_died_at: u64,
+    until: Time,
     ended: bool,
 }
 
 impl DeadEntries {
+    /// The pages that follow leave out entries that died at this time or later.
+    pub fn skip_deaths_since(&mut self, time: Time) {
+        self.until = time;
+    }
+
+    /// Whether the last page was read.
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// The next page of at most `limit` entries, which may be empty; `None` at the end. All shards of the host wait
     /// while one of them reads a page, which takes a few milliseconds for a thousand entries.
     pub async fn next_page(&mut self, limit: u32) -> Result<Option<Vec<pb::Entry>>> {
@@ -269,6 +285,7 @@ impl DeadEntries {
             dead: true,
             after_name: self.after.clone(),
             after_died_at: self.after_died_at,
+            until: self.until.0,
             limit,
             want_attributes: true,
             goes_on: true,

@@ -5,9 +5,8 @@
 //! their instants. The collector, its dry run, `stat` and the simulation call the same function.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
-use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
 use eggs_proto::pb::{Entry, Pin, TransactionInfo};
 use eggs_proto::retention::ALL_VERSIONS;
 use eggs_proto::{InodeId, Time};
@@ -240,12 +239,36 @@ impl Visit {
         self.next = self.now;
     }
 
+    /// Only entries that died before this time can be removed. The verdicts on those do not depend on the others.
+    pub fn due_before(&self) -> Time {
+        if self.rule.counts_versions(self.now) {
+            return self.now.next();
+        }
+        self.rule.kept_here_since(self.now).min(Time(self.now.0.saturating_sub(self.rule.grace_ns))).next()
+    }
+
+    /// The rest of the look need not read entries that died at this time or later. Entries that stay matter only for the time of the
+    /// next look, and in a busy directory the first few of them make that as early as it can be. What has died since the look began
+    /// is left to the next one, so that a writer cannot keep a look from ending.
+    pub fn skips_since(&self) -> Time {
+        if self.next() == self.soonest() { self.due_before() } else { self.now.next() }
+    }
+
     /// The time of the next look less the grace, as `Visited` takes it.
     pub fn next(&self) -> Time {
+        self.look_for(self.next)
+    }
+
+    /// What [`Visit::next`] is if an entry is postponed.
+    pub fn soonest(&self) -> Time {
+        self.look_for(self.now)
+    }
+
+    fn look_for(&self, due_at: Time) -> Time {
         let shortest = self.rule.shortest(self.now);
         let earliest = self.now.0.saturating_add(shortest / PARTS);
         let latest = if self.rule.counts_versions(self.now) { shortest.min(DAY) } else { shortest };
-        let at = self.next.0.min(self.now.0.saturating_add(latest)).max(earliest).min(self.changes_at.0);
+        let at = due_at.0.min(self.now.0.saturating_add(latest)).max(earliest).min(self.changes_at.0);
         Time(at.saturating_sub(self.rule.grace_ns).max(1))
     }
 }
@@ -276,36 +299,12 @@ pub fn has_to_wait(transactions: &[TransactionInfo], now: Time, grace_ns: u64) -
     transactions.iter().any(|transaction| !transaction.finished && transaction.started_at < begun_before)
 }
 
-/// The share of the time in which the collector works. It is small, so that clients are not slowed down, unless a class
-/// of disks is nearly full.
-pub fn busy_percent(nearly_full: bool) -> u32 {
-    if nearly_full { 100 } else { 20 }
-}
-
-/// The most dead entries that the collector reads with one request. A shard does nothing else meanwhile, nor do the other
-/// shards of its host. So a page is meant to take less than half a millisecond, unless a class of disks is nearly full.
-pub fn page_entries(nearly_full: bool) -> u32 {
-    if nearly_full { 1024 } else { 64 }
-}
-
-/// The most entries that the collector removes with one request, for the same reason.
-pub fn batch_entries(nearly_full: bool) -> usize {
-    if nearly_full { BATCH_OPS_MAX } else { 4 }
-}
-
-/// How many entries the collector removes with requests that wait for the log together, if the last removal took `last`.
-/// On a slow disk the shards are idle for most of that time, so more entries go at once: at most those that keep a shard
-/// busy for a quarter of it.
-pub fn entries_together(nearly_full: bool, last: Duration) -> usize {
-    /// What a shard on a slow processor needs for one entry. If this is far too low, the shard's own work passes for a slow log, and
-    /// every removal makes the next one longer.
-    const WORK: Duration = Duration::from_micros(100);
-    if nearly_full {
-        return BATCH_OPS_MAX;
-    }
-    let batch = batch_entries(false);
-    let entries = usize::try_from(last.as_micros() / (4 * WORK.as_micros())).unwrap_or(usize::MAX);
-    (entries / batch * batch).clamp(batch, BATCH_OPS_MAX)
+/// Whether an entry of a directory is removed by the coordinator, because it owns an inode of another shard. Below level 3,
+/// shards also leave their own directories to the coordinator.
+pub fn takes_transaction(directory: InodeId, entry: &Entry, level: u32) -> bool {
+    let target = InodeId(entry.target);
+    entry.owned
+        && (target.shard() != directory.shard() || (target.is_directory() && level < LEVEL_PLACEHOLDERS))
 }
 
 #[cfg(test)]
@@ -483,14 +482,50 @@ mod tests {
         assert_eq!(at(&visit), HOUR + 1);
     }
 
+    /// What goes, when the next look is, and how many entries were read. They are given as (name, hours since the death).
+    fn look(rule: &Rule, deaths: &BTreeSet<(u8, u64)>, skips: bool) -> (Vec<Entry>, Time, usize) {
+        let mut entries: Vec<_> = deaths.iter().map(|&(name, hours)| (name, ago(hours))).collect();
+        entries.sort_unstable();
+        let (mut visit, mut judged) = (Visit::new(rule.clone(), NOW), Vec::new());
+        for (name, died_at) in entries {
+            if !skips || died_at < visit.skips_since() {
+                let (name, created_at) = (vec![name].into(), died_at.0 - HOUR);
+                judged.extend(visit.entry(Entry {
+                    name,
+                    created_at,
+                    died_at: died_at.0,
+                    ..Entry::default()
+                }));
+            }
+        }
+        judged.extend(visit.end());
+        let read = judged.len();
+        let goes = judged.into_iter().filter(|(_, verdict)| *verdict == Verdict::Goes);
+        (goes.map(|(entry, _)| entry).collect(), visit.next(), read)
+    }
+
     #[test]
-    fn more_entries_go_together_where_the_log_is_slow() {
-        let together = |micros| entries_together(false, Duration::from_micros(micros));
-        assert_eq!([0, 700, 12_000].map(together), [4, 4, 28]);
-        // A quick log and a processor that needs 170 µs for an entry: after one slow removal, they get short again.
-        let after = |entries| together(1000 + 170 * entries as u64);
-        assert_eq!((0..8).fold(BATCH_OPS_MAX, |entries, _| after(entries)), batch_entries(false));
-        assert_eq!(together(u64::MAX), BATCH_OPS_MAX);
-        assert_eq!(entries_together(true, Duration::ZERO), BATCH_OPS_MAX);
+    fn in_a_busy_directory_few_of_the_entries_that_stay_are_read() {
+        let deaths = (0..10).flat_map(|name| (0..=64).map(move |hours| (name, hours))).collect();
+        let (gone, _, read) = look(&rule(64, ALL_VERSIONS), &deaths, true);
+        assert_eq!((gone.len(), read), (10, 11));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn what_a_look_skips_changes_nothing(
+            deaths in proptest::collection::btree_set((0u8..3, 0u64..100), 0..60),
+            keep in 0u64..90, versions in proptest::option::of(0u32..5),
+            former in proptest::option::of((0u64..90, 0u32..5, 0u64..90)),
+        ) {
+            let mut rule = rule(keep, versions.unwrap_or(ALL_VERSIONS));
+            if let Some((keep, versions, left)) = former {
+                let (left, ends) = (ago(left), Time(ago(left).0 + keep * HOUR));
+                rule.keep.push(Said { value: keep * HOUR, left, ends });
+                rule.versions.push(Said { value: versions.into(), left, ends });
+            }
+            let ((gone, next, _), all) = (look(&rule, &deaths, true), look(&rule, &deaths, false));
+            proptest::prop_assert_eq!((gone, next), (all.0, all.1));
+        }
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order), [`share`] (by
 //! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
-//! [`spread`] and its [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`backlog`] (how much
-//! that is), [`snapshots`] (which the janitor makes).
+//! [`spread`] and its [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
+//! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -55,10 +55,16 @@
 //! - **GC-8** Every step can be repeated, and a second pass finds nothing.
 //! - **GC-9** A snapshot keeps its way from the root: the names through which its directory was reached at its instant, wherever that
 //!   directory and those above it are now.
+//! - **GC-10** The collector's effort doubles with every interval by which it is late, until it has caught up or works as hard as
+//!   it can. If it stays late, health says so.
+//! - **GC-11** The round that finds the name of a deleted directory due also removes all that is due below it, from the bottom up, and
+//!   then that name if the directory is empty.
 
 pub mod backlog;
 pub mod collect;
+pub mod descent;
 pub mod disks;
+pub mod effort;
 pub mod lost;
 pub mod need;
 pub mod places;

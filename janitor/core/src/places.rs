@@ -57,6 +57,11 @@ impl Places {
         self.known.extend(answer.filter(|(directory, _)| asked.contains(directory)));
     }
 
+    /// Whether a directory was asked for.
+    pub fn knows(&self, directory: InodeId) -> bool {
+        self.known.contains_key(&directory)
+    }
+
     /// The directories that are not known yet: first this one, then those above it in all places.
     pub fn missing(&self, directory: InodeId) -> Vec<InodeId> {
         let mut missing = BTreeSet::new();

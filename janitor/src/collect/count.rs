@@ -1,16 +1,19 @@
 //! Counts what is due while the collector works, so that people see how much that is. It looks at the same directories as
-//! the collector and with the same pauses, and changes nothing.
+//! the collector, with twice its effort so that it stays ahead, and changes nothing.
 
 use std::time::Instant;
 
 use eggs_client::ClientError;
-use eggs_janitor_core::collect::{Verdict, Visit, page_entries, size};
+use eggs_janitor_core::collect::{Verdict, Visit, size};
+use eggs_janitor_core::effort::Effort;
+use eggs_janitor_core::places::Rule;
 use eggs_proto::{InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
-use super::pace::Pace;
-use super::{HOSTS_IN_FLIGHT, Known, LOOK, Round, first_due};
+use super::pace::{effort, rest};
+use super::round::{Known, PLACES_TOGETHER, Round};
+use super::{HOSTS_IN_FLIGHT, LOOK, first_due};
 use crate::context::Context;
 use crate::jobs;
 
@@ -46,7 +49,7 @@ enum Ended {
 
 async fn all(context: &Context, jobs: &[pb::Job]) -> Result<(), Ended> {
     let round = Round::read(context).await?;
-    let counter = || Counter { round: &round, jobs, known: Known::new(), pace: Pace::new(context) };
+    let counter = || Counter { round: &round, jobs, known: Known::new() };
     if !jobs.is_empty() {
         counter().of_jobs().await?;
     }
@@ -58,7 +61,6 @@ struct Counter<'a> {
     round: &'a Round<'a>,
     jobs: &'a [pb::Job],
     known: Known,
-    pace: Pace<'a>,
 }
 
 impl Counter<'_> {
@@ -69,12 +71,12 @@ impl Counter<'_> {
             loop {
                 let began = self.begin_request()?;
                 let listed = self.round.context.upkeep.directories_of_shard(shard, after, true).await?;
-                self.pace.rest(began).await;
-                for directory in listed.directories.iter().map(|place| InodeId(place.directory)) {
-                    if self.is_of_job(directory).await? {
-                        self.count(directory).await?;
-                    }
-                }
+                rest(self.effort(), began).await;
+                self.count_all(
+                    listed.directories.iter().map(|place| InodeId(place.directory)).collect(),
+                    true,
+                )
+                .await?;
                 match listed.looked_at {
                     0 => break,
                     looked_at => after = InodeId(looked_at),
@@ -90,12 +92,8 @@ impl Counter<'_> {
         loop {
             let began = self.begin_request()?;
             let listed = self.round.context.upkeep.due_directories(host, op).await?;
-            self.pace.rest(began).await;
-            for directory in listed.directories.iter().copied().map(InodeId) {
-                if !self.is_of_job(directory).await? {
-                    self.count(directory).await?;
-                }
-            }
+            rest(self.effort(), began).await;
+            self.count_all(listed.directories.iter().copied().map(InodeId).collect(), false).await?;
             let last = (listed.last_visit, listed.directories.last().copied().unwrap_or_default());
             if !listed.more || last.0 == 0 || last <= (op.after_visit, op.after_directory) {
                 return Ok(());
@@ -111,25 +109,39 @@ impl Counter<'_> {
         goes_on.then(Instant::now).ok_or(Ended::Stopped)
     }
 
-    /// Reads the places of a directory, and returns whether it is or was below the directory of a job.
-    async fn is_of_job(&mut self, directory: InodeId) -> Result<bool, Ended> {
-        let began = self.begin_request()?;
-        self.round.learn(self.known.places(), directory).await?;
-        self.pace.rest(began).await;
-        Ok(self.jobs.iter().any(|job| self.known.places.is_below(directory, InodeId(job.directory))))
+    fn effort(&self) -> Effort {
+        effort(self.round.context).doubled(1)
     }
 
-    /// Counts in a directory whose places are known.
-    async fn count(&mut self, directory: InodeId) -> Result<(), Ended> {
-        let Round { context, keepers, now, grace_ns, .. } = self.round;
-        let rule = self.known.places.rule(directory, keepers.pins(), *grace_ns);
+    /// Counts in those directories that are or were below the directory of a job, or in the others.
+    async fn count_all(&mut self, directories: Vec<InodeId>, of_jobs: bool) -> Result<(), Ended> {
+        for together in directories.chunks(PLACES_TOGETHER) {
+            self.begin_request()?;
+            let mut rules = Vec::new();
+            for &directory in together {
+                let places = self.known.of(self.round, directory, together).await?;
+                if self.jobs.iter().any(|job| places.is_below(directory, InodeId(job.directory))) == of_jobs {
+                    rules.push((directory, self.round.rule(places, directory)));
+                }
+            }
+            let steps = self.effort().steps().min(rules.len()).max(1);
+            let counts = stream::iter(rules).map(|(directory, rule)| self.count(directory, rule, steps));
+            counts.buffer_unordered(steps).try_collect::<()>().await?;
+        }
+        Ok(())
+    }
+
+    /// Counts in one of `directories` that are read at the same time.
+    async fn count(&self, directory: InodeId, rule: Rule, directories: usize) -> Result<(), Ended> {
+        let Round { context, now, .. } = self.round;
         if rule.keeps_all(*now) {
             return Ok(());
         }
         let (mut visit, mut entries) = (Visit::new(rule, *now), context.upkeep.dead_entries(directory));
         loop {
-            let began = self.begin_request()?;
-            match entries.next_page(page_entries(self.pace.is_nearly_full())).await {
+            let (began, effort) = (self.begin_request()?, self.effort());
+            entries.skip_deaths_since(visit.due_before());
+            match entries.next_page(effort.page_entries(directories)).await {
                 Ok(Some(page)) => {
                     let judged = page.into_iter().flat_map(|entry| visit.entry(entry)).collect();
                     add(self.round, judged).await;
@@ -139,7 +151,7 @@ impl Counter<'_> {
                 Err(error) if error.refusal().is_some() => break,
                 Err(error) => return Err(error.into()),
             }
-            self.pace.rest(began).await;
+            rest(effort, began).await;
         }
         add(self.round, visit.end()).await;
         Ok(())

@@ -1,8 +1,8 @@
-//! The pauses between the collector's requests.
+//! How hard the collector works now, and the pauses between its requests.
 
 use std::time::{Duration, Instant};
 
-use eggs_janitor_core::collect::busy_percent;
+use eggs_janitor_core::effort::Effort;
 use eggs_janitor_core::throttle::rest_after;
 use eggs_proto::limits::DISK_RESERVE_SHARE;
 use eggs_proto::{flags, pb};
@@ -10,36 +10,22 @@ use eggs_proto::{flags, pb};
 use crate::context::Context;
 
 /// The longest pause after a request, however long the request took.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Timers end a pause up to this much too late, which is as long as the pause after a short request.
-const TIMER_LATE_MAX: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Timers cannot make a shorter pause.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-pub(super) struct Pace<'a> {
-    context: &'a Context,
-    /// How much the last pause was too long. The next ones are shorter by this.
-    rested: Duration,
+pub(super) fn effort(context: &Context) -> Effort {
+    match is_nearly_full(&context.map.get()) {
+        true => Effort::MOST,
+        false => context.lateness().effort(context.collect_interval(), context.now()),
+    }
 }
 
-impl<'a> Pace<'a> {
-    pub fn new(context: &'a Context) -> Self {
-        Pace { context, rested: Duration::ZERO }
-    }
-
-    pub fn is_nearly_full(&self) -> bool {
-        is_nearly_full(&self.context.map.get())
-    }
-
-    /// Pauses after a request, so that clients have the shards most of the time. Nearly full disks make the pause
-    /// shorter.
-    pub async fn rest(&mut self, began: Instant) {
-        let rest = rest_after(began.elapsed(), busy_percent(self.is_nearly_full())).min(PAUSE_MAX);
-        let pause = rest.saturating_sub(self.rested);
-        self.rested = self.rested.saturating_sub(rest);
-        if !pause.is_zero() {
-            let began = Instant::now();
-            tokio::time::sleep(pause).await;
-            self.rested = began.elapsed().saturating_sub(pause).min(TIMER_LATE_MAX);
-        }
+/// Pauses after requests, so that clients have the shards for the rest of the time.
+pub(super) async fn rest(effort: Effort, began: Instant) {
+    let pause = rest_after(began.elapsed(), effort.busy_percent());
+    if pause >= PAUSE_MIN {
+        tokio::time::sleep(pause.min(PAUSE_MAX)).await;
     }
 }
 

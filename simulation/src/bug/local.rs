@@ -7,7 +7,7 @@ use eggs_machine::table::prefix_end;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
-use eggs_shard_core::schema::{LIVING, dead_key, directory_key, id_key, living_key};
+use eggs_shard_core::schema::{DEAD, LIVING, dead_key, directory_key, id_key, living_key};
 use prost::Message;
 
 use super::{Bug, ROWS_MAX};
@@ -43,7 +43,11 @@ pub(super) fn hide<T: Table + ?Sized>(
     let mut hidden = Vec::new();
     if !matches!(
         bug,
-        Bug::RemoveLockedName | Bug::IgnoreDirectoryLock | Bug::RemoveNotOwned | Bug::RemoveFilled
+        Bug::RemoveLockedName
+            | Bug::IgnoreDirectoryLock
+            | Bug::RemoveNotOwned
+            | Bug::RemoveFilled
+            | Bug::CollectFilled
     ) {
         return Ok(hidden);
     }
@@ -68,6 +72,14 @@ pub(super) fn hide<T: Table + ?Sized>(
                 for (key, value) in entries(tx, op.target)? {
                     tx.delete(key.to_vec())?;
                     hidden.push(Hidden::Row(key.to_vec(), value));
+                }
+            }
+            (Bug::CollectFilled, Op::Collect(op)) => {
+                for prefix in op.deaths.iter().map(|death| id_key(DEAD, death.target)) {
+                    for (key, value) in tx.page(&prefix, &prefix_end(&prefix), ROWS_MAX)? {
+                        tx.delete(key.to_vec())?;
+                        hidden.push(Hidden::Row(key.to_vec(), value));
+                    }
                 }
             }
             (Bug::IgnoreDirectoryLock, op) => {

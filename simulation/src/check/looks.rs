@@ -16,7 +16,7 @@ use crate::world::World;
 const ONE_IN: u64 = 3;
 /// After a silence, all policies of the run are in force, and nothing that was postponed waits any longer.
 const SILENCE: u64 = POLICY_DELAY.as_nanos() as u64 * 9 / 8;
-/// A removed directory goes after its entries, and a name after the older ones of its inode: each perhaps a silence later.
+/// A name goes after the older ones of its inode, perhaps a silence later.
 const SILENCES_MAX: usize = 20;
 
 /// To be asked of a world that was worked off, since people's changes make the janitor look at all directories.

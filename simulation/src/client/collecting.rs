@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use eggs_janitor_core::collect::{Verdict, Visit, has_to_wait, instants};
+use eggs_janitor_core::collect::{Verdict, Visit, has_to_wait, instants, takes_transaction};
+use eggs_janitor_core::descent::{Descent, Left};
+use eggs_janitor_core::effort::Effort;
 use eggs_janitor_core::places::Places;
 use eggs_janitor_core::ways::Ways;
-use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
@@ -20,15 +21,16 @@ use eggs_proto::pb::write_result::Result as WriteAnswer;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use super::calls::{Calls, GaveUp};
-use super::files::one;
 use super::port::Port;
 use super::workload::{Common, Workload};
 use crate::bug::Bug;
 use crate::history::{Claim, Death, Edge, Outcome};
 use crate::kernel::SECOND;
 
-/// No directory of a run has more dead entries, and no shard more directories.
+/// No shard of a run has more directories.
 const PAGE: u32 = 1000;
+/// Directories of a run have few dead entries. So that some take several pages and steps, these are this many times shorter.
+const SHORTER: usize = 16;
 /// In percent: entries that the collector has taken, and looks for in the past.
 const LOOKS_BACK: u32 = 20;
 
@@ -51,6 +53,9 @@ struct Round {
     /// When they were read.
     now: Time,
     grace_ns: u64,
+    /// Of the cluster.
+    level: u32,
+    effort: Effort,
     until: u64,
 }
 
@@ -61,6 +66,9 @@ struct Look<'a> {
     order: pb::Removal,
     visit: Visit,
     gone: usize,
+    left: Left,
+    /// The time of the next look, if the shard has it already.
+    planned: Option<Time>,
 }
 
 /// Collects until nothing more goes: in all directories, or only in those that are due. How many entries went; `None`: it does not come
@@ -98,9 +106,11 @@ impl Collector {
             return Ok(0);
         }
         let round = self.begin(grace_ns, until).await?;
-        let mut gone = 0;
-        for directory in directories {
-            gone += self.look_at(&round, directory).await?;
+        let (mut descent, mut gone) = (Descent::new(directories), 0);
+        while let Some(directory) = descent.take() {
+            let look = self.look_at(&round, directory).await?;
+            gone += look.gone;
+            descent.looked(directory, look.left);
         }
         Ok(gone)
     }
@@ -152,10 +162,12 @@ impl Collector {
         while !ways.missing().is_empty() {
             ways.learn(&self.places_of(&ways.missing(), until).await?);
         }
-        Ok(Round { pins, ways, now, grace_ns, until })
+        let (level, effort) =
+            (calls.places.borrow().level, if calls.port.chance(50) { Effort::LEAST } else { Effort::MOST });
+        Ok(Round { pins, ways, now, grace_ns, level, effort, until })
     }
 
-    async fn look_at(&self, round: &Round, directory: InodeId) -> Result<usize, GaveUp> {
+    async fn look_at<'a>(&self, round: &'a Round, directory: InodeId) -> Result<Look<'a>, GaveUp> {
         let mut places = self.places(directory, round.until).await?;
         for (moved, over) in places.take_over(directory, &round.pins, &round.ways, round.now, round.grace_ns)
         {
@@ -168,34 +180,67 @@ impl Collector {
             kept_since: rule.kept_since(round.now).0,
             grace_ns: round.grace_ns,
         };
-        let mut look = Look { round, directory, order, visit: Visit::new(rule, round.now), gone: 0 };
+        let (visit, left) = (Visit::new(rule, round.now), Left::default());
+        let mut look = Look { round, directory, order, visit, gone: 0, left, planned: None };
         if !look.visit.rule().keeps_all(round.now) {
-            let op = pb::List {
-                directory: directory.0,
-                limit: PAGE,
-                dead: true,
-                want_attributes: true,
-                ..pb::List::default()
-            };
-            let calls = &self.client.calls;
-            let entries = match calls.shard(directory.shard(), Read::List(op), None, round.until).await? {
-                Ok(ShardAnswer::List(reply)) => reply.entries,
-                // It was purged meanwhile.
-                _ => return Ok(0),
-            };
-            let mut judged: Vec<(pb::Entry, Verdict)> =
-                entries.into_iter().flat_map(|entry| look.visit.entry(entry)).collect();
-            judged.extend(look.visit.end());
-            let due = judged.into_iter().filter(|(_, verdict)| *verdict == Verdict::Goes);
-            self.remove(&mut look, due.map(|(entry, _)| entry).collect()).await?;
+            self.all(&mut look).await?;
         }
-        let next = match self.client.calls.port.cluster.bug {
-            Some(Bug::LateLooks) => round.now.0 + LATE,
-            _ => look.visit.next().0,
-        };
-        self.tell_visited(pb::Visited { directory: directory.0, next, over: Vec::new() }, round.until)
+        let next = self.told(round, look.visit.next());
+        if look.planned.is_none_or(|planned| !look.left.is_empty && planned != next) {
+            self.tell_visited(
+                pb::Visited { directory: directory.0, next: next.0, over: Vec::new() },
+                round.until,
+            )
             .await?;
-        Ok(look.gone)
+        }
+        Ok(look)
+    }
+
+    /// The time of the next look as the shard gets it.
+    fn told(&self, round: &Round, next: Time) -> Time {
+        if self.client.port().cluster.bug == Some(Bug::LateLooks) { Time(round.now.0 + LATE) } else { next }
+    }
+
+    /// Reads the dead entries page by page, and removes those that are due.
+    async fn all(&self, look: &mut Look<'_>) -> Result<(), GaveUp> {
+        let (round, directory, mut seen) = (look.round, look.directory, 0);
+        let mut op = pb::List {
+            directory: directory.0,
+            limit: round.effort.page_entries(1) / SHORTER as u32,
+            dead: true,
+            want_attributes: true,
+            goes_on: true,
+            ..pb::List::default()
+        };
+        loop {
+            op.until = look.visit.skips_since().0;
+            let page = match self
+                .client
+                .calls
+                .shard(directory.shard(), Read::List(op.clone()), None, round.until)
+                .await?
+            {
+                Ok(ShardAnswer::List(page)) => page,
+                // It was purged meanwhile.
+                _ => return Ok(()),
+            };
+            (op.after_name, op.after_died_at) = match page.entries.last() {
+                Some(last) if page.looked_at.is_empty() => (last.name.clone(), last.died_at),
+                _ => (page.looked_at, page.looked_at_died_at),
+            };
+            seen += page.entries.len();
+            let mut judged: Vec<(pb::Entry, Verdict)> =
+                page.entries.into_iter().flat_map(|entry| look.visit.entry(entry)).collect();
+            if !page.more {
+                judged.extend(look.visit.end());
+            }
+            let due = judged.into_iter().filter(|(_, verdict)| *verdict == Verdict::Goes);
+            self.remove(look, due.map(|(entry, _)| entry).collect(), !page.more).await?;
+            if !page.more {
+                look.left.is_empty = look.gone == seen;
+                return Ok(());
+            }
+        }
     }
 
     async fn tell_visited(&self, op: pb::Visited, until: u64) -> Result<(), GaveUp> {
@@ -235,18 +280,21 @@ impl Collector {
         Ok(places)
     }
 
-    async fn remove(&self, look: &mut Look<'_>, due: Vec<pb::Entry>) -> Result<(), GaveUp> {
+    async fn remove(
+        &self,
+        look: &mut Look<'_>,
+        mut due: Vec<pb::Entry>,
+        are_last: bool,
+    ) -> Result<(), GaveUp> {
+        due.sort_by_key(|entry| entry.died_at);
         let mut here = Vec::new();
         for entry in due {
             if look.round.ways.pin(&entry).is_some() || self.has_older_name(look, &entry).await? {
                 look.visit.postpone();
                 continue;
             }
-            let target = InodeId(entry.target);
-            let takes_transaction =
-                entry.owned && (target.is_directory() || target.shard() != look.directory.shard());
             let (id, claim, is_held) = self.note(look, &entry).await?;
-            if !takes_transaction {
+            if !takes_transaction(look.directory, &entry, look.round.level) {
                 here.push((id, claim, entry));
             } else if is_held {
                 look.visit.postpone();
@@ -255,7 +303,9 @@ impl Collector {
                 self.remove_inode(look, id, claim, entry).await?;
             }
         }
-        for batch in here.chunks(BATCH_OPS_MAX) {
+        let steps = here.chunks(look.round.effort.step_entries() / SHORTER);
+        look.planned = (are_last && steps.len() == 1).then(|| self.told(look.round, look.visit.soonest()));
+        for batch in steps {
             self.collect(look, batch).await?;
         }
         Ok(())
@@ -326,7 +376,7 @@ impl Collector {
     ) -> Result<(), GaveUp> {
         let op = CrossdirOp::PurgeInode(pb::PurgeInode {
             directory: look.directory.0,
-            name: entry.name,
+            name: entry.name.clone(),
             died_at: entry.died_at,
             target: entry.target,
             removal: Some(look.order.clone()),
@@ -334,10 +384,7 @@ impl Collector {
         match self.client.calls.crossdir(op, look.round.until).await? {
             Ok(CrossdirAnswer::PurgeInode(_)) => self.went(look, id, claim).await,
             // Something is still in it, it was brought back, or purged by others.
-            _ => {
-                look.visit.postpone();
-                self.client.end(id, Outcome::Refused, Vec::new());
-            }
+            _ => self.stays(look, id, &entry),
         }
         Ok(())
     }
@@ -354,20 +401,33 @@ impl Collector {
             deaths: batch.iter().map(death).collect(),
         };
         let (calls, shard) = (&self.client.calls, look.directory.shard());
-        let results = calls.write(shard, vec![Op::Collect(op)], look.round.until).await?;
-        let reply = match one(results).map(|result| result.result) {
-            Ok(Some(WriteAnswer::Collect(reply))) => Some(reply),
+        let visited = look.planned.map(|next| pb::Visited {
+            directory: look.directory.0,
+            next: next.0,
+            over: Vec::new(),
+        });
+        let ops = [Op::Collect(op)].into_iter().chain(visited.map(Op::Visited)).collect();
+        let results = calls.write(shard, ops, look.round.until).await?;
+        let reply = match results.into_iter().next().and_then(|result| result.result) {
+            Some(WriteAnswer::Collect(reply)) => Some(reply),
             _ => None,
         };
-        for (index, (id, claim, _)) in (0..).zip(batch) {
+        for (index, (id, claim, entry)) in (0..).zip(batch) {
             if reply.as_ref().is_some_and(|reply| !reply.left.contains(&index)) {
                 self.went(look, *id, claim.clone()).await;
             } else {
-                look.visit.postpone();
-                self.client.end(*id, Outcome::Refused, Vec::new());
+                self.stays(look, *id, entry);
             }
         }
         Ok(())
+    }
+
+    fn stays(&self, look: &mut Look<'_>, id: u32, entry: &pb::Entry) {
+        if entry.owned && InodeId(entry.target).is_directory() {
+            look.left.filled(InodeId(entry.target));
+        }
+        look.visit.postpone();
+        self.client.end(id, Outcome::Refused, Vec::new());
     }
 
     async fn went(&self, look: &mut Look<'_>, id: u32, claim: Claim) {

@@ -98,7 +98,7 @@ impl Cluster {
     /// Starts a cluster that collects what has been dead for a second, and not for an hour.
     pub fn start_to_collect(eggsctl: &Path, data: &Path) -> Result<Cluster> {
         Cluster::start_up(eggsctl, data, 1, |command| {
-            command.env("EGGS_TEST_GRACE_SECONDS", "1").args(["--collect-interval", "100ms"]);
+            command.env("EGGS_TEST_GRACE_SECONDS", "1");
             // A round of spreading reads every file, and would hide what collection costs.
             command.args(["--spread-interval", "0s"]);
         })

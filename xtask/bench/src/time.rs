@@ -10,7 +10,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{
     Client, CreateOptions, Directory, KeptPast, ListOptions, Options, Replace, SmallFile, Snapshot,
 };
-use eggs_janitor_core::collect::{batch_entries, page_entries};
+use eggs_janitor_core::effort::Effort;
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{Time, pb};
 
@@ -34,7 +34,7 @@ const TURNS: u32 = 3;
 /// Longer than the grace of the cluster that collects.
 const GRACE: Duration = Duration::from_secs(2);
 /// For how long the cluster is watched to see whether the collector works.
-const WATCHED: Duration = Duration::from_millis(500);
+const WATCHED: Duration = Duration::from_secs(1);
 /// The collector must have paused or begun by then.
 const OBEYS_MAX: Duration = Duration::from_secs(30);
 
@@ -253,14 +253,14 @@ async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, clien
 
 // ---- collecting ----
 
-/// At full speed, as the collector works when disks are nearly full. And in its usual short steps, but without its pauses.
+/// In the longest steps, as the collector works when it is late or disks are nearly full. And in its usual short steps, but without its pauses.
 async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     let upkeep = Upkeep::new(client);
-    for (row, bytes, nearly_full) in [
-        ("collect_inline", 100, false),
-        ("collect_blocks", 5000, false),
-        ("collect_inline_full_speed", 100, true),
-        ("collect_blocks_full_speed", 5000, true),
+    for (row, bytes, effort) in [
+        ("collect_inline", 100, Effort::LEAST),
+        ("collect_blocks", 5000, Effort::LEAST),
+        ("collect_inline_full_speed", 100, Effort::MOST),
+        ("collect_blocks_full_speed", 5000, Effort::MOST),
     ] {
         if !setup.wants(row) {
             continue;
@@ -274,7 +274,7 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
             let read_at = upkeep.pins().await?.read_at;
             let order = pb::Removal { pins_read_at: read_at, kept_since: read_at, ..pb::Removal::default() };
             let (cpu, began) = (cluster.cpu()?, Instant::now());
-            let gone = collect_all(&upkeep, &directory, &order, nearly_full).await?;
+            let gone = collect_all(&upkeep, &directory, &order, effort).await?;
             ensure!(gone == u64::from(COLLECTED), "{gone} entries were collected");
             samples.push(sample(gone, began.elapsed(), cluster.cpu()? - cpu));
         }
@@ -297,11 +297,11 @@ async fn collect_all(
     upkeep: &Upkeep,
     directory: &Directory,
     order: &pb::Removal,
-    nearly_full: bool,
+    effort: Effort,
 ) -> Result<u64> {
     let (mut entries, mut gone) = (upkeep.dead_entries(directory.inode()), 0);
-    while let Some(page) = entries.next_page(page_entries(nearly_full)).await? {
-        for batch in page.chunks(batch_entries(nearly_full)) {
+    while let Some(page) = entries.next_page(effort.page_entries(1)).await? {
+        for batch in page.chunks(effort.step_entries()) {
             let death = |entry: &pb::Entry| pb::CollectedDeath {
                 name: entry.name.clone(),
                 died_at: entry.died_at,
@@ -309,7 +309,7 @@ async fn collect_all(
             };
             let deaths = batch.iter().map(death).collect();
             let op = pb::Collect { directory: directory.inode().0, removal: Some(order.clone()), deaths };
-            let reply = upkeep.collect(op).await?;
+            let reply = upkeep.collect(op, None).await?;
             gone += (batch.len() - reply.left.len()) as u64;
         }
     }

@@ -1,0 +1,227 @@
+//! In which order the collector looks at directories, so that a deleted tree goes in one round (GC-11).
+//!
+//! The name of a deleted directory can be removed only when that directory has no dead entries any more (GC-7). So where a look finds such
+//! a name due, the collector looks at that directory next, whenever its own look was planned. If that leaves it empty, the collector
+//! looks at the parent again. Several looks may be under way at the same time.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_proto::InodeId;
+
+/// The most directories that are remembered (JA-5). Others wait for their own looks.
+const DIRECTORIES_MAX: usize = 1 << 18;
+/// The most deleted directories that one look reports.
+const FILLED_MAX: usize = 1 << 16;
+
+/// What a look at a directory has left.
+#[derive(Debug, Default)]
+pub struct Left {
+    /// Whether it has removed all dead entries.
+    pub is_empty: bool,
+    filled: BTreeSet<InodeId>,
+}
+
+impl Left {
+    /// The name of a deleted directory is due, and stays because that directory has dead entries.
+    pub fn filled(&mut self, directory: InodeId) {
+        if self.filled.len() < FILLED_MAX {
+            self.filled.insert(directory);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    /// The directory that has its name, once a look has reported that.
+    parent: Option<InodeId>,
+    /// The directories whose parent it is …
+    children: Vec<InodeId>,
+    /// … and how many of them are not done.
+    waits_for: usize,
+    /// One of them has become empty since the last look.
+    looks_again: bool,
+    /// When it is done: whether it is empty.
+    done: Option<bool>,
+}
+
+/// The directories of one round.
+#[derive(Debug)]
+pub struct Descent {
+    nodes: BTreeMap<InodeId, Node>,
+    /// The last one is next, so that one tree is finished before another is begun.
+    ready: Vec<InodeId>,
+}
+
+impl Descent {
+    /// Begins with these directories, in their order.
+    pub fn new(directories: impl IntoIterator<Item = InodeId>) -> Descent {
+        let mut nodes = BTreeMap::new();
+        let is_new = |directory: &InodeId| nodes.insert(*directory, Node::default()).is_none();
+        let mut ready: Vec<InodeId> = directories.into_iter().filter(is_new).collect();
+        ready.reverse();
+        Descent { nodes, ready }
+    }
+
+    /// The directory to look at next. `None` if there is none until a look has ended.
+    pub fn take(&mut self) -> Option<InodeId> {
+        self.ready.pop()
+    }
+
+    /// The directories that are next, as far as that is known.
+    pub fn upcoming(&self) -> impl Iterator<Item = InodeId> {
+        self.ready.iter().rev().copied()
+    }
+
+    /// A look has ended. If it has failed, `left` is the default.
+    pub fn looked(&mut self, directory: InodeId, left: Left) {
+        let Some(node) = self.nodes.get_mut(&directory) else { return };
+        // Children that are still there are remembered, so that they are not looked at for ever.
+        let (mut children, gone): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut node.children).into_iter().partition(|child| left.filled.contains(child));
+        self.forget(gone);
+        let (mut waits_for, mut looks_again) = (0, false);
+        for child in left.filled {
+            let has_room = self.nodes.len() < DIRECTORIES_MAX;
+            let node = match self.nodes.entry(child) {
+                Entry::Occupied(known) if known.get().parent.is_none() => known.into_mut(),
+                Entry::Vacant(new) if has_room => {
+                    self.ready.push(child);
+                    new.insert(Node::default())
+                }
+                _ => continue,
+            };
+            node.parent = Some(directory);
+            children.push(child);
+            waits_for += usize::from(node.done.is_none());
+            // Its look was under way beside this one.
+            looks_again |= node.done == Some(true);
+        }
+        if let Some(node) = self.nodes.get_mut(&directory) {
+            *node = Node { parent: node.parent, children, waits_for, looks_again, done: None };
+        }
+        self.settle(directory, left.is_empty);
+    }
+
+    /// A directory that waits for no other is looked at again, or is done. Its parent may then wait for no other.
+    fn settle(&mut self, mut directory: InodeId, mut is_empty: bool) {
+        while let Some(node) = self.nodes.get_mut(&directory).filter(|node| node.waits_for == 0) {
+            if node.looks_again {
+                return self.ready.push(directory);
+            }
+            node.done = Some(is_empty);
+            let (parent, children) = (node.parent, std::mem::take(&mut node.children));
+            self.forget(children);
+            let Some((parent, node)) = parent.and_then(|id| Some((id, self.nodes.get_mut(&id)?))) else {
+                return;
+            };
+            node.waits_for -= 1;
+            node.looks_again |= is_empty;
+            (directory, is_empty) = (parent, false);
+        }
+    }
+
+    fn forget(&mut self, directories: Vec<InodeId>) {
+        for directory in directories {
+            self.nodes.remove(&directory);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
+    use super::*;
+
+    /// Deleted directories with the names of those in them. The entries of `kept` directories cannot all be removed.
+    struct Trees {
+        names: BTreeMap<InodeId, Vec<InodeId>>,
+        /// Directories that have dead files.
+        files: BTreeSet<InodeId>,
+        kept: BTreeSet<InodeId>,
+    }
+
+    impl Trees {
+        /// Directory n + 1 is in `parents[n]`, and all have files.
+        fn new(parents: &[usize], kept: BTreeSet<InodeId>) -> Trees {
+            let mut names = BTreeMap::<_, Vec<_>>::new();
+            for (child, &parent) in (1..).zip(parents) {
+                names.entry(InodeId(parent as u64)).or_default().push(InodeId(child));
+            }
+            Trees { names, files: (0..=parents.len() as u64).map(InodeId).collect(), kept }
+        }
+
+        fn is_empty(&self, directory: InodeId) -> bool {
+            !self.files.contains(&directory) && self.names.get(&directory).is_none_or(Vec::is_empty)
+        }
+
+        fn look(&mut self, directory: InodeId) -> Left {
+            let mut names = self.names.remove(&directory).unwrap_or_default();
+            names.retain(|&child| !self.is_empty(child));
+            let filled = names.iter().copied().take(FILLED_MAX).collect();
+            self.names.insert(directory, names);
+            if !self.kept.contains(&directory) {
+                self.files.remove(&directory);
+            }
+            Left { is_empty: self.is_empty(directory), filled }
+        }
+
+        /// Up to four looks are under way, and `order` chooses the one that ends. Returns the number of looks.
+        fn round(&mut self, due: Vec<InodeId>, order: &[Index]) -> usize {
+            let (mut descent, mut under_way) = (Descent::new(due), Vec::new());
+            for looks in 0.. {
+                while under_way.len() < 4
+                    && let Some(directory) = descent.take()
+                {
+                    under_way.push((directory, self.look(directory)));
+                }
+                if under_way.is_empty() {
+                    return looks;
+                }
+                let ends = order.get(looks).map_or(0, |index| index.index(under_way.len()));
+                let (directory, left) = under_way.remove(ends);
+                descent.looked(directory, left);
+            }
+            unreachable!()
+        }
+    }
+
+    #[test]
+    fn a_deep_tree_goes_in_one_round_and_so_does_a_wide_one() {
+        let deep: Vec<usize> = (0..20_000).collect();
+        for parents in [deep, vec![0; FILLED_MAX + 10]] {
+            let mut trees = Trees::new(&parents, BTreeSet::new());
+            assert!(trees.round(vec![InodeId(0)], &[]) <= 2 * parents.len() + 1);
+            assert!(trees.is_empty(InodeId(0)));
+        }
+    }
+
+    /// Looks at different times can see that, if people undelete and move directories between them.
+    #[test]
+    fn directories_that_seem_to_be_in_each_other_end_the_round() {
+        let mut trees = Trees::new(&[0, 1], BTreeSet::new());
+        trees.names.insert(InodeId(2), vec![InodeId(0)]);
+        assert_eq!(trees.round(vec![InodeId(0)], &[]), 3);
+    }
+
+    proptest! {
+        /// GC-11: whichever directories are due beside the top, no name of an empty directory is left, and the round ends soon.
+        #[test]
+        fn only_the_ways_to_what_is_kept_are_left(
+            parents in prop::collection::vec(any::<Index>(), 1..40),
+            kept in prop::collection::btree_set(0u64..40, 0..3),
+            due in prop::collection::vec(any::<Index>(), 0..30),
+            order in prop::collection::vec(any::<Index>(), 80),
+        ) {
+            let parents: Vec<usize> = (1..).zip(parents).map(|(before, parent)| parent.index(before)).collect();
+            let mut trees = Trees::new(&parents, kept.into_iter().map(InodeId).collect());
+            let due = due.iter().map(|due| InodeId(due.index(parents.len() + 1) as u64));
+            let looks = trees.round(due.chain([InodeId(0)]).collect(), &order);
+            prop_assert!(trees.files.is_subset(&trees.kept));
+            prop_assert!(trees.names.values().flatten().all(|&child| !trees.is_empty(child)));
+            prop_assert!(looks <= 3 * (parents.len() + 1));
+        }
+    }
+}

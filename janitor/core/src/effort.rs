@@ -1,0 +1,187 @@
+//! How hard the collector works (GC-10).
+//!
+//! All shards of a host wait while one of them reads or removes dead entries. So the collector begins with short steps and long
+//! pauses, which clients do not notice. Writers do not pause, and one of them can make dead entries much faster than that. So
+//! for every interval by which the collector is late, it doubles its effort: first its share of the time and the length of
+//! its steps, then the number of steps that are under way together.
+
+use std::time::Duration;
+
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::{Time, pb};
+
+/// The share of the time while nothing is late.
+const BUSY_PERCENT_MIN: u32 = 5;
+/// The shortest step. In much shorter ones, the request costs more than its entries.
+const STEP_ENTRIES_MIN: usize = 32;
+/// After this many doublings, steps are as long as requests can be, and further doublings add steps.
+const DOUBLINGS_OF_STEPS: u32 = (BATCH_OPS_MAX / STEP_ENTRIES_MIN).ilog2();
+/// At most 16 steps are under way on a host. Clients wait behind them, and the janitor holds their entries (JA-5).
+const DOUBLINGS_MAX: u32 = DOUBLINGS_OF_STEPS + 4;
+/// Health warns when the collector is this many intervals late. It has long worked as hard as it can by then.
+const BEHIND_INTERVALS: u32 = 60;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Effort {
+    doublings: u32,
+}
+
+impl Effort {
+    /// While nothing is late.
+    pub const LEAST: Effort = Effort { doublings: 0 };
+    /// Also while disks are nearly full.
+    pub const MOST: Effort = Effort { doublings: DOUBLINGS_MAX };
+
+    /// This effort, doubled a number of times.
+    #[must_use]
+    pub fn doubled(self, times: u32) -> Effort {
+        Effort { doublings: self.doublings.saturating_add(times) }.min(Effort::MOST)
+    }
+
+    /// The share of the time in which requests are under way.
+    pub fn busy_percent(self) -> u32 {
+        (BUSY_PERCENT_MIN << self.doublings).min(100)
+    }
+
+    /// The most entries that one request removes.
+    pub fn step_entries(self) -> usize {
+        STEP_ENTRIES_MIN << self.doublings.min(DOUBLINGS_OF_STEPS)
+    }
+
+    /// The most steps that are under way on one host, in one directory or in as many.
+    pub fn steps(self) -> usize {
+        1 << self.doublings.saturating_sub(DOUBLINGS_OF_STEPS)
+    }
+
+    /// How many entries a look asks for at a time, while the collector looks at `directories` of the host. These share the steps.
+    pub fn page_entries(self, directories: usize) -> u32 {
+        let steps = (self.steps() / directories.max(1)).max(1);
+        u32::try_from(steps * self.step_entries()).unwrap_or(u32::MAX)
+    }
+}
+
+/// How long directories have waited for the collector.
+#[derive(Debug, Default)]
+pub struct Lateness {
+    /// `None` while nothing is due.
+    waiting: Option<Waiting>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Waiting {
+    /// Since when the directory that has waited longest is due.
+    due_at: Time,
+    /// Since when the collector has had work. What became due while it was idle or paused is no reason to hurry at once.
+    busy_since: Time,
+}
+
+impl Lateness {
+    /// The shards have said since when the first directory is due, if one is.
+    pub fn found(&mut self, due_at: Option<Time>, now: Time) {
+        let busy_since = self.waiting.map_or(now, |waiting| waiting.busy_since);
+        self.waiting = due_at.map(|due_at| Waiting { due_at, busy_since });
+    }
+
+    /// People have asked for a look at directories, which are due from now on.
+    pub fn asked(&mut self, now: Time) {
+        self.waiting.get_or_insert(Waiting { due_at: now, busy_since: now });
+    }
+
+    /// The collector is paused, or another janitor collects.
+    pub fn stop(&mut self) {
+        self.waiting = None;
+    }
+
+    /// `interval` is the time between two rounds. A directory may wait that long for its round, and as long in it, before it is late.
+    pub fn effort(&self, interval: Duration, now: Time) -> Effort {
+        Effort::LEAST.doubled(self.intervals(interval, now).saturating_sub(1))
+    }
+
+    fn intervals(&self, interval: Duration, now: Time) -> u32 {
+        let since = self.waiting.map_or(now, |waiting| waiting.due_at.max(waiting.busy_since));
+        u32::try_from(now.since(since).as_nanos() / interval.as_nanos().max(1)).unwrap_or(u32::MAX)
+    }
+
+    /// Adds to a task how late the collector is.
+    pub fn report(&self, task: &mut pb::JanitorTask, interval: Duration, now: Time) {
+        task.seconds_late = self.waiting.map_or(0, |waiting| now.since(waiting.due_at).as_secs());
+        task.falls_behind = self.intervals(interval, now) >= BEHIND_INTERVALS;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(10);
+
+    fn second(second: u64) -> Time {
+        Time((1_000_000 + second) * 1_000_000_000)
+    }
+
+    fn told(lateness: &Lateness, now: Time) -> (u64, bool) {
+        let mut task = pb::JanitorTask::default();
+        lateness.report(&mut task, INTERVAL, now);
+        (task.seconds_late, task.falls_behind)
+    }
+
+    #[test]
+    fn effort_grows_with_the_age_of_what_is_due() {
+        let mut lateness = Lateness::default();
+        lateness.found(Some(second(0)), second(0));
+        let at = |now| {
+            let effort = lateness.effort(INTERVAL, second(now));
+            (effort.busy_percent(), effort.step_entries(), effort.steps())
+        };
+        let expected = [(5, 32, 1), (10, 64, 1), (80, 512, 1), (100, 512, 2), (100, 512, 16), (100, 512, 16)];
+        assert_eq!([19, 20, 50, 60, 90, 1 << 30].map(at), expected);
+        assert_eq!([1, 4, 16, 99].map(|looks| Effort::MOST.page_entries(looks)), [8192, 2048, 512, 512]);
+        lateness.found(Some(second(85)), second(90));
+        assert_eq!(lateness.effort(INTERVAL, second(90)), Effort::LEAST, "it has caught up");
+    }
+
+    #[test]
+    fn what_became_due_during_a_pause_is_no_reason_to_hurry_at_once() {
+        let mut lateness = Lateness::default();
+        lateness.asked(second(0));
+        lateness.stop();
+        assert_eq!(told(&lateness, second(9000)), (0, false));
+        lateness.found(Some(second(0)), second(9000));
+        assert_eq!(lateness.effort(INTERVAL, second(9001)), Effort::LEAST);
+        assert_eq!(told(&lateness, second(9599)), (9599, false));
+        lateness.asked(second(9599));
+        assert_eq!(told(&lateness, second(9600)), (9600, true));
+        lateness.found(None, second(9601));
+        assert_eq!(told(&lateness, second(9601)), (0, false));
+    }
+
+    /// The most seconds that the collector is late in a day, and whether health warns at its end. The writer makes `rate` dead
+    /// entries a second. Each request waits 50 ms behind those of the writer, and an entry takes 50 µs.
+    fn day_beside_writer(rate: u64) -> (u64, bool) {
+        let (mut lateness, mut latest) = (Lateness::default(), 0);
+        let (mut round_began, mut left) = (0, 0);
+        for now in 1..86_400 {
+            if left == 0 && now >= round_began + INTERVAL.as_secs() {
+                lateness.found(Some(second(round_began)), second(now));
+                (left, round_began) = (rate * (now - round_began), now);
+            }
+            let effort = lateness.effort(INTERVAL, second(now));
+            let entries = u64::from(effort.page_entries(1));
+            let busy_micros = u64::from(effort.busy_percent()) * 10_000;
+            left = left.saturating_sub(entries * busy_micros / (50_000 + 50 * entries));
+            latest = latest.max(told(&lateness, second(now)).0);
+        }
+        (latest, told(&lateness, second(86_400)).1)
+    }
+
+    /// GC-10
+    #[test]
+    fn it_keeps_up_with_a_steady_writer_or_says_that_it_does_not() {
+        for rate in [1, 100, 1000, 4000, 10_000, 15_000] {
+            let (latest, warns) = day_beside_writer(rate);
+            assert!(latest < 300 && !warns, "{latest} s late at {rate} entries a second");
+        }
+        assert!(day_beside_writer(10).0 <= 2 * INTERVAL.as_secs(), "a slow writer needs the least effort");
+        assert!(day_beside_writer(20_000).1);
+    }
+}

@@ -1,0 +1,334 @@
+//! A look at the dead entries of one directory: reads them page by page, and removes those that are due.
+
+use std::sync::PoisonError;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Instant;
+
+use eggs_client::upkeep::{DeadEntries, Upkeep};
+use eggs_client::{ClientError, Refusal};
+use eggs_janitor_core::collect::{Sum, Verdict, Visit, size, takes_transaction};
+use eggs_janitor_core::descent::Left;
+use eggs_janitor_core::effort::Effort;
+use eggs_janitor_core::places::{Places, Rule};
+use eggs_proto::policy::DEFAULT_INLINE_BYTES;
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::{FutureExt, join, join_all};
+use futures_util::stream::{self, StreamExt};
+use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
+
+use super::pace::{effort, rest};
+use super::round::{DECIDED_FOR, Round};
+
+/// What becomes of an entry that is due.
+enum Fate {
+    /// The directory's shard is asked to remove it.
+    Local,
+    /// It was removed, with a file of this size.
+    Gone(u64),
+    /// It is on the way to this snapshot.
+    Pinned(pb::Pin),
+    /// It owns a directory that has dead entries (GC-7).
+    Filled,
+    /// It cannot be removed yet. The look is repeated soon.
+    Postponed,
+}
+
+pub(super) struct Look<'a> {
+    round: &'a Round<'a>,
+    directory: InodeId,
+    order: pb::Removal,
+    visit: Visit,
+    /// The entries that were read.
+    seen: u64,
+    /// The time of the next look, if the shard has it already.
+    planned: Option<Time>,
+    pub gone: Sum,
+    pub left: Left,
+}
+
+impl<'a> Look<'a> {
+    pub fn new(round: &'a Round<'a>, directory: InodeId, rule: Rule) -> Look<'a> {
+        let order = pb::Removal {
+            pinned: round.pinned.clone(),
+            pins_read_at: round.now.0,
+            kept_since: rule.kept_since(round.now).0,
+            grace_ns: round.grace_ns,
+        };
+        let (visit, gone, left) = (Visit::new(rule, round.now), Sum::default(), Left::default());
+        Look { round, directory, order, visit, seen: 0, planned: None, gone, left }
+    }
+
+    /// Removes what is due, and sets the time of the next look. `looks` is the number of looks on this host. If the round is
+    /// stopped, the directory stays due.
+    pub async fn run(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
+        let context = self.round.context;
+        if !self.visit.rule().keeps_all(self.round.now) {
+            match self.all(looks).await {
+                Ok(()) if self.round.is_stopped() => return Ok(()),
+                Ok(()) => {}
+                // The directory was purged meanwhile.
+                Err(error) if error.is_not_found() => self.left.is_empty = true,
+                Err(error) => return Err(error),
+            }
+        }
+        let pinned = {
+            let mut all = context.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+            all.set(self.directory, self.visit.pinned)
+        };
+        context.board.update(Collect, 0, context.now(), |task| {
+            task.state.clear();
+            (task.files_pinned, task.bytes_pinned) = (pinned.entries, pinned.bytes);
+        });
+        // The shard plans no look at a directory without dead entries, whatever time it was given.
+        if self.planned.is_some_and(|planned| self.left.is_empty || planned == self.visit.next()) {
+            return Ok(());
+        }
+        let began = Instant::now();
+        context.upkeep.visited(self.directory, self.visit.next()).await?;
+        rest(effort(context), began).await;
+        Ok(())
+    }
+
+    async fn all(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
+        let context = self.round.context;
+        let mut entries = context.upkeep.dead_entries(self.directory);
+        let (mut decided, mut due) = (Instant::now(), Vec::new());
+        while !self.round.is_stopped() {
+            if decided.elapsed() > DECIDED_FOR {
+                decided = Instant::now();
+                if !self.has_same_rule().await? {
+                    self.visit.postpone();
+                    return Ok(());
+                }
+            }
+            let (effort, began) = (effort(context), Instant::now());
+            if entries.has_ended() {
+                due.extend(self.visit.end().into_iter().filter_map(goes));
+                self.remove(due, effort, true).await?;
+                self.left.is_empty = self.gone.entries == self.seen;
+                rest(effort, began).await;
+                return Ok(());
+            }
+            entries.skip_deaths_since(self.visit.skips_since());
+            let limit = effort.page_entries(looks.load(Ordering::Relaxed));
+            // The next entries are read while the last ones are removed, unless these are too few for a step.
+            let full = if due.len() >= effort.step_entries() { std::mem::take(&mut due) } else { Vec::new() };
+            let is_removing = AtomicBool::new(true);
+            let removal =
+                self.remove(full, effort, false).inspect(|_| is_removing.store(false, Ordering::Relaxed));
+            let (removed, read) = join(removal, read(&mut entries, limit, &is_removing)).await;
+            for entry in removed.and(read)? {
+                self.seen += 1;
+                due.extend(self.visit.entry(entry).into_iter().filter_map(goes));
+            }
+            rest(effort, began).await;
+        }
+        Ok(())
+    }
+
+    /// People may set another policy while a large directory is collected.
+    async fn has_same_rule(&self) -> Result<bool, ClientError> {
+        let (round, mut places) = (self.round, Places::default());
+        round.learn(&mut places, self.directory).await?;
+        Ok(round.rule(&places, self.directory) == *self.visit.rule())
+    }
+
+    /// Removes entries that no policy keeps. With `are_last`, the look ends with them.
+    async fn remove(
+        &mut self,
+        mut due: Vec<pb::Entry>,
+        effort: Effort,
+        are_last: bool,
+    ) -> Result<(), ClientError> {
+        // An older name of an inode has died earlier, and must be removed first (GC-2).
+        due.sort_by_key(|entry| entry.died_at);
+        let fates = stream::iter(due).map(|entry| self.fate_of(entry));
+        let fates: Vec<_> = fates.buffered(effort.steps()).collect().await;
+        let (mut local, mut ended, mut result) = (Vec::new(), Vec::new(), Ok(()));
+        for (entry, fate) in fates {
+            match fate {
+                Ok(Fate::Local) => local.push(entry),
+                Ok(fate) => ended.push((entry, fate)),
+                Err(error) => result = Err(error),
+            }
+        }
+        if result.is_ok() && !self.round.is_stopped() {
+            let steps = local.chunks(effort.step_entries());
+            // Most directories need one step, and the time of the next look goes with it. That time must be right if entries are left.
+            self.planned = (are_last && steps.len() == 1).then(|| self.visit.soonest());
+            let replies = join_all(steps.map(|step| self.collect(step))).await;
+            let mut local = local.into_iter();
+            for reply in replies {
+                let step: Vec<pb::Entry> = local.by_ref().take(effort.step_entries()).collect();
+                match reply {
+                    Ok(reply) => ended.extend((0..).zip(step).map(|(index, entry)| {
+                        let fate = local_fate(&entry, reply.left.binary_search(&index).is_ok());
+                        (entry, fate)
+                    })),
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        self.note(ended);
+        result
+    }
+
+    async fn collect(&self, step: &[pb::Entry]) -> Result<pb::CollectReply, ClientError> {
+        let death = |entry: &pb::Entry| pb::CollectedDeath {
+            name: entry.name.clone(),
+            died_at: entry.died_at,
+            target: entry.target,
+        };
+        let deaths = step.iter().map(death).collect();
+        let op = pb::Collect { directory: self.directory.0, removal: Some(self.order.clone()), deaths };
+        self.round.context.upkeep.collect(op, self.planned).await
+    }
+
+    async fn fate_of(&self, entry: pb::Entry) -> (pb::Entry, Result<Fate, ClientError>) {
+        let fate = self.check(&entry).await;
+        (entry, fate)
+    }
+
+    /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most entries need no request.
+    async fn check(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
+        let Round { context, keepers, level, .. } = self.round;
+        match keepers.pin_behind(&context.upkeep, entry).await {
+            Ok(None) => {}
+            Ok(Some(pin)) => return Ok(Fate::Pinned(pin.clone())),
+            Err(error) => {
+                tracing::debug!(%error, directory = %self.directory, "the ways to snapshots are not known");
+                return Ok(Fate::Postponed);
+            }
+        }
+        if self.has_older_name(entry).await? {
+            return Ok(Fate::Postponed);
+        }
+        match takes_transaction(self.directory, entry, *level) {
+            true if self.round.is_stopped() => Ok(Fate::Postponed),
+            true => self.remove_inode(entry).await,
+            false => Ok(Fate::Local),
+        }
+    }
+
+    /// Whether the inode still has an older name on another shard (GC-2). The directory's shard checks its own names
+    /// itself.
+    async fn has_older_name(&self, entry: &pb::Entry) -> Result<bool, ClientError> {
+        let Some(older) = &entry.came_from else { return Ok(false) };
+        let directory = InodeId(older.directory);
+        if directory.shard() == self.directory.shard() {
+            return Ok(false);
+        }
+        let died_at = if older.died_at == 0 { entry.created_at } else { older.died_at };
+        let upkeep = &self.round.context.upkeep;
+        upkeep.has_death(directory, &older.name, Time(died_at), InodeId(entry.target)).await
+    }
+
+    /// Has the coordinator remove an entry with the inode that it owns.
+    async fn remove_inode(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
+        let (context, target) = (self.round.context, InodeId(entry.target));
+        let mut bytes = 0;
+        if target.is_directory() {
+            // To ask costs far less than a transaction that is refused.
+            if has_dead_entries(&context.upkeep, target).await? {
+                return Ok(Fate::Filled);
+            }
+        } else {
+            let attributes = context.upkeep.attributes_of(target).await?.unwrap_or_default();
+            if attributes.held_until > context.now().0 {
+                return Ok(Fate::Postponed);
+            }
+            bytes = attributes.size;
+        }
+        let op = pb::PurgeInode {
+            directory: self.directory.0,
+            name: entry.name.clone(),
+            died_at: entry.died_at,
+            target: entry.target,
+            removal: Some(self.order.clone()),
+        };
+        match context.upkeep.collect_inode(op).await {
+            Ok(()) => Ok(Fate::Gone(bytes)),
+            // The entry was undeleted or is locked.
+            Err(error) if error.refusal().is_some_and(|kind| kind != Refusal::PermissionDenied) => {
+                Ok(Fate::Postponed)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Notes what has become of entries, for the next look and for people.
+    fn note(&mut self, ended: Vec<(pb::Entry, Fate)>) {
+        let (context, now) = (self.round.context, self.round.context.now());
+        let (mut gone, mut has_blocks) = (Sum::default(), false);
+        for (entry, fate) in ended {
+            match fate {
+                Fate::Gone(bytes) => {
+                    gone.add(bytes);
+                    self.gone.add(bytes);
+                    has_blocks |= bytes > u64::from(DEFAULT_INLINE_BYTES);
+                    // The count does not know the sizes of files on other shards.
+                    context.backlog().removed(size(&entry), now);
+                }
+                Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
+                Fate::Filled => {
+                    self.left.filled(InodeId(entry.target));
+                    self.visit.postpone();
+                }
+                Fate::Local | Fate::Postponed => self.visit.postpone(),
+            }
+        }
+        if gone.entries == 0 {
+            return;
+        }
+        metrics::counter!("eggs_janitor_collected_entries_total").increment(gone.entries);
+        metrics::counter!("eggs_janitor_collected_bytes_total").increment(gone.bytes);
+        context.board.update(Collect, 0, now, |task| {
+            task.spans_done += gone.entries;
+            task.bytes_done = task.bytes_done.saturating_add(gone.bytes);
+        });
+        // The eraser asks all shards. Where a policy gives blocks to smaller files, these wait for its next regular round.
+        if has_blocks {
+            context.garbage.notify_one();
+        }
+    }
+}
+
+/// Reads a page, and further ones for as long as a removal is under way, up to `limit` entries. In a busy directory pages are short,
+/// because the shard skips many entries.
+async fn read(
+    entries: &mut DeadEntries,
+    limit: u32,
+    is_removing: &AtomicBool,
+) -> Result<Vec<pb::Entry>, ClientError> {
+    let (mut read, mut room) = (Vec::new(), limit);
+    while let Some(page) = entries.next_page(room).await? {
+        room = room.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));
+        read.extend(page);
+        if room == 0 || !is_removing.load(Ordering::Relaxed) {
+            break;
+        }
+    }
+    Ok(read)
+}
+
+fn goes((entry, verdict): (pb::Entry, Verdict)) -> Option<pb::Entry> {
+    (verdict == Verdict::Goes).then_some(entry)
+}
+
+/// What the directory's shard has done with an entry. It does not say why it has left one.
+fn local_fate(entry: &pb::Entry, is_left: bool) -> Fate {
+    match is_left {
+        false => Fate::Gone(size(entry)),
+        true if entry.owned && InodeId(entry.target).is_directory() => Fate::Filled,
+        true => Fate::Postponed,
+    }
+}
+
+/// False also if the shard refuses the question.
+async fn has_dead_entries(upkeep: &Upkeep, directory: InodeId) -> Result<bool, ClientError> {
+    match upkeep.dead_entries(directory).next_page(1).await {
+        Ok(page) => Ok(page.is_some_and(|page| !page.is_empty())),
+        Err(error) if error.refusal().is_some() => Ok(false),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,189 @@
+//! A round: looks at some directories, and at the deleted trees in them, all by one reading of the snapshots.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use eggs_client::ClientError;
+use eggs_client::upkeep::Keepers;
+use eggs_janitor_core::collect::{self, Sum};
+use eggs_janitor_core::descent::{Descent, Left};
+use eggs_janitor_core::places::{Places, Rule};
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::Mutex;
+
+use super::look::Look;
+use super::pace::{effort, rest};
+use crate::context::Context;
+use crate::jobs;
+
+/// Policies are read again after this time, because people may have changed them.
+pub(super) const DECIDED_FOR: Duration = Duration::from_secs(10);
+/// The most directories whose places are asked for together.
+pub(super) const PLACES_TOGETHER: usize = 64;
+
+/// The places that were read a moment ago. Older ones are read again, because people may have changed policies.
+pub(super) struct Known {
+    places: Places,
+    since: Instant,
+}
+
+impl Known {
+    pub fn new() -> Known {
+        Known { places: Places::default(), since: Instant::now() }
+    }
+
+    /// Returns the places, with all that decide about a directory. If it must ask for them, it also asks for `upcoming` directories.
+    pub async fn of(
+        &mut self,
+        round: &Round<'_>,
+        directory: InodeId,
+        upcoming: &[InodeId],
+    ) -> Result<&mut Places, ClientError> {
+        if self.since.elapsed() > DECIDED_FOR {
+            *self = Known::new();
+        }
+        let began = Instant::now();
+        if !self.places.knows(directory) {
+            let asked = upcoming.iter().copied().chain([directory]).filter(|&next| !self.places.knows(next));
+            let asked = Vec::from_iter(BTreeSet::from_iter(asked));
+            self.places.learn(&asked, round.context.upkeep.places(&asked).await?);
+        }
+        round.learn(&mut self.places, directory).await?;
+        rest(effort(round.context), began).await;
+        Ok(&mut self.places)
+    }
+}
+
+/// What all removals of one round are based on.
+pub(super) struct Round<'a> {
+    pub context: &'a Context,
+    pub keepers: Keepers,
+    /// The instants of the snapshots.
+    pub pinned: Vec<u64>,
+    /// The time when the snapshots were read. An entry is due if it was due then (GC-5).
+    pub now: Time,
+    pub grace_ns: u64,
+    /// Of the cluster.
+    pub level: u32,
+    job: Option<&'a pb::Job>,
+    stopped: AtomicBool,
+}
+
+impl<'a> Round<'a> {
+    /// Reads the snapshots.
+    pub async fn read(context: &'a Context) -> Result<Round<'a>, ClientError> {
+        let keepers = context.upkeep.keepers().await?;
+        let (pinned, now) = (collect::instants(keepers.pins()), keepers.read_at());
+        let (grace_ns, level) = (context.grace_ns(), context.map.get().level);
+        Ok(Round {
+            context,
+            keepers,
+            pinned,
+            now,
+            grace_ns,
+            level,
+            job: None,
+            stopped: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns `None` if the round must wait, because a move is under way for so long that directories may be elsewhere
+    /// than their rows say.
+    pub async fn begin(
+        context: &'a Context,
+        job: Option<&'a pb::Job>,
+    ) -> Result<Option<Round<'a>>, ClientError> {
+        let round = Round { job, ..Round::read(context).await? };
+        let transactions = context.client.transactions().await?;
+        Ok((!collect::has_to_wait(&transactions, round.now, round.grace_ns)).then_some(round))
+    }
+
+    /// Whether people have paused collection or cancelled the job, or another janitor has taken over. People may pause it because it
+    /// removes what they need, so this is asked before every step. A round that was stopped does not continue.
+    pub fn is_stopped(&self) -> bool {
+        let context = self.context;
+        let goes_on =
+            context.collects() && self.job.map_or(context.works(), |job| jobs::goes_on(context, job));
+        self.stopped.fetch_or(!goes_on, Ordering::Relaxed) || !goes_on
+    }
+
+    /// Asks the shards for all places that decide about a directory.
+    pub async fn learn(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
+        loop {
+            let missing = places.missing(directory);
+            if missing.is_empty() {
+                return Ok(());
+            }
+            let answer = self.context.upkeep.places(&missing).await?;
+            places.learn(&missing, answer);
+        }
+    }
+
+    pub fn rule(&self, places: &Places, directory: InodeId) -> Rule {
+        places.rule(directory, self.keepers.pins(), self.grace_ns)
+    }
+
+    /// Looks at directories of one host, and adds what is removed to `gone`. Returns whether the shards have refused none of them.
+    ///
+    /// # Errors
+    /// A shard has not answered. Looks at other directories would fail, too.
+    pub async fn look_at(&self, directories: Vec<InodeId>, gone: &mut Sum) -> Result<bool, ClientError> {
+        let (known, under_way) = (Mutex::new(Known::new()), AtomicUsize::new(0));
+        let (mut descent, mut looks, mut result) =
+            (Descent::new(directories), FuturesUnordered::new(), Ok(true));
+        loop {
+            while looks.len() < effort(self.context).steps()
+                && result.is_ok()
+                && !self.is_stopped()
+                && let Some(directory) = descent.take()
+            {
+                let upcoming = descent.upcoming().take(PLACES_TOGETHER - 1).collect();
+                looks.push(self.look(directory, upcoming, &known, &under_way));
+            }
+            under_way.store(looks.len(), Ordering::Relaxed);
+            let Some((directory, looked)) = looks.next().await else { return result };
+            let (removed, left) = looked.unwrap_or_else(|error| {
+                tracing::debug!(%error, %directory, "directory not collected yet");
+                // A refusal is about this directory only.
+                result = if error.refusal().is_some() { result.clone().map(|_| false) } else { Err(error) };
+                Default::default()
+            });
+            gone.entries += removed.entries;
+            gone.bytes = gone.bytes.saturating_add(removed.bytes);
+            descent.looked(directory, left);
+        }
+    }
+
+    async fn look(
+        &self,
+        directory: InodeId,
+        upcoming: Vec<InodeId>,
+        known: &Mutex<Known>,
+        under_way: &AtomicUsize,
+    ) -> (InodeId, Result<(Sum, Left), ClientError>) {
+        let looked = async {
+            let rule =
+                self.decide(known.lock().await.of(self, directory, &upcoming).await?, directory).await?;
+            let mut look = Look::new(self, directory, rule);
+            look.run(under_way).await?;
+            Ok((look.gone, look.left))
+        };
+        (directory, looked.await)
+    }
+
+    /// Lets the shards forget former parents that keep nothing any more, and returns the rule for a directory whose places are known.
+    async fn decide(&self, places: &mut Places, directory: InodeId) -> Result<Rule, ClientError> {
+        let (pins, upkeep) = (self.keepers.pins(), &self.context.upkeep);
+        // While a shard on a way does not answer, the former parents stay, and the entries are collected all the same.
+        if places.has_former_parents(directory)
+            && let Ok(ways) = self.keepers.ways(upkeep).await
+        {
+            for (moved, former) in places.take_over(directory, pins, ways, self.now, self.grace_ns) {
+                upkeep.forget_parents(moved, former).await?;
+            }
+        }
+        Ok(self.rule(places, directory))
+    }
+}
