@@ -121,6 +121,8 @@ sections! {
             "1 while the coordinator has a leader";
         Gauge "eggs_shuckle_transactions" [] "transactions":
             "Directory operations in progress";
+        Gauge "eggs_shuckle_collection_late_seconds" [] "seconds":
+            "How long the directory that has waited longest for the collection of its deleted files has been due; 0 during a pause";
         Gauge "eggs_shuckle_block_services" ["state"] "disks":
             "Disks that are ok, restricted (read-only or with a flag set), failing (with errors), stale (silent) or lost";
         Gauge "eggs_shuckle_lost_spans" [] "spans":

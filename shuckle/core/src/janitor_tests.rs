@@ -339,6 +339,18 @@ fn what_is_due_is_said_until_it_is_done() {
 }
 
 #[test]
+fn collection_is_named_when_it_falls_behind() {
+    let mut registry = Registry::new();
+    let late = pb::JanitorTask { kind: JanitorTaskCollect.into(), seconds_late: 720, ..Default::default() };
+    registry.beat(7, vec![late.clone()], vec![]);
+    let named =
+        |registry: &mut Registry| registry.texts().iter().any(|text| text.contains("is 12 min behind"));
+    assert!(!named(&mut registry), "it has just continued after a pause");
+    registry.beat(7, vec![pb::JanitorTask { falls_behind: true, ..late }], vec![]);
+    assert!(named(&mut registry));
+}
+
+#[test]
 fn files_without_redundancy_are_named_while_disks_are_missing() {
     let mut registry = Registry::new();
     let count = |registry: &mut Registry, files: u64, unreadable: u64, tasks: Vec<pb::JanitorTask>| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{Time, flags, pb};
-use pb::JanitorTaskKind::{JanitorTaskRepair, JanitorTaskSpread};
+use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskSpread};
 
 use crate::away::{is_away, place};
 use crate::summary::{Reason, State};
@@ -86,6 +86,9 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
         let missing = count(missing, one, "snapshots that policies ask for were");
         format!("{missing} not made: there are too many. `eggsctl snapshot ls` lists them")
     }));
+    texts.extend(
+        collection_behind(map).map(|behind| format!("{behind}: `eggsctl gc status` shows how much is due")),
+    );
     // Work that the janitor could not do, or that waits for decisions of people.
     let stuck =
         tasks.filter(|task| task.about == 0 && task.kind() == JanitorTaskRepair && !task.state.is_empty());
@@ -111,6 +114,17 @@ pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
     let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
     let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
     on_disks.saturating_add(elsewhere)
+}
+
+/// What the janitor reports about collection as a whole.
+pub fn collection(map: &pb::ClusterMapReply) -> Option<&pb::JanitorTask> {
+    map.janitor.as_ref()?.tasks.iter().find(|task| task.kind() == JanitorTaskCollect && task.about == 0)
+}
+
+/// `the collection of deleted files is 12 min behind`, if it does not keep up (GC-10).
+pub fn collection_behind(map: &pb::ClusterMapReply) -> Option<String> {
+    let task = collection(map).filter(|task| task.falls_behind && !map.collection_paused)?;
+    Some(format!("the collection of deleted files is {} behind", duration(task.seconds_late)))
 }
 
 /// `no redundancy left in 12 files`, if the janitor has found such files. `None` once all disks are back or repaired.

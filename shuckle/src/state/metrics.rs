@@ -45,6 +45,8 @@ impl Known {
         }
         metrics::gauge!("eggs_shuckle_crossdir_alive").set(f64::from(u8::from(summary.crossdir.alive)));
         metrics::gauge!("eggs_shuckle_transactions").set(f64::from(summary.crossdir.transactions));
+        let late = eggs_shuckle_core::repairs::collection(&self.map).map_or(0, |task| task.seconds_late);
+        metrics::gauge!("eggs_shuckle_collection_late_seconds").set(late as f64);
         metrics::gauge!("eggs_shuckle_health").set(f64::from(summary.health.level));
     }
 

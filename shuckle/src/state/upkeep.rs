@@ -2,7 +2,7 @@
 
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{BlockServiceId, pb};
-use eggs_shuckle_core::repairs::{left, task_kind, under_spread};
+use eggs_shuckle_core::repairs::{collection, left, task_kind, under_spread};
 use serde::Serialize;
 
 use super::Known;
@@ -47,6 +47,9 @@ pub struct Collection {
     /// What only snapshots keep.
     pub pinned_bytes: u64,
     pub seconds_left: Option<u64>,
+    /// For how long the directory that has waited longest has been due.
+    pub seconds_late: u64,
+    pub falls_behind: bool,
 }
 
 /// Spans with two blocks on one disk or in one failure domain.
@@ -126,15 +129,13 @@ impl Known {
     }
 
     fn collection(&self) -> Option<Collection> {
-        let mut tasks = self.map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-        let collects = |task: &&pb::JanitorTask| {
-            task.kind() == pb::JanitorTaskKind::JanitorTaskCollect && task.about == 0
-        };
-        tasks.find(collects).map(|task| Collection {
+        collection(&self.map).map(|task| Collection {
             paused: self.map.collection_paused,
             freed_bytes: task.bytes_done,
             due_bytes: task.bytes_total.saturating_sub(task.bytes_done),
             pinned_bytes: task.bytes_pinned,
+            seconds_late: task.seconds_late,
+            falls_behind: task.falls_behind,
             seconds_left: left(task).map(|left| left.as_secs()),
         })
     }

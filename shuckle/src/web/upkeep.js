@@ -23,6 +23,7 @@ function collectionWords(collection) {
   if (!collection) return "";
   const parts = [`${bytes(collection.freed_bytes)} freed`, `${bytes(collection.due_bytes)} due`];
   if (collection.pinned_bytes > 0) parts.push(`${bytes(collection.pinned_bytes)} kept only by snapshots`);
+  if (collection.falls_behind) parts.push(`${span(collection.seconds_late * 1000)} behind`);
   if (collection.paused) parts.push("paused");
   else if (collection.seconds_left) parts.push(`done in ${span(collection.seconds_left * 1000)}`);
   return `Space of deleted files: ${parts.join(", ")}`;

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_shuckle_core::repairs::left;
+use eggs_shuckle_core::repairs::{collection, left};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 use serde::Serialize;
 
@@ -90,6 +90,10 @@ pub struct JsonCollection {
     pinned_names: u64,
     pinned_bytes: u64,
     seconds_left: Option<u64>,
+    /// For how long the directory that has waited longest has been due, …
+    seconds_late: u64,
+    /// … and whether that is so long that health warns.
+    falls_behind: bool,
     /// Directories with a policy that an earlier version has stored. They keep everything until the policy is set
     /// again. A few of them, …
     old_policies: Vec<String>,
@@ -99,8 +103,7 @@ pub struct JsonCollection {
 
 impl JsonCollection {
     pub fn of(map: &pb::ClusterMapReply) -> JsonCollection {
-        let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-        let task = tasks.find(|task| task.kind() == Collect && task.about == 0).cloned().unwrap_or_default();
+        let task = collection(map).cloned().unwrap_or_default();
         JsonCollection {
             paused: map.collection_paused,
             freed_names: task.spans_done,
@@ -110,6 +113,8 @@ impl JsonCollection {
             pinned_names: task.files_pinned,
             pinned_bytes: task.bytes_pinned,
             seconds_left: left(&task).map(|left| left.as_secs()),
+            seconds_late: task.seconds_late,
+            falls_behind: task.falls_behind,
             old_policies: task.old_policies.iter().map(|&inode| InodeId(inode).to_string()).collect(),
             old_policies_total: task.old_policies_total,
             state: task.state,
@@ -125,6 +130,10 @@ impl JsonCollection {
         if let Some(seconds) = self.seconds_left.filter(|_| !self.paused) {
             let left = humantime::format_duration(std::time::Duration::from_secs(seconds));
             line.push_str(&format!(" (done in {left})"));
+        }
+        if self.falls_behind {
+            let late = humantime::format_duration(Duration::from_secs(self.seconds_late));
+            line.push_str(&format!(", {late} behind"));
         }
         if self.pinned_bytes > 0 {
             line.push_str(&format!(", {} kept only by snapshots", size(self.pinned_bytes)));

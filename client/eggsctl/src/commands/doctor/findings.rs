@@ -295,6 +295,12 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
             ));
         }
     }
+    found.extend(repairs::collection_behind(map).map(|behind| {
+        let advice = "`eggsctl gc status` shows how much is due, and what the janitor waits for. After a large removal, it \
+                      catches up by itself. If what is due keeps growing, programs delete or replace files faster than the \
+                      shards can remove them: slow them down, or spread their files over more directories and hosts";
+        problem("space", behind, advice)
+    }));
     if map.collection_paused {
         found.push(note(
             "space",
