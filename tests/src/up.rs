@@ -52,7 +52,15 @@ impl Up {
     /// # Panics
     /// When it does not start.
     pub fn start_to_collect_after(data: &Path, seconds: u64) -> Up {
-        let mut command = Up::command(data, &["--collect-interval", "200ms", "--garbage-interval", "1s"]);
+        Up::start_to_collect_with(data, seconds, &["--collect-interval", "200ms", "--garbage-interval", "1s"])
+    }
+
+    /// The same with other options. Without any, the collector is as slow to look and to hurry as in every cluster.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub fn start_to_collect_with(data: &Path, seconds: u64, options: &[&str]) -> Up {
+        let mut command = Up::command(data, options);
         Up::ready(Process::spawn("up", command.env("EGGS_TEST_GRACE_SECONDS", seconds.to_string())), data)
     }
 

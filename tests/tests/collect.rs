@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// Of the collector and the eraser, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
-/// The count of some ten thousand names pauses for four times as long as each of its requests took.
+/// The count of some ten thousand names pauses for up to nine times as long as each of its requests took.
 const COUNT_LIMIT: Duration = Duration::from_secs(180);
 
 fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
@@ -116,13 +116,18 @@ fn assert_about(counted: &Value, exact: usize, all: usize, status: &Value) {
     assert!(missed <= all as u64 / 20, "{exact} are due: {status}");
 }
 
-/// The collector takes 256 directories of a host at a time.
+/// A cluster whose collector begins slowly, so that a test sees it at work.
+fn start_to_watch(data: &std::path::Path) -> Up {
+    Up::start_to_collect_with(data, 6, &[])
+}
+
+/// The collector takes 512 directories of a host at a time.
 #[test]
 fn what_is_due_is_counted_in_all_directories() {
     const DIRECTORIES: usize = 600;
     const FILES: usize = 60;
     let folder = scratch();
-    let up = Up::start_to_collect(&folder.path().join("data"));
+    let up = start_to_watch(&folder.path().join("data"));
     let (ctl, runtime) = (up.ctl().with_secret(up.data().join("secret")), runtime());
     let status = || ctl.ok("gc status --json").json();
     ctl.ok("mkdir /d");
@@ -170,7 +175,7 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     /// The janitor hears of a pause at once, and reports within two seconds. It looks at the policies of a directory again after ten.
     const STOPS_WITHIN: Duration = Duration::from_secs(8);
     let folder = scratch();
-    let up = Up::start_to_collect(&folder.path().join("data"));
+    let up = start_to_watch(&folder.path().join("data"));
     let ctl = up.ctl().with_secret(up.data().join("secret"));
     ctl.ok("mkdir /d");
     runtime().block_on(async {

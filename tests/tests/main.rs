@@ -28,6 +28,7 @@ mod heavy_crash;
 mod hostile;
 mod interrupt;
 mod json_forms;
+mod keeping_up;
 mod lifecycle;
 mod limits;
 mod month;
