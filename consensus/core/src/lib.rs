@@ -30,7 +30,8 @@
 //!   whose live and caught-up voters are not a quorum.
 //! - **CO-10** A group sleeps only while every member that is not silent has the same log, applied to the
 //!   same state hash. It wakes when it gets a request, or a message other than a late acknowledgement, and
-//!   when a store it depends on falls silent or restarts.
+//!   when a store it depends on falls silent or restarts. A follower is not woken by a candidate that knows
+//!   nothing newer than it does, since that one may only be cut from the leader.
 //! - **CO-11** A snapshot from another store is used only after every byte of it was verified and is durable
 //!   here.
 //! - **CO-12** A host whose clock is off by more than the limit takes no proposals that another store could

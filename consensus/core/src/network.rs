@@ -157,14 +157,15 @@ where
             }
         }
         // A late acknowledgement does not wake a sleeping group.
-        let answer = match kind {
+        let is_no_news = match kind {
             MessageType::MsgHeartbeatResponse => true,
             MessageType::MsgAppendResponse => !message.reject,
+            MessageType::MsgRequestPreVote => replica.is_cut_off_candidate(&message),
             _ => false,
         };
         replica.step(message);
         self.dirty.insert(id);
-        if !answer {
+        if !is_no_news {
             match kind {
                 // It only shows that the leader is awake, not that there is work.
                 MessageType::MsgHeartbeat => self.stir(id),

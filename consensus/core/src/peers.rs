@@ -10,6 +10,8 @@ use crate::peer::{Now, PeerBatch, PeerMessage};
 
 /// A peer that was sent nothing for this long gets a heartbeat.
 const HEARTBEAT_TICKS: u64 = 3;
+/// A peer that has heard nothing from this store for this long has missed three heartbeats.
+const DEAF_AFTER: Duration = Duration::from_secs(1);
 /// A longer round trip says too little about the clocks.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Limit for stores that share no group with this one and yet speak to it, because they are making it a
@@ -22,7 +24,7 @@ const OFFSET_TICKS: u64 = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heard {
     AsEver,
-    /// It was silent before.
+    /// It was silent before, or did not hear this store.
     Back,
     /// It leads nothing that it led before.
     Restarted,
@@ -33,6 +35,8 @@ struct Peer {
     boot: u64,
     heard_at: u64,
     silent: bool,
+    /// Its heartbeats arrive, and say that ours do not.
+    deaf: bool,
     /// Shares no group with this store but has spoken to it, so it needs our heartbeats.
     stranger: bool,
     leaving: bool,
@@ -103,7 +107,9 @@ impl Peers {
         }
         let Some(peer) = self.peers.get_mut(&from) else { return Heard::AsEver };
         let restarted = peer.boot != 0 && peer.boot != heartbeat.boot;
-        let back = std::mem::take(&mut peer.silent);
+        let deaf = heartbeat.echo_sent_at == 0 || heartbeat.echo_age > nanos(DEAF_AFTER);
+        let back = std::mem::take(&mut peer.silent) || (peer.deaf && !deaf);
+        peer.deaf = deaf;
         peer.boot = heartbeat.boot;
         peer.leaving = heartbeat.leaving;
         peer.heard_at = tick;
@@ -133,9 +139,14 @@ impl Peers {
         self.peers.get(&store).is_some_and(|peer| peer.silent)
     }
 
-    /// Whether a store can be counted on: it is not silent, and not about to stop.
+    pub(crate) fn silent(&self) -> impl Iterator<Item = StoreId> {
+        self.peers.iter().filter(|(_, peer)| peer.silent).map(|(&store, _)| store)
+    }
+
+    /// Whether a store can be counted on: messages pass in both directions, and it is not about to stop. A leader accepts no writes while
+    /// it hands a group over, so it must not try that with a store that does not hear it.
     pub(crate) fn is_staying(&self, store: StoreId) -> bool {
-        self.peers.get(&store).is_none_or(|peer| !peer.silent && !peer.leaving)
+        self.peers.get(&store).is_none_or(|peer| !peer.silent && !peer.deaf && !peer.leaving)
     }
 
     /// From now on, heartbeats say that this store is about to stop.

@@ -276,6 +276,16 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.set_timeout();
     }
 
+    /// Whether a request for a pre-vote shows only that its sender does not hear the leader that this replica follows: it knows of no
+    /// later term or entry. If that woke this follower while its leader sleeps, it would miss the heartbeats and depose the leader.
+    /// A leader that is gone is noticed by the silence of its store.
+    pub(crate) fn is_cut_off_candidate(&self, request: &eraftpb::Message) -> bool {
+        let raft = &self.node.raft;
+        self.leader().is_some_and(|leader| leader != self.me && leader.0 != request.from)
+            && request.term <= raft.term + 1
+            && (request.log_term, request.index) <= (raft.raft_log.last_term(), self.last_index())
+    }
+
     /// Stands for election at once, because no store leads and this one should.
     pub(crate) fn campaign(&mut self) -> Result<(), StorageError> {
         self.node.campaign().map_err(raft_failed)?;

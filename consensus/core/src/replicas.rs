@@ -455,6 +455,11 @@ where
         self.peers.own_offset()
     }
 
+    /// The stores that share a group with this one, and from which nothing arrives.
+    pub fn unheard(&self) -> Vec<StoreId> {
+        self.peers.silent().collect()
+    }
+
     /// Returns the stores, to be closed or (in the simulation) crashed.
     pub fn into_stores(self) -> (Arc<L>, S, P) {
         (self.log, self.state, self.snapshots)

@@ -56,7 +56,7 @@ pub(crate) enum Step {
 pub(crate) struct Member {
     /// Has nearly all of the log.
     pub caught_up: bool,
-    /// Not silent, and not about to stop.
+    /// It hears the leader, is heard, and is not about to stop.
     pub alive: bool,
     /// Its clock is good enough to lead.
     pub on_time: bool,

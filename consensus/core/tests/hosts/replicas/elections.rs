@@ -112,3 +112,34 @@ fn a_host_whose_clock_is_off_leads_nothing() {
     let others = net.hosts.iter().filter(|&(&id, _)| id != leader);
     assert!(others.clone().all(|(_, host)| host.clock_offset().abs() < 100_000_000));
 }
+
+/// The leader and one follower do not hear each other, in either direction or in both. Whichever of the three is preferred, the group
+/// finds one leader and keeps it, idle or not, and that one refuses no write for a handover.
+#[test]
+fn a_cut_between_two_stores_does_not_move_leaders_again_and_again() {
+    for (cut, preferred) in [&[(1, 2)][..], &[(2, 1)], &[(1, 2), (2, 1)]]
+        .into_iter()
+        .flat_map(|cut| [1, 2, 3].map(|id| (cut, id)))
+    {
+        let (mut net, ..) = led();
+        net.want(GROUP, &[1, 2, 3], Some(1));
+        net.ticks(50);
+        net.cut.extend(cut);
+        net.ticks(30);
+        net.want(GROUP, &[1, 2, 3], Some(preferred));
+        net.ticks(150);
+        let leader = net.elect();
+        let term = |net: &Net| net.hosts[&3].status(GROUP).unwrap().term;
+        let before = term(&net);
+        net.ticks(300);
+        for sequence in 2..150 {
+            assert_eq!((net.leader_of(GROUP), term(&net)), (Some(leader), before), "{cut:?}, {preferred}");
+            net.write(leader, sequence, "a=2");
+            net.tick();
+        }
+        net.cut.clear();
+        net.ticks(150);
+        assert_eq!(net.leader_of(GROUP), Some(preferred), "{cut:?}");
+        net.same_everywhere(&[1, 2, 3]);
+    }
+}
