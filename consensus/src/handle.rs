@@ -256,6 +256,16 @@ impl Handle {
         self.shared.leader_address(group)
     }
 
+    /// The other store that leads a group, and its HOST:PORT. `None` also if the replica here does not hear it.
+    pub fn followed(&self, group: GroupId) -> Option<(StoreId, String)> {
+        self.shared.followed(group)
+    }
+
+    /// The stores that share a group with this one, and from which nothing arrives.
+    pub fn unheard(&self) -> Vec<StoreId> {
+        self.shared.unheard().clone()
+    }
+
     pub fn store(&self) -> StoreId {
         self.shared.store
     }

@@ -48,6 +48,7 @@ pub(crate) struct Shared {
     greeted: Mutex<BTreeMap<StoreId, String>>,
     leaders: RwLock<Leaders>,
     clock_offset: AtomicI64,
+    unheard: Mutex<Vec<StoreId>>,
     /// Whether a group like this one can be on this store.
     knows: Mutex<Knows>,
     followed: Mutex<Followed>,
@@ -89,6 +90,7 @@ impl Shared {
             greeted: Mutex::default(),
             leaders: RwLock::default(),
             clock_offset: AtomicI64::new(0),
+            unheard: Mutex::default(),
             knows: Mutex::new(knows),
             followed: Mutex::default(),
         }
@@ -111,6 +113,10 @@ impl Shared {
     /// A peer has just spoken.
     pub(crate) fn hear(&self, store: StoreId) {
         locked(&self.heard).insert(store, Instant::now());
+    }
+
+    pub(crate) fn unheard(&self) -> MutexGuard<'_, Vec<StoreId>> {
+        locked(&self.unheard)
     }
 
     /// Where a store is, if it is not yet believed to be at `address`. It spoke from elsewhere less than
@@ -167,6 +173,15 @@ impl Shared {
 
     pub(crate) fn leader_address(&self, group: GroupId) -> Option<String> {
         self.leader(group).filter(|&leader| leader != self.store).and_then(|leader| self.address(leader))
+    }
+
+    /// The other store that the replica here follows. Only if there is no replica here does the map count.
+    pub(crate) fn followed(&self, group: GroupId) -> Option<(StoreId, String)> {
+        let leader = {
+            let leaders = self.leaders();
+            leaders.here.get(&group).copied().unwrap_or_else(|| leaders.told.get(&group).copied())
+        };
+        leader.filter(|&leader| leader != self.store).and_then(|leader| Some((leader, self.address(leader)?)))
     }
 
     pub(crate) fn set_role(&self, group: GroupId, role: Role) {

@@ -245,6 +245,7 @@ where
         let now = self.started.elapsed();
         if !self.replicas.needs_ticks() {
             self.ticks = Ticks::new(now);
+            self.shared.unheard().clear();
             return Ok(false);
         }
         self.ticks.plan(self.replicas.rest_ticks());
@@ -254,6 +255,7 @@ where
         self.replicas.tick()?;
         self.ticks = Ticks::new(now);
         self.shared.set_clock_offset(self.replicas.clock_offset());
+        *self.shared.unheard() = self.replicas.unheard();
         Ok(true)
     }
 

@@ -136,7 +136,9 @@ impl CrossdirService for Transport {
         &self,
         request: Request<pb::CrossdirRequest>,
     ) -> Result<Response<pb::CrossdirReply>, Status> {
-        let caller = server::caller_of(request.extensions());
-        Ok(Response::new(self.handler.call(request.into_inner(), &caller).await))
+        let (metadata, extensions, request) = request.into_parts();
+        let caller = server::caller_of(&extensions);
+        let here = |request| self.handler.call(request, &caller);
+        self.handler.shell.relay.answer(request, &metadata, &extensions, here).await.map(Response::new)
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus::Handle;
@@ -59,8 +58,7 @@ impl Shards {
     pub(crate) fn new(map: MapWatch, clock: Handle, cluster: ClusterId, secret: Secret) -> Self {
         // The first shard in turn is another one after each start.
         let known = Known { turn: entropy(), ..Known::default() };
-        // A replica that was unreachable is asked again as soon as the others: each attempt has a limit.
-        let asker = Arc::new(Asker::new(Leaders::new(&[], Duration::ZERO, 0)));
+        let asker = Arc::new(Asker::new(Leaders::new(&[], 0)));
         Shards { map, clock, cluster, secret, asker, known: Arc::new(Mutex::new(known)) }
     }
 
@@ -95,7 +93,7 @@ impl Shards {
         drop(self.known());
         let until = self.asker.now() + STEP_TIMEOUT;
         let question = Question { target: Target::Leader(shard.into()), manner: Manner::Once, until };
-        let attempt = |address: Arc<str>| self.attempt(shard, address, op.clone());
+        let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
         match ask(&*self.asker, question, || {}, attempt).await {
             Ok(Ok(answer)) => Received::Answer(answer),
             Ok(Err(error)) => Received::Refused(error),
@@ -108,7 +106,13 @@ impl Shards {
     }
 
     /// Sends a step to one replica.
-    async fn attempt(&self, shard: ShardId, address: Arc<str>, op: Op) -> Outcome<replies::Answer<Answer>> {
+    async fn attempt(
+        &self,
+        shard: ShardId,
+        address: Arc<str>,
+        pass_on: bool,
+        op: Op,
+    ) -> Outcome<replies::Answer<Answer>> {
         let client = match self.client(&address) {
             Ok(client) => client,
             Err(error) => return Outcome::Gone(error.to_string()),
@@ -118,6 +122,7 @@ impl Shards {
             time: self.clock.now().0,
             cluster_id: Bytes::copy_from_slice(&self.cluster.0),
             secret: self.secret.to_bytes(),
+            pass_on,
             ..pb::RequestHeader::default()
         };
         let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
@@ -129,7 +134,10 @@ impl Shards {
         if let Some(header) = reply.header {
             self.clock.observe(Time(header.time));
         }
-        reply.result.map_or_else(|| Outcome::Gone("an empty answer".to_owned()), replies::of_step)
+        reply
+            .result
+            .map_or_else(|| Outcome::Gone("an empty answer".to_owned()), replies::of_step)
+            .by(reply.header)
     }
 
     /// What is known, by the latest map.

@@ -10,7 +10,8 @@ use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
 use eggs_proto::pb::step_service_server::{StepService, StepServiceServer};
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, FuturesUnordered};
-use tonic::{Request, Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Response, Status};
 
 use crate::handler::Handler;
 
@@ -25,13 +26,23 @@ pub(crate) fn router(handler: Handler) -> Router {
     server::grpc(single).merge(server::grpc(steps))
 }
 
+async fn answer(
+    handler: &Handler,
+    request: pb::ShardRequest,
+    metadata: &MetadataMap,
+    extensions: &Extensions,
+) -> Result<pb::ShardReply, Status> {
+    let caller = server::caller_of(extensions);
+    handler.shell.relay.answer(request, metadata, extensions, |request| handler.call(request, &caller)).await
+}
+
 struct Grpc(Arc<Handler>);
 
 #[tonic::async_trait]
 impl ShardService for Grpc {
     async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
-        let caller = server::caller_of(request.extensions());
-        Ok(Response::new(self.0.call(request.into_inner(), &caller).await))
+        let (metadata, extensions, request) = request.into_parts();
+        answer(&self.0, request, &metadata, &extensions).await.map(Response::new)
     }
 }
 
@@ -40,8 +51,7 @@ impl StepService for Grpc {
     type CallStream = BoxStream<'static, Result<pb::StepReply, Status>>;
 
     async fn call(&self, request: Request<pb::Steps>) -> Result<Response<Self::CallStream>, Status> {
-        let caller = server::caller_of(request.extensions());
-        let pb::Steps { requests } = request.into_inner();
+        let (metadata, extensions, pb::Steps { requests }) = request.into_parts();
         if requests.len() > STEPS_MAX {
             return Err(Status::invalid_argument(format!("more than {STEPS_MAX} steps in one call")));
         }
@@ -52,11 +62,16 @@ impl StepService for Grpc {
         if !requests.iter().all(has_secret) {
             return Err(Status::permission_denied("steps need the cluster secret"));
         }
-        let answer = |(index, request)| {
-            let (handler, caller) = (Arc::clone(&self.0), caller.clone());
-            async move { Ok(pb::StepReply { index, reply: Some(handler.call(request, &caller).await) }) }
+        let call = Arc::new((Arc::clone(&self.0), metadata, extensions));
+        let step = |(index, request)| {
+            let call = Arc::clone(&call);
+            async move {
+                let (handler, metadata, extensions) = &*call;
+                let reply = answer(handler, request, metadata, extensions).await?;
+                Ok(pb::StepReply { index, reply: Some(reply) })
+            }
         };
-        let replies: FuturesUnordered<_> = (0..).zip(requests).map(answer).collect();
+        let replies: FuturesUnordered<_> = (0..).zip(requests).map(step).collect();
         Ok(Response::new(replies.boxed()))
     }
 }

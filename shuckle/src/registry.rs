@@ -1,11 +1,11 @@
 //! Answers requests to the registry. The transports are thin wrappers around [`Registry::handle`].
 //!
 //! Both cores run only on the consensus thread, between its turns. The [`Health`] of the heartbeats checks a request
-//! against the present rows, and what is worth logging is proposed at once. The lock around it is never contended; it
-//! only satisfies the compiler. `Health` starts empty whenever this replica becomes the leader ([`Registry::role`]), so
+//! against the present rows, and what is worth logging is proposed at once. Other threads take the lock around it only
+//! to note that a heartbeat was passed on. `Health` starts empty whenever this replica becomes the leader ([`Registry::role`]), so
 //! what a former leader has heard is lost.
 //!
-//! Replicas that do not lead name the leader, and answer `Hello`.
+//! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use eggs_shuckle_core::{
     Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, bind_to_secret, operation_name,
 };
 use tokio::sync::Notify;
-use tonic::{Extensions, Status};
+use tonic::{Extensions, Request, Status};
 
 use crate::changes;
 use crate::service::GROUP;
@@ -118,11 +118,7 @@ impl Registry {
 
     /// The refusal of a stranger's request in a closed cluster. Other services leave it to the port, but there are requests to
     /// the registry that strangers may make. A client whose pass has ended gets a new one after this status.
-    pub(crate) fn refuse_stranger(
-        &self,
-        request: &pb::RegistryRequest,
-        extensions: &Extensions,
-    ) -> Result<(), Status> {
+    fn refuse_stranger(&self, request: &pb::RegistryRequest, extensions: &Extensions) -> Result<(), Status> {
         let caller = caller_of(extensions);
         let Caller::Known { role: access::Role::Stranger, .. } = &caller else { return Ok(()) };
         let has_secret =
@@ -136,15 +132,28 @@ impl Registry {
         }
     }
 
-    /// Answers one request. Errors are answers, too. The port has noted in `extensions` who asks.
-    pub async fn handle(&self, request: pb::RegistryRequest, extensions: &Extensions) -> pb::RegistryReply {
+    /// Answers a call, here or through the leader. A wrong login or invitation is logged here in both cases, because only this port knows
+    /// the stranger's address.
+    pub(crate) async fn call(
+        &self,
+        request: Request<pb::RegistryRequest>,
+    ) -> Result<pb::RegistryReply, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        self.refuse_stranger(&request, &extensions)?;
         let tried = request.op.as_ref().and_then(shown);
-        let result = self.answer(request, extensions).await.unwrap_or_else(Answer::Error);
-        if let (Some((operation, object)), Answer::Error(error)) = (&tried, &result)
+        let here = |request| self.handle(request, &extensions);
+        let reply = self.inner.shell.relay.answer(request, &metadata, &extensions, here).await?;
+        if let (Some((operation, object)), Some(Answer::Error(error))) = (&tried, &reply.result)
             && error.code == RegistryError::Unauthorized.code()
         {
-            audit::refused(&caller_of(extensions), operation, object);
+            audit::refused(&caller_of(&extensions), operation, object);
         }
+        Ok(reply)
+    }
+
+    /// Answers one request. Errors are answers, too. The port has noted in `extensions` who asks.
+    pub async fn handle(&self, request: pb::RegistryRequest, extensions: &Extensions) -> pb::RegistryReply {
+        let result = self.answer(request, extensions).await.unwrap_or_else(Answer::Error);
         let reply = pb::RegistryReply { header: self.inner.shell.header(), result: Some(result) };
         if let Some(Answer::Map(_)) = &reply.result {
             metrics::counter!("eggs_shuckle_map_bytes_total").increment(reply.encoded_len() as u64);
@@ -159,6 +168,7 @@ impl Registry {
     ) -> Result<Answer, pb::Error> {
         let (caller, operation) = (caller_of(extensions), request.op.as_ref().map_or("none", operation_name));
         metrics::counter!("eggs_shuckle_requests_total", "op" => operation).increment(1);
+        let passed_on = request.header.as_ref().is_some_and(|header| header.passed_on);
         let observe = |time| {
             self.inner.shell.consensus.observe(time);
         };
@@ -171,6 +181,10 @@ impl Registry {
         })?;
         let changed = changes::object(&op);
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
+        if passed_on && matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
+            let mut health = self.inner.health.lock().unwrap_or_else(PoisonError::into_inner);
+            health.passed_on(&op, self.inner.stopwatch.now());
+        }
         let answer = match op {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
             Op::Map(op) => Answer::Map(self.map(op).await?),

@@ -557,8 +557,6 @@ impl RegistryService for Rpc {
         &self,
         request: Request<pb::RegistryRequest>,
     ) -> Result<Response<pb::RegistryReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        self.0.refuse_stranger(&request, &extensions)?;
-        Ok(Response::new(self.0.handle(request, &extensions).await))
+        self.0.call(request).await.map(Response::new)
     }
 }

@@ -11,7 +11,7 @@ mod stores;
 use eggs_consensus_core::GroupId;
 use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
-use network::Partition;
+pub(crate) use network::Partition;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -142,7 +142,7 @@ impl World {
     }
 
     /// The stores of a machine.
-    fn on_machine(&mut self, machine: usize) -> Vec<NodeId> {
+    pub(crate) fn on_machine(&mut self, machine: usize) -> Vec<NodeId> {
         let all = (0..self.nodes.len()).map(NodeId);
         all.filter(|id| self.nodes[id.0].is_store() && self.nodes[id.0].me().machine == machine).collect()
     }

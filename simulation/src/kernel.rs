@@ -46,6 +46,8 @@ pub(crate) enum Rpc {
     FetchBlock,
     EraseBlocks,
     CheckBlocks,
+    /// Whether a node can be reached. Every node that runs answers it.
+    Probe,
 }
 
 /// Encoded messages on their way; a stream is several.

@@ -220,6 +220,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
         replicas.groups().filter_map(led).collect()
     }
 
+    /// The stores from which nothing arrives, for the registry.
+    pub fn unheard(&self) -> Vec<u64> {
+        self.replicas.iter().flat_map(Replicas::unheard).map(|store| store.0).collect()
+    }
+
     // ---- work ----
 
     /// What was asked of the host may need a turn, and time.

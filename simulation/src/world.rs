@@ -13,10 +13,11 @@ use rand::{Rng, RngCore};
 use crate::client::workload::{self, Common};
 use crate::client::{Client, Task, access, janitor};
 use crate::faults::Fault;
-use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, SECOND, Weather};
+use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, Rpc, SECOND, Timer, Weather};
 use crate::nodes::blocks::{BlockHost, Disk};
 use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
+use crate::nodes::relay::Passing;
 use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Daemon, Me, Stop};
 
@@ -128,6 +129,10 @@ pub(crate) struct World {
     pub(crate) armed: BTreeMap<NodeId, u32>,
     /// Nodes that do nothing until then, and then go on as if nothing had been.
     pub(crate) paused: BTreeMap<NodeId, u64>,
+    /// Requests that stores pass on, by store and tag.
+    pub(crate) passing: BTreeMap<(NodeId, u64), Passing>,
+    /// The nodes whose requests were passed on.
+    pub(crate) passed_for: BTreeSet<NodeId>,
     /// The next leader that is elected is cut off, and those that voted crash.
     pub(crate) ambush: bool,
     /// Machines that come up only later.
@@ -300,6 +305,12 @@ impl World {
                 let line =
                     format_args!("{} -> {to} {:?} {kind} #{}", envelope.from, envelope.rpc, envelope.tag);
                 self.kernel.trace.event(self.kernel.now, line, &payload);
+                if envelope.rpc == Rpc::Probe && !envelope.reply {
+                    let me = self.nodes[to.0].me();
+                    me.reply(&mut self.kernel, envelope.from, envelope.tag, Rpc::Probe, Vec::new());
+                    return Ok(());
+                }
+                let Some(envelope) = self.relay(envelope) else { return Ok(()) };
                 let kernel = &mut self.kernel;
                 let result = match &mut self.nodes[to.0] {
                     Node::Client(client) => {
@@ -337,6 +348,9 @@ impl World {
             Event::Timer { node: id, life, timer } => {
                 if !self.up[id.0] || self.nodes[id.0].me().life != life {
                     return Ok(());
+                }
+                if matches!(timer, Timer::RaftTick(_)) {
+                    self.give_up_passing(id);
                 }
                 let kernel = &mut self.kernel;
                 let result = match &mut self.nodes[id.0] {

@@ -3,13 +3,15 @@
 use std::error::Error;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_wire_core::ask::{Link, shortened};
 use eggs_wire_core::leaders::Leaders;
+use tokio::net::TcpStream;
 use tonic::Status;
 
+use crate::connection::CONNECT_TIMEOUT;
 use crate::trust::OtherSecret;
 
 /// The increment of SplitMix64.
@@ -19,14 +21,15 @@ const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Debug)]
 pub struct Asker {
     started: Instant,
-    leaders: Mutex<Leaders>,
+    leaders: Arc<Mutex<Leaders>>,
     /// The state of the random numbers for pauses.
     random: AtomicU64,
 }
 
 impl Asker {
     pub fn new(leaders: Leaders) -> Asker {
-        Asker { started: Instant::now(), leaders: Mutex::new(leaders), random: AtomicU64::new(entropy()) }
+        let leaders = Arc::new(Mutex::new(leaders));
+        Asker { started: Instant::now(), leaders, random: AtomicU64::new(entropy()) }
     }
 }
 
@@ -51,9 +54,23 @@ impl Link for Asker {
     }
 
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R {
-        // A panic elsewhere does not make what this guards wrong: every change is one step.
-        look(&mut self.leaders.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut lock(&self.leaders))
     }
+
+    /// Opens a connection, and sends nothing. The task ends by its time limit.
+    fn probe(&self, address: Arc<str>) {
+        let leaders = Arc::clone(&self.leaders);
+        tokio::spawn(async move {
+            if let Ok(Ok(_)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&*address)).await {
+                lock(&leaders).reached(&address);
+            }
+        });
+    }
+}
+
+/// A panic elsewhere does not make what this guards wrong: every change is one step.
+fn lock(leaders: &Mutex<Leaders>) -> MutexGuard<'_, Leaders> {
+    leaders.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A random number from the system, by a system call. If the system has none, the clock's bits are enough for jitter and sessions.
@@ -97,7 +114,7 @@ mod tests {
     use super::*;
 
     fn asker() -> Asker {
-        Asker::new(Leaders::new(&[], Duration::ZERO, 0))
+        Asker::new(Leaders::new(&[], 0))
     }
 
     #[test]

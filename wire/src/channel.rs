@@ -10,7 +10,7 @@ use tower::Service;
 
 use crate::trust::Trust;
 
-/// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request. Cheap to clone.
+/// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that shows none. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Channel {
     inner: transport::Channel,
@@ -34,7 +34,7 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(pass) = self.trust.as_ref().and_then(Trust::pass) {
-            request.headers_mut().insert(AUTHORIZATION, pass);
+            request.headers_mut().entry(AUTHORIZATION).or_insert(pass);
         }
         self.inner.call(request)
     }

@@ -22,7 +22,7 @@ use crate::trust::{Trust, open};
 
 /// Connecting within a cluster takes one round trip. If it takes longer than this, packets were lost, and a new attempt
 /// succeeds sooner than the kernel's repetitions, which come ever more slowly.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A channel tries to connect for each request that waits for a connection, one after another. If a host is silent, each try would take
 /// [`CONNECT_TIMEOUT`]. So a try that begins this soon after one that got no answer counts as part of it.
 const SAME_TRY: Duration = Duration::from_millis(10);

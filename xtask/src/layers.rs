@@ -23,7 +23,17 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-wire", &["eggs-proto", "eggs-wire-core"]),
     ("eggs-daemon", &["eggs-proto", "eggs-wire-core", "eggs-wire"]),
     ("eggs-consensus", &["eggs-proto", "eggs-machine", "eggs-consensus-core", "eggs-wire", "eggs-daemon"]),
-    ("eggs-replica", &["eggs-proto", "eggs-machine", "eggs-consensus-core", "eggs-consensus", "eggs-daemon"]),
+    (
+        "eggs-replica",
+        &[
+            "eggs-proto",
+            "eggs-machine",
+            "eggs-consensus-core",
+            "eggs-consensus",
+            "eggs-wire-core",
+            "eggs-daemon",
+        ],
+    ),
     ("eggs-client", &["eggs-proto", "eggs-wire-core", "eggs-wire", "eggs-client-core", "eggs-janitor-core"]),
     ("eggs-janitor-core", &["eggs-proto"]),
     ("eggs-janitor", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-janitor-core"]),

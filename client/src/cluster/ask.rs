@@ -94,13 +94,13 @@ fn unreachable(group: GroupId, unanswered: &Unanswered, map: &Map, after: Durati
 
 impl Shared {
     /// Asks `target` until there is an answer or no patience left. `attempt` sends the request once: every
-    /// time the same one, with the same session and sequence (CL-10). If a closed cluster refuses it and this client can show more of
-    /// itself than it did, this asks once more.
+    /// time the same one, with the same session and sequence (CL-10), and with its second argument as `pass_on`. If a closed
+    /// cluster refuses it and this client can show more of itself than it did, this asks once more.
     pub async fn ask<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
         target: Target,
         patience: Patience,
-        attempt: impl Fn(Peer) -> F,
+        attempt: impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         self.renew_pass_soon();
         let shown = self.shown();
@@ -119,15 +119,15 @@ impl Shared {
         self: &Arc<Self>,
         target: Target,
         patience: Patience,
-        attempt: &impl Fn(Peer) -> F,
+        attempt: &impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         let group = target.group();
         // The registry is where maps come from: it is asked with the one at hand.
         let is_registry = group == GroupId::SHUCKLE;
         let known = if is_registry { self.map_at_hand() } else { self.map() };
         let map = &*known;
-        let attempt = |address: Arc<str>| {
-            let asked = self.peer(&address).map(attempt);
+        let attempt = |address: Arc<str>, pass_on| {
+            let asked = self.peer(&address).map(|peer| attempt(peer, pass_on));
             async move {
                 let started = Instant::now();
                 let outcome = match asked {

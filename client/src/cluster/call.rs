@@ -86,10 +86,8 @@ impl Shared {
         Patience::new(self.options.timeout)
     }
 
-    fn header_of(&self, (session, sequence): Ids) -> pb::RequestHeader {
-        let mut header = self.header();
-        (header.session, header.sequence) = (session.0, sequence);
-        header
+    fn header_of(&self, (session, sequence): Ids, pass_on: bool) -> pb::RequestHeader {
+        pb::RequestHeader { session: session.0, sequence, pass_on, ..self.header() }
     }
 
     /// Reads from a shard. Refusals are returned as they are, so that the caller can name the path.
@@ -160,8 +158,8 @@ impl Shared {
         patience: Patience,
     ) -> BoxFuture<'a, Result<Result<shard_reply::Result, pb::Error>>> {
         Box::pin(async move {
-            let attempt = |peer: Peer| {
-                let header = self.authorized(self.header_of(ids), op.needs());
+            let attempt = |peer: Peer, pass_on| {
+                let header = self.authorized(self.header_of(ids, pass_on), op.needs());
                 let (header, op) = (Some(header), Some(op.clone()));
                 self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op })
             };
@@ -219,8 +217,8 @@ impl Shared {
         placing: pb::Placing,
     ) -> BoxFuture<'a, Result<Result<crossdir_reply::Result, pb::Error>>> {
         Box::pin(async move {
-            let attempt = |peer: Peer| {
-                let header = self.authorized(self.header_of(ids), op.needs());
+            let attempt = |peer: Peer, pass_on| {
+                let header = self.authorized(self.header_of(ids, pass_on), op.needs());
                 let (header, op) = (Some(header), Some(op.clone()));
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
@@ -271,8 +269,8 @@ impl Shared {
         ids: Ids,
         timeout: Duration,
     ) -> Result<(registry_reply::Result, Peer)> {
-        let attempt = |peer: Peer| {
-            let header = self.authorized(self.header_of(ids), op.needs());
+        let attempt = |peer: Peer, pass_on| {
+            let header = self.authorized(pb::RequestHeader { pass_on, ..self.header_of(ids) }, op.needs());
             let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
             async move {
                 let outcome = self.registry_try(peer.clone(), request).await;

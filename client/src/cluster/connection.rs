@@ -14,7 +14,7 @@ use eggs_proto::{BlockServiceId, ClusterId, Time, pb};
 use eggs_wire::{Asker, Channel, Purpose, Trust, entropy};
 use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
-use eggs_wire_core::leaders::{Leaders, SUSPECT_FOR};
+use eggs_wire_core::leaders::Leaders;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::cluster::map::Map;
@@ -103,7 +103,7 @@ pub(crate) fn wall() -> Time {
 
 impl Shared {
     pub fn new(options: Options, cluster: ClusterId, trust: Option<Trust>, login: Option<Login>) -> Shared {
-        let leaders = Leaders::new(&options.shuckle, SUSPECT_FOR, entropy() as usize);
+        let leaders = Leaders::new(&options.shuckle, entropy() as usize);
         Shared {
             options,
             cluster,

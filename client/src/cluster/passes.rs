@@ -189,9 +189,11 @@ impl Shared {
         Box::pin(async move {
             let Login { name, secret, .. } = &passes.login;
             let get = pb::GetPass { name: name.clone(), secret: secret.to_vec().into() };
-            let (header, op) = (Some(self.header()), Some(registry_request::Op::GetPass(get)));
-            let request = pb::RegistryRequest { header, op };
-            let attempt = |peer: Peer| self.registry_try(peer, request.clone());
+            let attempt = |peer: Peer, pass_on| {
+                let header = Some(pb::RequestHeader { pass_on, ..self.header() });
+                let op = Some(registry_request::Op::GetPass(get.clone()));
+                self.registry_try(peer, pb::RegistryRequest { header, op })
+            };
             let target = Target::Leader(GroupId::SHUCKLE);
             let answer = self.ask_once(target, Patience::new(timeout), &attempt).await;
             let mut asked = lock(&passes.asked);

@@ -3,7 +3,8 @@
 //! [`start`] opens a data directory and the consensus in it, and decides what to do about a damaged log.
 //! [`Store`] adds the cluster: it joins through shuckle, registers by heartbeat, follows the cluster map,
 //! reports its health and stops in order. [`Quorum`] explains why a group makes no progress. [`Shell`] is what
-//! their handlers have in common. This crate does not know what the groups do.
+//! their handlers have in common, and its [`Relay`] passes requests on to the leader. This crate does not know
+//! what the groups do.
 //!
 //! Invariants of this crate:
 //! - **RE-1** A store whose log is damaged takes part in nothing any more. What it held is put aside and
@@ -14,11 +15,13 @@
 
 mod others;
 mod quorum;
+mod relay;
 mod shell;
 mod start;
 mod store;
 
 pub use quorum::Quorum;
+pub use relay::{Call, Relay};
 pub use shell::{Measured, Shell, ShellOptions, Unanswered};
 pub use start::{StartError, StoreOptions, start};
 pub use store::{Joined, Reported, Settings, Store};

@@ -9,6 +9,7 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb;
 
 use crate::quorum::Quorum;
+use crate::relay::Relay;
 
 /// Why consensus has not answered a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,12 +54,13 @@ pub struct ShellOptions {
 pub struct Shell {
     pub consensus: Handle,
     pub quorum: Arc<Quorum>,
+    pub relay: Arc<Relay>,
     options: ShellOptions,
 }
 
 impl Shell {
-    pub(crate) fn new(consensus: Handle, quorum: Arc<Quorum>, options: ShellOptions) -> Self {
-        Shell { consensus, quorum, options }
+    pub(crate) fn new(consensus: Handle, quorum: Arc<Quorum>, relay: Relay, options: ShellOptions) -> Self {
+        Shell { consensus, quorum, relay: Arc::new(relay), options }
     }
 
     /// The beginning of every reply.

@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 
 use crate::others;
 use crate::quorum::Quorum;
+use crate::relay::Relay;
 use crate::shell::{Shell, ShellOptions};
 use crate::start::{StartError, StoreOptions, start};
 
@@ -176,7 +177,8 @@ impl Store {
 
     /// For the handler of its service.
     pub fn shell(&self, options: ShellOptions) -> Shell {
-        Shell::new(self.handle.clone(), Arc::clone(&self.quorum), options)
+        let relay = Relay::new(self.handle.clone(), self.secret.clone(), self.name);
+        Shell::new(self.handle.clone(), Arc::clone(&self.quorum), relay, options)
     }
 
     /// Answers the other stores; belongs into the one call of `peer_streams` for the port.
@@ -345,7 +347,7 @@ impl Store {
             level: LEVEL,
             full,
             closed_below: self.directory().closed_below(),
-            ..Default::default()
+            unheard: self.handle.unheard().iter().map(|store| store.0).collect(),
         })
     }
 

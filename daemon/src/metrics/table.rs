@@ -69,6 +69,8 @@ sections! {
             "Groups that are idle and exchange no messages of their own";
         Counter "eggs_consensus_elections_total" ["host", "kind", "store"] "elections":
             "Leaders that groups with a replica here have elected or learned of";
+        Counter "eggs_passed_on_total" ["kind", "outcome"] "requests":
+            "Requests that were passed on to the leader, because their senders do not reach it; the outcome is ok or error";
         Gauge "eggs_consensus_clock_offset_seconds" ["host", "kind", "store"] "seconds":
             "How far this host's clock is ahead of the others'; negative: behind. Beyond 0.5 the store does not lead";
         Counter "eggs_consensus_commands_total" ["host", "kind", "store"] "commands":

@@ -57,8 +57,7 @@ impl Replicas {
                 given.push(address.clone());
             }
         }
-        // One that was unreachable is asked again as soon as the others: there are few, and each has a limit.
-        let asker = Asker::new(Leaders::new(&given, Duration::ZERO, 0));
+        let asker = Asker::new(Leaders::new(&given, 0));
         let replicas = Replicas { given, secret, expected, asker, clients: Mutex::default() };
         for address in &replicas.given {
             replicas.client(address)?;
@@ -107,7 +106,9 @@ impl Replicas {
         let failures = &Failures::default();
         let until = self.asker.now().saturating_add(timeout);
         let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner, until };
-        let attempt = |address: Arc<str>| self.attempt(address, header.clone(), op.clone(), failures);
+        let attempt = |address: Arc<str>, pass_on| {
+            self.attempt(address, pb::RequestHeader { pass_on, ..header.clone() }, op.clone(), failures)
+        };
         let answer = ask(&self.asker, question, || {}, attempt).await;
         match answer.unwrap_or_else(|_| Err(failures.worst().unwrap_or_else(|| self.silent()))) {
             Err(RegistryCallError::Refused { address, mut error })
@@ -140,7 +141,9 @@ impl Replicas {
             Err(error) => return Outcome::Gone(error.to_string()),
         };
         let needs_secret = op.needs().secret;
-        let error = match call(&address, client, header, op).await {
+        let reply = call(&address, client, header, op).await;
+        let header = reply.as_ref().ok().and_then(|reply| reply.header);
+        let error = match reply.and_then(|reply| answer_in(&address, reply)) {
             Ok(answer) if self.is_foreign(&answer) => {
                 return Outcome::Hopeless(Ok((address.to_string(), answer)), "of another cluster".to_owned());
             }
@@ -153,7 +156,7 @@ impl Replicas {
                 if let (Some(secret), Some(access), true) = (&self.secret, access_in(&answer), is_ours) {
                     secret.gate().learn(access);
                 }
-                return Outcome::Done(Ok((address.to_string(), answer)));
+                return Outcome::Done(Ok((address.to_string(), answer))).by(header);
             }
             Err(error) => error,
         };
@@ -163,7 +166,7 @@ impl Replicas {
             RegistryCallError::Nonsense { reason, .. } => Outcome::Hopeless((), reason.clone()),
             RegistryCallError::Refused { error, .. } => refused_by_registry(error.clone()).map(drop),
         };
-        refusal.map(|()| Err(error))
+        refusal.map(|()| Err(error)).by(header)
     }
 
     /// Whether this is the greeting of another cluster's registry.
@@ -245,7 +248,7 @@ pub fn greet(address: &str, channel: Channel) -> BoxFuture<'_, Result<pb::HelloR
     Box::pin(async move {
         let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
         let client = RegistryServiceClient::new(channel);
-        match call(address, client, header, Op::Hello(pb::Hello {})).await? {
+        match answer_in(address, call(address, client, header, Op::Hello(pb::Hello {})).await?)? {
             Answer::Hello(hello) => Ok(hello),
             _ => Err(nonsense(address, "it answered something else than hello")),
         }
@@ -257,7 +260,7 @@ async fn call(
     mut client: RegistryServiceClient<Channel>,
     header: pb::RequestHeader,
     op: Op,
-) -> Result<Answer, RegistryCallError> {
+) -> Result<pb::RegistryReply, RegistryCallError> {
     let unreachable = |reason: String| RegistryCallError::Unreachable { address: address.to_owned(), reason };
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply = tokio::time::timeout(ATTEMPT_TIMEOUT, client.call(request))
@@ -272,7 +275,11 @@ async fn call(
             }
             _ => unreachable(reason(&status)),
         })?;
-    match reply.into_inner().result {
+    Ok(reply.into_inner())
+}
+
+fn answer_in(address: &str, reply: pb::RegistryReply) -> Result<Answer, RegistryCallError> {
+    match reply.result {
         Some(Answer::Error(error)) => Err(RegistryCallError::Refused { address: address.to_owned(), error }),
         Some(answer) => Ok(answer),
         None => Err(nonsense(address, "an empty answer")),

@@ -19,6 +19,7 @@ use pb::registry_request::Op;
 
 use crate::away::Outlooks;
 use crate::claims::{Claims, Taken};
+use crate::cuts::Detours;
 use crate::forgetting::is_forgotten;
 use crate::mounts::Mounts;
 use crate::shared_map::LastMap;
@@ -72,6 +73,7 @@ pub struct Health {
     pub(crate) services: BTreeMap<BlockServiceId, ServiceHealth>,
     /// Stores and disks that registered from a new address.
     pub(crate) claims: Claims,
+    pub(crate) detours: Detours,
     pub(crate) reports: BTreeMap<BlockServiceId, Reports>,
     /// The next list of reports begins with this disk.
     pub(crate) reports_from: BlockServiceId,
@@ -144,6 +146,7 @@ impl Health {
             slow_transactions: Vec::new(),
             services: BTreeMap::new(),
             claims: Claims::default(),
+            detours: Detours::default(),
             reports: BTreeMap::new(),
             reports_from: BlockServiceId(0),
             remembered: 0,

@@ -70,12 +70,15 @@
 //!   change.
 //! - **RG-29** The janitors that are alive have one share each, except for stuck ones while others are not. A disk is shown
 //!   as empty only if the janitor with the first share says so, and no other one has spans left on it.
+//! - **RG-30** The map says that one host does not reach another only if heartbeats of both have kept coming while that lasted. So a
+//!   host that dies, hangs or starts again is never part of a cut.
 
 mod access;
 mod admit;
 pub mod away;
 mod binding;
 mod claims;
+pub mod cuts;
 mod forgetting;
 pub mod health;
 mod invitations;

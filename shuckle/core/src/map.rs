@@ -59,6 +59,7 @@ impl Health {
             stores: stores.collect(),
             block_services: block_services.collect(),
             groups,
+            cuts: self.cuts(now),
             crossdir_transactions: self.transactions,
             slow_transactions: self.slow_transactions.clone(),
             janitor: self.janitor_info(now),

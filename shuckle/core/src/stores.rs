@@ -8,6 +8,7 @@ use pb::StoreKind;
 use pb::registry_command::Command;
 
 use crate::claims::Taken;
+use crate::cuts::Hearing;
 use crate::health::{Health, Step, log, registered};
 use crate::machine::conflict;
 use crate::schema::kind_name;
@@ -17,7 +18,7 @@ use crate::{level, machine, schema, validate};
 #[derive(Debug, Clone)]
 pub(crate) struct StoreHealth {
     kind: StoreKind,
-    host: String,
+    pub(crate) host: String,
     pub(crate) address: String,
     boot: u64,
     /// The previous start, whose process must have ended.
@@ -29,6 +30,7 @@ pub(crate) struct StoreHealth {
     pub(crate) closed_below: u32,
     pub(crate) full: bool,
     pub(crate) problem: String,
+    pub(crate) hearing: Hearing,
 }
 
 /// The last report of a group's leader.
@@ -166,7 +168,9 @@ impl Health {
             Some(before) => before.former_boot,
             None => None,
         };
+        let hearing = before.filter(|before| before.boot == op.boot).map(|before| &before.hearing);
         let health = StoreHealth {
+            hearing: Hearing::of(op, hearing, now),
             kind: op.kind(),
             host: op.host.clone(),
             address: op.address.clone(),

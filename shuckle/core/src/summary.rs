@@ -137,6 +137,7 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     reasons.extend(class_reasons(&classes));
     reasons.extend(transaction_reason(map));
     reasons.extend(unreachable::reason(map));
+    reasons.extend(crate::cuts::reason(map));
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.state));
     Summary {
         state: reasons.first().map_or(State::Healthy, |reason| reason.state),

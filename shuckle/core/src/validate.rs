@@ -171,6 +171,9 @@ pub fn register_store(op: &pb::RegisterStore) -> Check {
     if op.problem.len() > PROBLEM_BYTES_MAX {
         return Err(malformed("problem is too long"));
     }
+    if op.unheard.len() > STORES_MAX {
+        return Err(malformed("more unheard stores than there can be"));
+    }
     if op.led.len() > GROUPS_MAX {
         return Err(malformed("more groups than there are"));
     }

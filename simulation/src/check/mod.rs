@@ -15,10 +15,11 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks, [`silence`] at a writer
-//! that says nothing for hours, [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps; [`run`] adds the
-//! audit of every file and the rebuilding of every state.
+//! that says nothing for hours, [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
+//! with half a network; [`run`] adds the audit of every file and the rebuilding of every state.
 
 pub(crate) mod access;
+pub(crate) mod cuts;
 pub(crate) mod edges;
 pub(crate) mod facts;
 pub(crate) mod kept;
@@ -92,6 +93,9 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
     }
     if wrong.is_empty() {
         audited.rest = rest::check(world, &mut wrong);
+    }
+    if wrong.is_empty() {
+        wrong.extend(cuts::check(world).err());
     }
     if wrong.is_empty() {
         rebuild(world, &mut wrong);

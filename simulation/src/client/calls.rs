@@ -158,7 +158,7 @@ impl Calls {
         &self,
         target: Target,
         until: u64,
-        attempt: impl Fn(NodeId) -> F,
+        attempt: impl Fn(NodeId, bool) -> F,
     ) -> Result<T, GaveUp> {
         let group = target.group();
         // The registry is where maps come from.
@@ -171,9 +171,9 @@ impl Calls {
             renew();
         }
         let trail = &RefCell::new(Trail::default());
-        let attempt = |address: Arc<str>| {
+        let attempt = |address: Arc<str>, pass_on| {
             self.complaints.borrow_mut().extend(trail.borrow_mut().goes_to(&address));
-            let asked = node_at(&address).map(&attempt);
+            let asked = node_at(&address).map(|node| attempt(node, pass_on));
             async move {
                 match asked {
                     Some(asked) => self.watched(group, &address, asked.await, trail),
@@ -204,10 +204,8 @@ impl Calls {
             Outcome::Elsewhere(Some(leader), words) => (leader, words),
             outcome => return outcome,
         };
-        let (hint, now) = (Arc::<str>::from(leader.as_str()), self.port.now());
-        let is_known = self.port.leaders(|leaders| {
-            leaders.names(group, &hint) && leaders.is_trusted(&hint, Duration::from_nanos(now))
-        });
+        let hint = Arc::<str>::from(leader.as_str());
+        let is_known = self.port.leaders(|leaders| leaders.names(group, &hint) && leaders.is_trusted(&hint));
         let mut trail = trail.borrow_mut();
         if is_known && hint != *address && !trail.asked.contains(&hint) {
             trail.next = Some(hint);
@@ -303,7 +301,7 @@ impl Calls {
         op: &pb::registry_request::Op,
         until: u64,
     ) -> Result<RegistryAnswer, GaveUp> {
-        let attempt = |node: NodeId| self.registry_try(node, ids, op.clone());
+        let attempt = |node: NodeId, pass_on| self.registry_try(node, ids, pass_on, op.clone());
         let answer = self.ask(Target::Leader(GroupId::SHUCKLE), until, attempt).await?;
         Ok(answer.unwrap_or_else(RegistryAnswer::Error))
     }
@@ -312,10 +310,12 @@ impl Calls {
         &self,
         node: NodeId,
         (session, sequence): (SessionId, u64),
+        pass_on: bool,
         op: pb::registry_request::Op,
     ) -> Outcome<replies::Answer<RegistryAnswer>> {
         let mut header = request_header(&self.port.cluster, self.port.heard(), op.needs().secret);
         (header.session, header.sequence) = (session.0, sequence);
+        header.pass_on = pass_on;
         let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
         let parts = self.port.call(node, Rpc::Registry, self.parts(&request), CALL_TIMEOUT).await;
         let reply = parts.and_then(|parts| decode::<pb::RegistryReply>(&parts));
@@ -398,7 +398,7 @@ impl Calls {
             self.go_astray(shard);
         }
         loop {
-            let attempt = |node: NodeId| self.shard_try(node, shard, op.clone(), ids);
+            let attempt = |node: NodeId, pass_on| self.shard_try(node, pass_on, shard, op.clone(), ids);
             let answer = self.ask(Target::of(shard, &op), until, attempt).await?;
             match answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)) {
                 Err(ShardError::NoSpace) => self.wait_for_room(self.shard_adds(&op), &op, until).await?,
@@ -427,11 +427,13 @@ impl Calls {
     async fn shard_try(
         &self,
         node: NodeId,
+        pass_on: bool,
         shard: ShardId,
         op: pb::shard_request::Op,
         ids: Option<(SessionId, u64)>,
     ) -> Outcome<replies::Answer<ShardAnswer>> {
         let mut header = request_header(&self.port.cluster, self.port.heard(), self.secret);
+        header.pass_on = pass_on;
         if let Some((session, sequence)) = ids {
             (header.session, header.sequence) = (session.0, sequence);
         }
@@ -648,7 +650,7 @@ impl Calls {
         let known =
             |error: pb::Error| CrossdirError::from_code(error.code).unwrap_or(CrossdirError::Internal);
         loop {
-            let attempt = |node: NodeId| self.crossdir_try(node, op.clone(), ids);
+            let attempt = |node: NodeId, pass_on| self.crossdir_try(node, pass_on, op.clone(), ids);
             match self.ask(Target::Leader(GroupId::CROSSDIR), until, attempt).await?.map_err(known) {
                 Err(CrossdirError::NoSpace) => self.wait_for_room(adds, op, until).await?,
                 answer => return Ok(answer),
@@ -659,11 +661,12 @@ impl Calls {
     async fn crossdir_try(
         &self,
         node: NodeId,
+        pass_on: bool,
         op: pb::crossdir_request::Op,
         (session, sequence): (SessionId, u64),
     ) -> Outcome<replies::Answer<CrossdirAnswer>> {
         let mut header = request_header(&self.port.cluster, self.port.heard(), false);
-        (header.session, header.sequence) = (session.0, sequence);
+        (header.session, header.sequence, header.pass_on) = (session.0, sequence, pass_on);
         let placing = self.placing().into();
         let request = pb::CrossdirRequest { header: Some(header), op: Some(op), placing };
         let parts = self.port.call(node, Rpc::Crossdir, self.parts(&request), TRANSACTION_TIMEOUT).await;

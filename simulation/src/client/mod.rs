@@ -26,8 +26,6 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use eggs_wire_core::leaders::SUSPECT_FOR;
-
 use crate::kernel::{Envelope, Kernel, Timer};
 use crate::nodes::{Cluster, Me};
 use port::Port;
@@ -43,13 +41,13 @@ pub(crate) struct Client {
 
 impl Client {
     pub fn new(me: Me, cluster: Cluster) -> Client {
-        let port = Port::new(&me, &cluster, 0, SUSPECT_FOR);
+        let port = Port::new(&me, &cluster, 0);
         Client { me, cluster, port, task: None }
     }
 
     /// Begins a new life with this task.
     pub fn start(&mut self, kernel: &mut Kernel, seed: u64, task: impl FnOnce(Port) -> Task) {
-        self.port = Port::new(&self.me, &self.cluster, seed, SUSPECT_FOR);
+        self.port = Port::new(&self.me, &self.cluster, seed);
         self.port.set_now(kernel.now);
         self.task = Some(task(self.port.clone()));
         self.poll(kernel);

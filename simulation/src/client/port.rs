@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::bug::Bug;
-use crate::kernel::{Kernel, NodeId, Rpc, Timer, wall};
-use crate::nodes::{Cluster, Me, address};
+use crate::kernel::{Kernel, NodeId, Rpc, SECOND, Timer, wall};
+use crate::nodes::{Cluster, Me, address, node_at};
 
 /// Nothing sleeps for longer.
 const SLEEP_MAX: u64 = 1 << 62;
+const PROBE_TIMEOUT: u64 = SECOND;
 
 struct Outgoing {
     tag: u64,
@@ -40,6 +42,8 @@ struct Inner {
     outbox: Vec<Outgoing>,
     /// `None`: asked, nothing came yet; then the reply, or that it took too long.
     calls: BTreeMap<u64, Option<Option<Vec<Bytes>>>>,
+    /// Probes on their way, by tag.
+    probes: BTreeMap<u64, Arc<str>>,
     next_tag: u64,
     lanes: Lanes,
     leaders: Leaders,
@@ -105,11 +109,16 @@ impl Link for Port {
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R {
         look(&mut self.inner.borrow_mut().leaders)
     }
+
+    fn probe(&self, address: Arc<str>) {
+        let Some(node) = node_at(&address) else { return };
+        let probe = self.call(node, Rpc::Probe, Vec::new(), PROBE_TIMEOUT);
+        self.inner.borrow_mut().probes.insert(probe.tag, address);
+    }
 }
 
 impl Port {
-    /// A replica that could not be reached is asked after the others for `suspect_for`.
-    pub fn new(me: &Me, cluster: &Cluster, seed: u64, suspect_for: Duration) -> Port {
+    pub fn new(me: &Me, cluster: &Cluster, seed: u64) -> Port {
         let registries: Vec<String> = cluster.registries.iter().map(|&node| address(node)).collect();
         let inner = Inner {
             now: 0,
@@ -118,10 +127,11 @@ impl Port {
             rng: ChaCha8Rng::seed_from_u64(seed),
             outbox: Vec::new(),
             calls: BTreeMap::new(),
+            probes: BTreeMap::new(),
             // No two lives of any node use the same.
             next_tag: (me.id.0 as u64) << 48 | me.life << 32 | 1,
             lanes: Lanes::default(),
-            leaders: Leaders::new(&registries, suspect_for, seed as usize),
+            leaders: Leaders::new(&registries, seed as usize),
         };
         Port { inner: Rc::new(RefCell::new(inner)), cluster: Rc::new(cluster.clone()) }
     }
@@ -134,7 +144,11 @@ impl Port {
 
     /// Whether anybody waits for it.
     pub fn arrived(&self, tag: u64, parts: Option<Vec<Bytes>>) -> bool {
-        match self.inner.borrow_mut().calls.get_mut(&tag) {
+        let mut inner = self.inner.borrow_mut();
+        if let Some(address) = inner.probes.remove(&tag).filter(|_| parts.is_some()) {
+            inner.leaders.reached(&address);
+        }
+        match inner.calls.get_mut(&tag) {
             Some(call @ None) => {
                 *call = Some(parts);
                 true

@@ -5,7 +5,7 @@ use rand::seq::SliceRandom;
 
 use super::Fault;
 use crate::kernel::{Event, MILLISECOND, NodeId, SECOND};
-use crate::world::World;
+use crate::world::{Node, World};
 
 /// Who does not hear whom.
 #[derive(Debug, Clone)]
@@ -15,13 +15,22 @@ pub(crate) struct Partition {
     peers: bool,
 }
 
+impl Partition {
+    /// Nothing of the `left` reaches the `right`, nor the other way if `both`.
+    pub fn between(left: &[NodeId], right: &[NodeId], both: bool) -> Partition {
+        let pairs = left.iter().flat_map(|&a| right.iter().map(move |&b| (a, b))).filter(|(a, b)| a != b);
+        let pairs = pairs.flat_map(|(a, b)| [(a, b), (b, a)].into_iter().take(1 + usize::from(both)));
+        Partition { pairs: pairs.collect(), peers: false }
+    }
+}
+
 impl World {
-    pub(super) fn cut(&mut self, partition: &Partition) {
+    pub(crate) fn cut(&mut self, partition: &Partition) {
         let set = if partition.peers { &mut self.kernel.peers_cut } else { &mut self.kernel.cut };
         set.extend(partition.pairs.iter().copied());
     }
 
-    pub(super) fn mend(&mut self, partition: &Partition) {
+    pub(crate) fn mend(&mut self, partition: &Partition) {
         let set = if partition.peers { &mut self.kernel.peers_cut } else { &mut self.kernel.cut };
         for pair in &partition.pairs {
             set.remove(pair);
@@ -37,12 +46,20 @@ impl World {
         self.kernel.at(until, Event::Fault(Fault::Mend(partition)));
     }
 
-    /// A random partition: of two nodes, of a machine from the rest, of the machines in two halves; both ways or
-    /// one, of all traffic or of what stores say to one another.
+    /// A random partition: of two nodes, of a machine from the rest, of the machines in two halves, of a machine from a client or
+    /// from another machine; both ways or one, of all traffic or of what stores say to one another.
     fn random_partition(&mut self) -> Partition {
         let nodes: Vec<NodeId> = (0..self.nodes.len()).map(NodeId).collect();
-        let (left, right): (Vec<NodeId>, Vec<NodeId>) = match self.kernel.rng.random_range(0..3) {
+        let (left, right): (Vec<NodeId>, Vec<NodeId>) = match self.kernel.rng.random_range(0..5) {
             0 => (vec![self.random_node(|_| true)], vec![self.random_node(|_| true)]),
+            3 => {
+                let machine = self.random_machine();
+                (vec![self.random_node(|node| matches!(node, Node::Client(_)))], self.on_machine(machine))
+            }
+            4 => {
+                let (one, other) = (self.random_machine(), self.random_machine());
+                (self.on_machine(one), self.on_machine(other))
+            }
             shape => {
                 let mut machines: Vec<usize> = (0..self.machines()).collect();
                 machines.shuffle(&mut self.kernel.rng);
@@ -55,15 +72,7 @@ impl World {
             }
         };
         let both = self.kernel.chance(500);
-        let mut pairs = Vec::new();
-        for &a in &left {
-            for &b in right.iter().filter(|&&b| b != a) {
-                pairs.push((a, b));
-                if both {
-                    pairs.push((b, a));
-                }
-            }
-        }
+        let mut pairs = Partition::between(&left, &right, both).pairs;
         if !both && self.kernel.chance(500) {
             pairs.iter_mut().for_each(|(a, b)| std::mem::swap(a, b));
         }

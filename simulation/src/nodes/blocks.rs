@@ -330,7 +330,7 @@ impl Daemon for BlockHost {
                 let header = reply_header(self.now(kernel));
                 vec![encode(&pb::CheckBlocksReply { header, error, results })]
             }
-            Rpc::Shard | Rpc::Crossdir | Rpc::Registry => return Ok(()),
+            Rpc::Shard | Rpc::Crossdir | Rpc::Registry | Rpc::Probe => return Ok(()),
         };
         self.me.reply(kernel, request.from, request.tag, request.rpc, parts);
         Ok(())

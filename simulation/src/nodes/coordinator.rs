@@ -29,7 +29,7 @@ use prost::Message;
 
 use super::{
     Asking, BEGUN, Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, go_on, node_at, register,
-    reply_header, request_header,
+    reply_header, request_header, wishing,
 };
 use crate::bug::Bug;
 use crate::client::port::Port;
@@ -344,7 +344,7 @@ impl Coordinator {
         let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
         // The first time it may be lost; then it is repeated.
         let is_lost = kernel.chance(self.cluster.steps_lost);
-        let (port, request) = (self.line.port.clone(), encode(&request));
+        let port = self.line.port.clone();
         self.steps.push(Box::pin(async move {
             let (received, time) = step(&port, shard, request, is_lost).await;
             Stepped { asked, received, time }
@@ -406,6 +406,7 @@ impl Coordinator {
         let offset = self.store.replicas().map_or(0, eggs_consensus_core::Replicas::clock_offset);
         let kind = pb::StoreKind::StoreCrossdir;
         let mut register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
+        register.unheard = self.store.unheard();
         register.full = self.store.is_almost_full;
         register.transactions = self.driver.as_ref().map_or(0, |driver| driver.unfinished() as u32);
         let time = self.now(kernel);
@@ -509,13 +510,18 @@ impl Daemon for Coordinator {
 }
 
 /// Sends a step to one replica of a shard after another, as `eggs-crossdir` does.
-async fn step(port: &Port, shard: ShardId, request: Bytes, is_lost: bool) -> (Received<ShardAnswer>, Time) {
+async fn step(
+    port: &Port,
+    shard: ShardId,
+    request: pb::ShardRequest,
+    is_lost: bool,
+) -> (Received<ShardAnswer>, Time) {
     let (lost, time) = (Cell::new(is_lost), Cell::new(Time::ZERO));
     let until = Duration::from_nanos(port.now()) + STEP_TIMEOUT;
     let question = Question { target: Target::Leader(shard.into()), manner: Manner::Once, until };
-    let attempt = |address: Arc<str>| {
+    let attempt = |address: Arc<str>, pass_on| {
         let node = node_at(&address).filter(|_| !lost.replace(false));
-        let (request, time) = (request.clone(), &time);
+        let (request, time) = (wishing(&request, pass_on), &time);
         async move {
             let parts = match node {
                 Some(node) => port.call(node, Rpc::Shard, vec![request], ATTEMPT_TIMEOUT).await,
@@ -527,7 +533,7 @@ async fn step(port: &Port, shard: ShardId, request: Bytes, is_lost: bool) -> (Re
             let reply = parts.and_then(|parts| decode::<pb::ShardReply>(&parts)).unwrap_or_default();
             time.set(Time(reply.header.map_or(0, |header| header.time)));
             let answer = reply.result;
-            answer.map_or_else(|| Outcome::Gone("no answer".to_owned()), replies::of_step)
+            answer.map_or_else(|| Outcome::Gone("no answer".to_owned()), replies::of_step).by(reply.header)
         }
     };
     let received = match ask(port, question, || {}, attempt).await {

@@ -7,6 +7,7 @@
 pub(crate) mod blocks;
 pub(crate) mod coordinator;
 pub(crate) mod registry;
+pub(crate) mod relay;
 pub(crate) mod segments;
 pub(crate) mod shards;
 
@@ -25,6 +26,7 @@ use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, StoreId, Time, pass, pb};
 use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask};
 use eggs_wire_core::leaders::Target;
+use eggs_wire_core::relay::Request;
 use eggs_wire_core::replies::refused_by_registry;
 use prost::Message;
 use rand::{Rng, RngCore};
@@ -203,6 +205,15 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
+/// A request as one attempt of [`ask`] sends it.
+pub(crate) fn wishing<R: Request + Message>(request: &R, pass_on: bool) -> Bytes {
+    let mut request = request.clone();
+    if let Some(header) = request.header() {
+        header.pass_on = pass_on;
+    }
+    encode(&request)
+}
+
 /// One message of one part; `None` for what is none (dropped, as a transport would).
 pub(crate) fn decode<M: Message + Default>(parts: &[Bytes]) -> Option<M> {
     M::decode(parts.first()?.clone()).ok()
@@ -263,7 +274,7 @@ impl RegistryLine {
         }
         for op in ops {
             let (port, header) = (self.port.clone(), Some(request_header(cluster, time, true)));
-            let request = encode(&pb::RegistryRequest { header, op: Some(op) });
+            let request = pb::RegistryRequest { header, op: Some(op) };
             self.asking.push(Box::pin(async move { ask_registry(&port, request).await }));
         }
         me.timer(kernel, 0, Timer::Expired(BEGUN));
@@ -304,18 +315,18 @@ const REMOVED: NodeId = NodeId(60_000);
 fn daemon_port(me: &Me, cluster: &Cluster, seed: u64) -> Port {
     let mut settings = cluster.clone();
     settings.registries.push(REMOVED);
-    Port::new(me, &settings, seed, Duration::ZERO)
+    Port::new(me, &settings, seed)
 }
 
 /// The tag of a timer that lets new requests begin. No call has it.
 pub(crate) const BEGUN: u64 = 0;
 
 /// Asks each replica of the registry at most once. `None`: no answer.
-async fn ask_registry(port: &Port, request: Bytes) -> Option<(Time, RegistryAnswer)> {
+async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time, RegistryAnswer)> {
     let until = Duration::from_nanos(port.now()) + ROUND_MAX;
     let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner: Manner::Once, until };
-    let attempt = |address: Arc<str>| {
-        let (parts, node) = (vec![request.clone()], node_at(&address));
+    let attempt = |address: Arc<str>, pass_on| {
+        let (parts, node) = (vec![wishing(&request, pass_on)], node_at(&address));
         let asked = node.filter(|&node| node != REMOVED);
         let asked = asked.map(|node| port.call(node, Rpc::Registry, parts, ATTEMPT_TIMEOUT));
         async move {
@@ -331,8 +342,8 @@ async fn ask_registry(port: &Port, request: Bytes) -> Option<(Time, RegistryAnsw
             };
             let time = Time(reply.header.map_or(0, |header| header.time));
             match reply.result {
-                Some(RegistryAnswer::Error(error)) => refused(time, error),
-                Some(answer) => Outcome::Done((time, answer)),
+                Some(RegistryAnswer::Error(error)) => refused(time, error).by(reply.header),
+                Some(answer) => Outcome::Done((time, answer)).by(reply.header),
                 None => Outcome::Gone("an empty answer".to_owned()),
             }
         }

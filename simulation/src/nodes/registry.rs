@@ -102,6 +102,7 @@ impl Registry {
         let Some(message) = decode::<pb::RegistryRequest>(&request.parts) else {
             return refused(RegistryError::Malformed);
         };
+        let passed_on = message.header.as_ref().is_some_and(|header| header.passed_on);
         let waiter = Waiter::new(request, message.header.as_ref());
         let (wall, cluster, clock) = (self.me.wall(kernel), &self.cluster, &mut self.store.clock);
         let observe = |time| {
@@ -119,7 +120,13 @@ impl Registry {
                 self.read(kernel, waiter, Reading::Pins(now))
             }
             Op::GetPass(op) => self.read(kernel, waiter, Reading::Pass(op)),
-            op => self.run(kernel, waiter, &op, write),
+            op => {
+                let now = self.even(kernel);
+                if let Some(health) = self.health.as_mut().filter(|_| passed_on) {
+                    health.passed_on(&op, now);
+                }
+                self.run(kernel, waiter, &op, write)
+            }
         }
     }
 
@@ -216,7 +223,8 @@ impl Registry {
     fn heartbeat(&mut self, kernel: &mut Kernel) {
         let offset = self.store.replicas().map_or(0, eggs_consensus_core::Replicas::clock_offset);
         let kind = pb::StoreKind::StoreShuckle;
-        let register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
+        let mut register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
+        register.unheard = self.store.unheard();
         let time = self.store.clock.now(self.me.wall(kernel));
         let ops = vec![
             Op::RegisterStore(register),

@@ -467,6 +467,7 @@ impl ShardStore {
             group.weight = view.and_then(|view| eggs_shard_core::weight(view).ok()).unwrap_or(0);
         }
         let mut register = register(&self.me, self.store.id, kind, offset, led);
+        register.unheard = self.store.unheard();
         register.full = self.store.is_almost_full;
         register.level = self.release.level();
         register.closed_below = self.closed_below;

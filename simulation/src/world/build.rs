@@ -113,6 +113,8 @@ impl World {
             keeper: NodeId(usize::MAX),
             armed: BTreeMap::new(),
             paused: BTreeMap::new(),
+            passing: BTreeMap::new(),
+            passed_for: BTreeSet::new(),
             ambush: false,
             late: Vec::new(),
             drained: BTreeSet::new(),

@@ -1,4 +1,4 @@
-//! One request on its way through the replicas of a group, until there is an answer or no time left (CL-10, CL-11, CL-12).
+//! One request on its way through the replicas of a group, until there is an answer or no time left (CL-10, CL-11, CL-12, CL-18).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use eggs_proto::address::is_sound;
-use eggs_proto::{Retry, ServiceError, pb};
+use eggs_proto::{Retry, ServiceError, StoreId, pb};
 
 use crate::leaders::{Leaders, Target};
 use crate::retry::Backoff;
@@ -31,6 +31,8 @@ pub trait Link {
     fn entropy(&self) -> u64;
     /// Lends what is known of the replicas. It is given back before anything is waited for.
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R;
+    /// Tries in the background to reach an address, and calls [`Leaders::reached`] if that succeeds.
+    fn probe(&self, address: Arc<str>);
 }
 
 /// Which replicas are asked, and for how long.
@@ -59,6 +61,8 @@ pub enum Manner {
 pub enum Outcome<T> {
     /// The answer. If the leader was asked for, this replica is the leader, and gets the next request first.
     Done(T),
+    /// The answer of this store, to which the replica has passed the request on.
+    Passed(T, StoreId),
     /// An answer that any replica may give, so it does not show which one leads.
     Refused(T),
     /// This replica refuses all requests, for example because it belongs to another cluster by now. The others are asked, too. It is
@@ -77,11 +81,21 @@ impl<T> Outcome<T> {
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {
             Outcome::Done(answer) => Outcome::Done(change(answer)),
+            Outcome::Passed(answer, leader) => Outcome::Passed(change(answer), leader),
             Outcome::Refused(answer) => Outcome::Refused(change(answer)),
             Outcome::Hopeless(answer, words) => Outcome::Hopeless(change(answer), words),
             Outcome::Elsewhere(leader, words) => Outcome::Elsewhere(leader, words),
             Outcome::Later(words) => Outcome::Later(words),
             Outcome::Gone(words) => Outcome::Gone(words),
+        }
+    }
+
+    /// The same, from the store that the header of the reply names, if it names one.
+    #[must_use]
+    pub fn by(self, header: Option<pb::ReplyHeader>) -> Outcome<T> {
+        match (self, header.map_or(0, |header| header.passed_to)) {
+            (Outcome::Done(answer), leader @ 1..) => Outcome::Passed(answer, StoreId(leader)),
+            (outcome, _) => outcome,
         }
     }
 
@@ -118,15 +132,15 @@ impl Unanswered {
 }
 
 /// Sends a request to one replica after another. `attempt` sends it once, every time with the same session and sequence
-/// (CL-10). While a replica is silent, its attempt goes on beside the others, and the first answer counts. `renew` is called
-/// when all replicas were asked in vain, because the cluster map may be old.
+/// (CL-10), and with its second argument as `pass_on` in the header. While a replica is silent, its attempt goes on beside the others,
+/// and the first answer counts. `renew` is called when all replicas were asked in vain, because the cluster map may be old.
 ///
 /// All attempts are polled whenever this future is, so it also works with a waker that does nothing.
 pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
     link: &L,
     question: Question,
     renew: impl Fn(),
-    attempt: impl Fn(Arc<str>) -> F,
+    attempt: impl Fn(Arc<str>, bool) -> F,
 ) -> Result<T, Unanswered> {
     let mut asking = Asking::new(question);
     let mut attempts: Vec<(Arc<str>, Pin<Box<F>>)> = Vec::new();
@@ -136,8 +150,13 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
         let now = link.now();
         if now >= asking.search.wake() {
             let entropy = link.entropy();
-            match link.leaders(|leaders| asking.next(leaders, now, entropy)) {
-                Next::Ask(address) => attempts.push((Arc::clone(&address), Box::pin(attempt(address)))),
+            let (next, probes) =
+                link.leaders(|leaders| (asking.next(leaders, now, entropy), leaders.take_probes(now)));
+            probes.into_iter().for_each(|address| link.probe(address));
+            match next {
+                Next::Ask(address) => {
+                    attempts.push((Arc::clone(&address), Box::pin(attempt(address, asking.passes_on))));
+                }
                 Next::Pause(_) => {
                     renew();
                     let is_over = std::mem::replace(&mut all_refuse, true) && attempts.is_empty();
@@ -171,6 +190,10 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                     link.leaders(|leaders| leaders.answered(question.target, &address, now));
                     return Ok(answer);
                 }
+                Outcome::Passed(answer, leader) => {
+                    link.leaders(|leaders| leaders.passed(question.target.group(), &address, leader, now));
+                    return Ok(answer);
+                }
                 Outcome::Refused(answer) => return Ok(answer),
                 Outcome::Hopeless(answer, words) => {
                     refusal = refusal.or(Some(answer));
@@ -194,6 +217,9 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
 struct Asking {
     question: Question,
     search: Search,
+    /// Replicas that do not lead should pass the request on. Silence is no reason for that: a leader that is slow would get each
+    /// request several times.
+    passes_on: bool,
     said: BTreeMap<Arc<str>, String>,
     /// The first replica that could not be reached, and true, or else the last one.
     worst: Option<(Arc<str>, bool)>,
@@ -206,12 +232,16 @@ impl Asking {
             Manner::OneByOne(first, longest) => Search::one_by_one(Backoff::between(first, longest)),
             Manner::Once => Search::one_by_one(Backoff::default()),
         };
-        Asking { question, search, said: BTreeMap::new(), worst: None }
+        Asking { question, search, passes_on: false, said: BTreeMap::new(), worst: None }
     }
 
     fn next(&mut self, leaders: &mut Leaders, now: Duration, entropy: u64) -> Next {
-        let places = leaders.places(self.question.target, now);
-        self.search.next(&places, |address| leaders.is_trusted(address, now), now, entropy)
+        if !self.passes_on && leaders.needs_relay(self.question.target.group()) {
+            self.passes_on = true;
+            self.search.ask_followers_again();
+        }
+        let places = leaders.places(self.question.target);
+        self.search.next(&places, |address| leaders.is_trusted(address), now, entropy)
     }
 
     /// How long to wait for one of the attempts.

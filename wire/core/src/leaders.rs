@@ -1,13 +1,17 @@
 //! Where the replicas of each group are, and which of them leads: what the cluster map says, and what the replicas themselves
 //! have said since.
+//!
+//! An address that could not be reached is a *suspect* until it answers a request or a probe. If a leader is one, the other replicas are
+//! asked to pass requests on (CL-18). Probes run beside the requests, so no request pays for finding out that the fault is over.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::limits::MEMBERS_MAX;
 use eggs_proto::pb::shard_request;
-use eggs_proto::{GroupId, ShardId, pb};
+use eggs_proto::{GroupId, ShardId, StoreId, pb};
 
 use crate::search::Said;
 
@@ -16,13 +20,13 @@ const GROUPS: usize = GroupId::SHUCKLE.0 as usize + 1;
 /// What a leader itself has said counts for more than a map of this much later: the registry learns of leaders from their
 /// heartbeats.
 const MAP_BEHIND: Duration = Duration::from_secs(3);
-/// How long clients ask a replica after the others once it could not be reached.
-pub const SUSPECT_FOR: Duration = Duration::from_secs(2);
+/// The pause before each probe of a suspect. The port of a frozen process answers probes, so such a process is a suspect for this long.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Stores of the registry that are asked while the map does not say which of them are in its group, or while those are away. Every
 /// host may have one, but a group has five replicas at most, and one or two more while they are replaced.
 const REGISTRIES_MAX: usize = 16;
-/// Addresses that are remembered as unreachable.
-const SUSPECTS_MAX: usize = 4096;
+/// Addresses that are remembered as unreachable, and as relays.
+const REMEMBERED_MAX: usize = 4096;
 
 /// Which replicas of a group can answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,10 +64,12 @@ struct Place {
 }
 
 /// What a process knows of the replicas that it asks. All times are of one even clock.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Leaders {
     /// The registry's addresses in the settings.
     given: Vec<Arc<str>>,
+    /// The addresses in the map.
+    stores: BTreeMap<u64, Arc<str>>,
     /// By group, from the map.
     groups: Vec<Place>,
     /// The registry's live stores in the map, in its group or not.
@@ -72,25 +78,26 @@ pub struct Leaders {
     mapped: Duration,
     /// By group: the leader that a replica has named, and when.
     learned: Vec<Option<(Arc<str>, Duration)>>,
-    /// Addresses that could not be reached, and when.
+    /// Addresses that could not be reached, and when each is probed next.
     suspects: BTreeMap<Arc<str>, Duration>,
-    suspect_for: Duration,
+    /// Addresses that have passed a request on, and when they last did.
+    relays: BTreeMap<Arc<str>, Duration>,
     /// Spreads reads of the past over the replicas.
     turn: usize,
 }
 
 impl Leaders {
-    /// `given` are addresses of the registry. A replica that could not be reached is asked after the others for
-    /// `suspect_for`. `turn` is any number.
-    pub fn new(given: &[String], suspect_for: Duration, turn: usize) -> Leaders {
+    /// `given` are addresses of the registry. `turn` is any number.
+    pub fn new(given: &[String], turn: usize) -> Leaders {
         Leaders {
             given: given.iter().map(|address| address.as_str().into()).collect(),
+            stores: BTreeMap::new(),
             groups: Vec::new(),
             registries: Vec::new(),
             mapped: Duration::ZERO,
             learned: vec![None; GROUPS],
             suspects: BTreeMap::new(),
-            suspect_for,
+            relays: BTreeMap::new(),
             turn,
         }
     }
@@ -113,6 +120,12 @@ impl Leaders {
                 *slot = place(group, &stores);
             }
         }
+        let is_named = |address: &Arc<str>, _: &mut Duration| {
+            self.given.contains(address) || stores.values().any(|named| named == address)
+        };
+        self.suspects.retain(is_named);
+        self.relays.retain(is_named);
+        self.stores = stores;
         self.mapped = now;
     }
 
@@ -139,14 +152,19 @@ impl Leaders {
         }
     }
 
-    /// Where to ask, the likeliest first; those that were unreachable just now last.
-    pub(crate) fn places(&mut self, target: Target, now: Duration) -> Vec<Arc<str>> {
+    /// Whether the leader of a group seems to be out of reach, so that other replicas should pass requests on.
+    pub(crate) fn needs_relay(&self, group: GroupId) -> bool {
+        !self.suspects.is_empty() && self.leader(group).is_none_or(|leader| !self.is_trusted(leader))
+    }
+
+    /// Where to ask, the likeliest first; suspects last.
+    pub(crate) fn places(&mut self, target: Target) -> Vec<Arc<str>> {
         let group = target.group();
         let mapped = self.groups.get(usize::from(group.0)).into_iter();
         let mapped = mapped.flat_map(|place| place.leader.iter().chain(&place.members));
         // Only a member can lead the registry. The settings count all the same: the map may be old. If all members are away, it may be
         // so old that others have replaced them, and any store of the registry can name those.
-        let are_away = !self.members(group).iter().any(|member| self.is_trusted(member, now));
+        let are_away = !self.members(group).iter().any(|member| self.is_trusted(member));
         let others = if are_away { &self.registries[..] } else { &[][..] };
         let registries = self.given.iter().chain(others).filter(|_| group == GroupId::SHUCKLE);
         let mut places: Vec<Arc<str>> = Vec::new();
@@ -160,18 +178,37 @@ impl Leaders {
             let at = self.turn % places.len();
             places[..=at].rotate_right(1);
         }
-        places.sort_by_key(|address| !self.is_trusted(address, now));
+        if self.needs_relay(group) {
+            // The replica on the asker's own host is as cut off as the asker, so the last one that succeeded comes first.
+            places.sort_by_key(|address| Reverse(self.relays.get(address)));
+        }
+        places.sort_by_key(|address| !self.is_trusted(address));
         places
     }
 
-    /// Whether an address was not unreachable just now.
-    pub fn is_trusted(&self, address: &str, now: Duration) -> bool {
-        self.suspects.get(address).is_none_or(|since| now.saturating_sub(*since) >= self.suspect_for)
+    /// Whether an address is no suspect.
+    pub fn is_trusted(&self, address: &str) -> bool {
+        !self.suspects.contains_key(address)
+    }
+
+    /// The suspects that should be probed now.
+    pub(crate) fn take_probes(&mut self, now: Duration) -> Vec<Arc<str>> {
+        let mut due = Vec::new();
+        for (address, at) in self.suspects.iter_mut().filter(|(_, at)| **at <= now) {
+            *at = now + PROBE_INTERVAL;
+            due.push(Arc::clone(address));
+        }
+        due
+    }
+
+    /// A probe has reached the address.
+    pub fn reached(&mut self, address: &str) {
+        self.suspects.remove(address);
     }
 
     /// An address has answered.
     pub(crate) fn answered(&mut self, target: Target, address: &Arc<str>, now: Duration) {
-        self.suspects.remove(address);
+        self.reached(address);
         if let Target::Leader(group) = target
             && self.leader(group) != Some(address)
         {
@@ -179,26 +216,28 @@ impl Leaders {
         }
     }
 
+    /// An address has passed a request on, and `leader` has answered it.
+    pub(crate) fn passed(&mut self, group: GroupId, relay: &Arc<str>, leader: StoreId, now: Duration) {
+        self.reached(relay);
+        remember(&mut self.relays, relay, now);
+        // Without a map, the next request asks the relay who leads: that may be another store than the suspect by now.
+        let leader = self.stores.get(&leader.0).unwrap_or(relay).clone();
+        self.learn(group, &leader, now);
+    }
+
     /// An address has said this instead of an answer.
     pub(crate) fn said(&mut self, group: GroupId, address: &Arc<str>, said: &Said, now: Duration) {
         if *said == Said::Gone {
-            self.suspect(address, now);
-        } else {
-            self.suspects.remove(address);
+            return remember(&mut self.suspects, address, now + PROBE_INTERVAL);
         }
+        self.reached(address);
         match said {
-            Said::Elsewhere(Some(leader)) if self.names(group, leader) => self.learn(group, leader, now),
-            // An address that the map does not name has to answer first (CL-11).
-            Said::Elsewhere(_) | Said::Gone => self.forget(group, address),
-            Said::Later => {}
-        }
-    }
-
-    fn suspect(&mut self, address: &Arc<str>, now: Duration) {
-        let suspect_for = self.suspect_for;
-        self.suspects.retain(|_, since| now.saturating_sub(*since) < suspect_for);
-        if self.suspects.len() < SUSPECTS_MAX {
-            self.suspects.insert(address.clone(), now);
+            // An address that the map does not name has to be asked first (CL-11).
+            Said::Elsewhere(Some(leader)) if self.names(group, leader) || !self.is_trusted(leader) => {
+                self.learn(group, leader, now);
+            }
+            Said::Elsewhere(_) => self.forget(group, address),
+            Said::Later | Said::Gone => {}
         }
     }
 
@@ -216,6 +255,12 @@ impl Leaders {
         {
             *slot = None;
         }
+    }
+}
+
+fn remember(addresses: &mut BTreeMap<Arc<str>, Duration>, address: &Arc<str>, at: Duration) {
+    if addresses.len() < REMEMBERED_MAX || addresses.contains_key(address) {
+        addresses.insert(Arc::clone(address), at);
     }
 }
 
@@ -257,13 +302,13 @@ mod tests {
             store(5, StoreShuckle, "b:2", false),
             store(6, StoreShard, "", true),
         ];
-        let mut leaders = Leaders::new(&["g:2".to_owned()], 2 * SECOND, 0);
+        let mut leaders = Leaders::new(&["g:2".to_owned()], 0);
         leaders.follow(&pb::ClusterMapReply { stores, groups, ..pb::ClusterMapReply::default() }, SECOND);
         leaders
     }
 
     fn places(leaders: &mut Leaders, target: Target) -> Vec<String> {
-        leaders.places(target, SECOND).iter().map(ToString::to_string).collect()
+        leaders.places(target).iter().map(ToString::to_string).collect()
     }
 
     fn group(leaders: &mut Leaders, group: u16) -> Vec<String> {
@@ -300,7 +345,7 @@ mod tests {
         let stores: Vec<pb::StoreInfo> =
             (1..100).map(|id| store(id, pb::StoreKind::StoreShuckle, &format!("h{id}:1"), true)).collect();
         let mut map = pb::ClusterMapReply { stores, ..pb::ClusterMapReply::default() };
-        let mut leaders = Leaders::new(&["g:2".to_owned()], 2 * SECOND, 0);
+        let mut leaders = Leaders::new(&["g:2".to_owned()], 0);
         leaders.follow(&map, SECOND);
         assert_eq!(group(&mut leaders, GroupId::SHUCKLE.0).len(), 1 + REGISTRIES_MAX);
         let registry = u32::from(GroupId::SHUCKLE.0);
@@ -342,16 +387,23 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_replica_comes_last_for_a_while() {
+    fn an_unreachable_replica_comes_last_until_it_is_reached() {
         let place =
             pb::GroupPlace { group: 7, leader: 1, alive: true, voters: vec![1, 2], ..Default::default() };
         let mut leaders = leaders(vec![place]);
         let seven = GroupId(7);
         leaders.said(seven, &"a:1".into(), &Said::Gone, SECOND);
         assert_eq!(group(&mut leaders, 7), ["b:1", "a:1"]);
-        assert!(!leaders.is_trusted("a:1", 2 * SECOND) && leaders.is_trusted("a:1", 3 * SECOND));
-        leaders.answered(Target::Leader(seven), &"a:1".into(), SECOND);
+        let probes = [2, 3, 4, 5].map(|at| leaders.take_probes(at * SECOND).len());
+        assert_eq!(probes, [0, 1, 0, 1]);
+        assert!(leaders.needs_relay(seven));
+        leaders.reached("a:1");
         assert_eq!(group(&mut leaders, 7), ["a:1", "b:1"]);
+        assert!(!leaders.needs_relay(seven));
+        // A host that was removed is not probed for ever.
+        leaders.said(seven, &"a:1".into(), &Said::Gone, SECOND);
+        leaders.follow(&pb::ClusterMapReply::default(), SECOND);
+        assert!(leaders.take_probes(9 * SECOND).is_empty());
     }
 
     #[test]

@@ -8,18 +8,22 @@
 //!
 //! - **CL-10** Every retry of a write carries the same session and sequence. A new sequence is used only
 //!   after the answer to the one before.
-//! - **CL-11** In a round of a search, no replica is asked twice unless it answered that it is busy. If daemons
-//!   ask, a replica that others name as the leader is asked again, at most [`search::NAMED_AGAIN_MAX`] times in a
+//! - **CL-11** In a round of a search, no replica is asked twice unless it answered that it is busy, or is now asked to
+//!   pass the request on. If daemons ask, a replica that others name as the leader is asked again, at most [`search::NAMED_AGAIN_MAX`] times in a
 //!   round. Hints lead to at most [`search::STRANGERS_MAX`] addresses that the map does not name. Between rounds
 //!   there is a pause.
 //! - **CL-12** While a host that was asked is silent, the other replicas are asked. So a host that is away
 //!   delays a request, but does not make it miss its deadline.
 //! - **CL-17** If a replica names the leader, that one is asked next. The exceptions are a leader that was asked before, that was
-//!   unreachable just now, or that the map does not name.
+//!   unreachable, or that the map does not name.
+//! - **CL-18** An asker that reaches one follower of a leader gets the leader's answers: the follower passes the requests on, by one hop
+//!   at most. The asker wishes that only after an attempt has failed, and until a probe reaches that address again. Meanwhile no
+//!   request waits for the address before the other replicas were asked.
 
 pub mod ask;
 pub mod lanes;
 pub mod leaders;
+pub mod relay;
 pub mod replies;
 pub mod retry;
 pub mod search;

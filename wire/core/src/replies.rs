@@ -25,7 +25,7 @@ pub fn of_shard(
     observe(reply.header.as_ref(), clock, at);
     let error = match reply.result? {
         shard_reply::Result::Error(error) => error,
-        answer => return Some(Outcome::Done(Ok(answer))),
+        answer => return Some(Outcome::Done(Ok(answer)).by(reply.header)),
     };
     let refusal = match ShardError::from_code(error.code) {
         // This is about the shard, not about what was asked of it.
@@ -34,7 +34,7 @@ pub fn of_shard(
         Some(ShardError::WrongCluster | ShardError::UnsupportedVersion) => hopeless(error),
         _ => settled(error),
     };
-    Some(refusal.map(Err))
+    Some(refusal.map(Err).by(reply.header))
 }
 
 pub fn of_crossdir(
@@ -45,14 +45,14 @@ pub fn of_crossdir(
     observe(reply.header.as_ref(), clock, at);
     let error = match reply.result? {
         crossdir_reply::Result::Error(error) => error,
-        answer => return Some(Outcome::Done(Ok(answer))),
+        answer => return Some(Outcome::Done(Ok(answer)).by(reply.header)),
     };
     let refusal = match CrossdirError::from_code(error.code) {
         Some(CrossdirError::ClockAhead) => disbelieved(&error, reply.header.as_ref(), clock, at),
         Some(CrossdirError::WrongCluster | CrossdirError::UnsupportedVersion) => hopeless(error),
         _ => refused::<CrossdirError>(error),
     };
-    Some(refusal.map(Err))
+    Some(refusal.map(Err).by(reply.header))
 }
 
 /// Refusals are answers too, but not those of a replica that cannot know: another one may have a better answer.
@@ -64,7 +64,7 @@ pub fn of_registry(
     observe(reply.header.as_ref(), clock, at);
     let error = match reply.result? {
         registry_reply::Result::Error(error) => error,
-        answer => return Some(Outcome::Done(Ok(answer))),
+        answer => return Some(Outcome::Done(Ok(answer)).by(reply.header)),
     };
     let refusal = match RegistryError::from_code(error.code) {
         // It is starting: the others may not be.
@@ -72,7 +72,7 @@ pub fn of_registry(
         Some(RegistryError::WrongCluster | RegistryError::UnsupportedVersion) => hopeless(error),
         _ => refused::<RegistryError>(error),
     };
-    Some(refusal.map(Err))
+    Some(refusal.map(Err).by(reply.header))
 }
 
 /// What a shard says to a step of the coordinator. Only a replica that cannot know sends it elsewhere: the driver deals with all other

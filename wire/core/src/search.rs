@@ -134,6 +134,12 @@ impl Search {
         Next::Pause(self.wake)
     }
 
+    /// The replicas that did not lead are asked once more in this round, because the request has changed.
+    pub fn ask_followers_again(&mut self) {
+        let followers = std::mem::take(&mut self.followers);
+        self.round.retain(|place| !followers.contains(place));
+    }
+
     /// Until then, [`Search::next`] only says to wait.
     pub fn wake(&self) -> Duration {
         self.wake

@@ -8,6 +8,7 @@ use std::task::{Context, Waker};
 use eggs_proto::GroupId;
 
 use super::*;
+use crate::leaders::PROBE_INTERVAL;
 use crate::retry::PAUSE_MAX;
 use crate::search::STRANGERS_MAX;
 
@@ -26,6 +27,8 @@ enum Reply {
     LeadsFrom(Duration, u32),
     /// It does not lead, and names this leader.
     Names(Option<&'static str>),
+    /// It follows this leader, and gets this answer from it if it should pass the request on.
+    Relays(&'static str, u32),
     Silent,
     /// It knows of no leader, and is silent from this instant on.
     SilentFrom(Duration),
@@ -83,6 +86,12 @@ impl Link for Rc<World> {
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R {
         look(&mut self.leaders.borrow_mut())
     }
+
+    fn probe(&self, address: Arc<str>) {
+        if matches!(self.replies.borrow().get(&*address), Some(Reply::Answers(_))) {
+            self.leaders.borrow_mut().reached(&address);
+        }
+    }
 }
 
 /// Replicas of the registry at `a:1`, `b:1` and so on, asked in this order.
@@ -91,14 +100,14 @@ fn world(replies: &[(&'static str, Reply)]) -> Rc<World> {
     Rc::new(World {
         now: Cell::new(Duration::ZERO),
         waited_for: RefCell::default(),
-        leaders: RefCell::new(Leaders::new(&addresses, 2 * LONG_SILENCE, 0)),
+        leaders: RefCell::new(Leaders::new(&addresses, 0)),
         replies: RefCell::new(replies.iter().copied().collect()),
         asked: RefCell::default(),
         renewals: Cell::new(0),
     })
 }
 
-async fn attempt(world: Rc<World>, address: Arc<str>) -> Outcome<u32> {
+async fn attempt(world: Rc<World>, address: Arc<str>, pass_on: bool) -> Outcome<u32> {
     world.asked.borrow_mut().push(address.to_string());
     let reply = world.replies.borrow().get(&*address).copied();
     world.sleep(MILLISECOND).await;
@@ -113,6 +122,8 @@ async fn attempt(world: Rc<World>, address: Arc<str>) -> Outcome<u32> {
         Some(Reply::LeadsFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(Reply::LeadsFrom(..)) => Outcome::Elsewhere(None, "not me".to_owned()),
         Some(Reply::Names(leader)) => Outcome::Elsewhere(leader.map(str::to_owned), "not me".to_owned()),
+        Some(Reply::Relays(_, answer)) if pass_on => Outcome::Passed(answer, StoreId(1)),
+        Some(Reply::Relays(leader, _)) => Outcome::Elsewhere(Some(leader.to_owned()), "not me".to_owned()),
         Some(Reply::Silent) => std::future::pending().await,
         Some(Reply::SilentFrom(at)) if world.now.get() >= at => std::future::pending().await,
         Some(Reply::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
@@ -132,7 +143,8 @@ fn run_in(world: &Rc<World>, manner: Manner, patience: Duration) -> Result<u32, 
     let target = Target::Leader(GroupId::SHUCKLE);
     let question = Question { target, manner, until: world.now.get() + patience };
     let renew = || world.renewals.set(world.renewals.get() + 1);
-    let mut asking = pin!(ask(world, question, renew, |address| attempt(Rc::clone(world), address)));
+    let attempt = |address, pass_on| attempt(Rc::clone(world), address, pass_on);
+    let mut asking = pin!(ask(world, question, renew, attempt));
     loop {
         if let Poll::Ready(answer) = asking.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return answer;
@@ -221,7 +233,7 @@ fn the_words_about_an_unreachable_replica_say_most() {
     assert_eq!(why().as_deref(), Some("c:1: not me"));
     world.replies.borrow_mut().remove("b:1");
     assert_eq!(why().as_deref(), Some("b:1: unreachable"));
-    *world.leaders.borrow_mut() = Leaders::new(&[], Duration::ZERO, 0);
+    *world.leaders.borrow_mut() = Leaders::new(&[], 0);
     assert_eq!(why(), None);
 }
 
@@ -293,7 +305,7 @@ fn one_by_one_a_replica_that_was_unreachable_just_now_is_waited_for() {
     world.replies.borrow_mut().clear();
     for manner in [Manner::Once, Manner::OneByOne(MILLISECOND, MILLISECOND)] {
         run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err();
-        assert!(!world.leaders.borrow().is_trusted("a:1", world.now.get()));
+        assert!(!world.leaders.borrow().is_trusted("a:1"));
         world.replies.borrow_mut().insert("a:1", Reply::AnswersAfter(LONG_SILENCE, 7));
         assert_eq!(run_in(&world, manner, 3 * LONG_SILENCE).unwrap(), 7);
         assert_eq!(asked(&world), ["a:1", "a:1"]);
@@ -316,4 +328,55 @@ fn hints_that_are_no_addresses_are_not_followed() {
     let world = world(&[("a:1", Reply::Names(Some("me@c:1"))), ("b:1", Reply::Answers(7))]);
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
+}
+
+const MANNERS: [Manner; 3] =
+    [Manner::Hedged(ANOTHER_AFTER), Manner::OneByOne(MILLISECOND, MILLISECOND), Manner::Once];
+
+/// CL-18. `b:1` is on the asker's host, and does not reach the leader either.
+#[test]
+fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterwards() {
+    let cut_off = ("a:1", Reply::BackAt(Duration::MAX, 0));
+    let replicas = [cut_off, ("b:1", Reply::Names(None)), ("c:1", Reply::Relays("a:1", 7))];
+    for manner in MANNERS {
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let world = world(&order.map(|at| replicas[at]));
+            let stores = vec![pb::StoreInfo { id: 1, address: "a:1".to_owned(), ..Default::default() }];
+            let map = pb::ClusterMapReply { stores, ..Default::default() };
+            world.leaders.borrow_mut().follow(&map, Duration::ZERO);
+            assert_eq!(run_in(&world, manner, LONG_SILENCE).unwrap(), 7, "{manner:?} {order:?}");
+            asked(&world);
+            let later = || {
+                world.now.set(world.now.get() + PROBE_INTERVAL);
+                (run_in(&world, manner, LONG_SILENCE).unwrap(), asked(&world))
+            };
+            for _ in 0..3 {
+                assert_eq!(later(), (7, vec!["c:1".to_owned()]), "{manner:?} {order:?}");
+            }
+            world.replies.borrow_mut().insert("a:1", Reply::Answers(8));
+            // A probe goes with this one.
+            later();
+            assert_eq!(later(), (8, vec!["a:1".to_owned()]), "{manner:?} {order:?}");
+        }
+    }
+}
+
+#[test]
+fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
+    for manner in MANNERS {
+        let world = world(&[("c:1", Reply::Relays("a:1", 7))]);
+        assert_eq!(run_in(&world, manner, LONG_SILENCE).unwrap(), 7);
+        assert_eq!(asked(&world), ["c:1", "a:1", "c:1"]);
+        assert_eq!(run_in(&world, manner, LONG_SILENCE).unwrap(), 7);
+        assert_eq!(asked(&world), ["c:1", "c:1"]);
+    }
+}
+
+#[test]
+fn a_leader_that_is_only_slow_gets_a_request_once_also_while_another_host_is_away() {
+    let away = ("a:1", Reply::BackAt(Duration::MAX, 0));
+    let world = world(&[away, ("b:1", Reply::Answers(8)), ("c:1", Reply::Relays("b:1", 7))]);
+    assert_eq!(run(&world, LONG_SILENCE).unwrap(), 8);
+    world.replies.borrow_mut().insert("b:1", Reply::AnswersAfter(3 * LONG_SILENCE, 8));
+    assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 8);
 }

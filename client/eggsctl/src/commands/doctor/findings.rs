@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies, StoreInfo, StoreKind};
 use eggs_proto::{BlockServiceId, GroupId, flags};
-use eggs_shuckle_core::{away, kind_name, repairs, summarize};
+use eggs_shuckle_core::{away, cuts, kind_name, repairs, summarize};
 use serde::Serialize;
 
 use super::probe::Probed;
@@ -121,12 +121,23 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
             "start the services of the other hosts; until then nothing can be stored",
         ));
     }
+    found.extend(cuts::words(map).map(|what| {
+        let advice = "these hosts run: look at cables, routes and firewalls between them. Meanwhile other hosts pass \
+                      their requests on, so stop none of those";
+        problem("network", what, advice)
+    }));
     let without = map.groups.iter().filter(|group| !group.alive).count();
     if without > 0 {
+        let advice = match silent().next() {
+            Some(_) => "start the hosts that are away: a group works while more than half of its replicas do",
+            None => {
+                "all hosts run: a group elects a leader in seconds if more than half of its replicas reach each other"
+            }
+        };
         found.push(problem(
             "metadata",
             format!("no leader: {without} of {} groups; what they hold cannot be reached", map.groups.len()),
-            "start the hosts that are away: a group works while more than half of its replicas do",
+            advice,
         ));
     }
     let stuck = map.slow_transactions.first();

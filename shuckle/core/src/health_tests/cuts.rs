@@ -1,0 +1,61 @@
+//! RG-30.
+
+use eggs_proto::limits::HEARTBEAT_INTERVAL;
+
+use super::*;
+
+impl Registry {
+    /// Heartbeats of the three hosts for a while. The coordinator's store on b says that it does not hear `unheard`, and the
+    /// hosts that are `away` say nothing. Returns all cuts that the map has had meanwhile.
+    fn cuts_during(&mut self, beats: u32, unheard: &[u64], away: &[&str]) -> BTreeSet<String> {
+        let mut cuts = BTreeSet::new();
+        for _ in 0..beats {
+            self.pass(HEARTBEAT_INTERVAL);
+            for host in ["a", "c"].into_iter().filter(|host| !away.contains(host)) {
+                self.beat_three(&[host]);
+            }
+            let mut beat = Beat::new(22, StoreCrossdir, "b");
+            beat.0.unheard = unheard.to_vec();
+            self.ok(&beat.op());
+            cuts.extend(crate::cuts::words(&self.map()));
+        }
+        cuts
+    }
+}
+
+#[test]
+fn a_cut_is_named_while_it_lasts() {
+    let mut registry = Registry::three(STALE_AFTER);
+    let words = "c does not reach b".to_owned();
+    assert_eq!(registry.cuts_during(6, &[23, 99], &[]), BTreeSet::from([words.clone()]));
+    assert!(registry.texts().contains(&words));
+    assert!(registry.cuts_during(1, &[], &[]).is_empty());
+}
+
+#[test]
+fn a_host_that_is_away_for_any_time_is_in_no_cut() {
+    for beats in 1..10 {
+        let mut registry = Registry::three(STALE_AFTER);
+        let mut cuts = registry.cuts_during(9, &[], &[]);
+        cuts.extend(registry.cuts_during(beats, &[23], &["c"]));
+        // The registry hears it again before its peer does.
+        cuts.extend(registry.cuts_during(2, &[23], &[]));
+        assert!(cuts.is_empty(), "{beats}: {cuts:?}");
+    }
+}
+
+#[test]
+fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
+    let mut registry = Registry::three(STALE_AFTER);
+    let (address, host) = ("d:1".to_owned(), "d".to_owned());
+    let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });
+    let mut named = Vec::new();
+    for is_passed_on in [[true; 6], [false; 6]].concat() {
+        if is_passed_on {
+            registry.health.passed_on(&beat, Time(registry.now));
+        }
+        named.push(registry.cuts_during(1, &[], &[]).contains("d does not reach a"));
+    }
+    named.dedup();
+    assert_eq!(named, [false, true, false]);
+}

@@ -1,0 +1,200 @@
+//! Half a network is enough (CL-18, RG-30). While a client does not reach one machine, and while two machines do not reach each other,
+//! every operation succeeds, and only the first ones wait for a time-out. The map names the cut and takes no part for dead, and leaders
+//! stay where they are. Afterwards no request is passed on.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use eggs_proto::pb::{crossdir_request, shard_request};
+use eggs_proto::{GroupId, InodeId, ShardId, flags, pb};
+use eggs_wire_core::ask::Link as _;
+use rand::seq::IndexedRandom;
+
+use crate::bug::Bug;
+use crate::client::Task;
+use crate::client::calls::Calls;
+use crate::client::files::NewFile;
+use crate::client::port::Port;
+use crate::faults::Partition;
+use crate::kernel::{MILLISECOND, NodeId, SECOND};
+use crate::nodes::shards::group_of;
+use crate::world::{Node, World};
+
+/// The check takes a minute and a half of virtual time, so only one run in so many has it.
+const ONE_IN: u64 = 2;
+const PATIENCE: u64 = 60 * SECOND;
+/// Less than any time-out.
+const AT_ONCE: u64 = 900 * MILLISECOND;
+/// Leaders have moved by then, the registry has drawn its conclusions, and probes have noticed a mended network.
+const SETTLED_AFTER: u64 = 20 * SECOND;
+/// Longer than the registry waits before it replaces a store, and than three checks for the preferred leaders.
+const LASTS: u64 = 30 * SECOND;
+/// Directories that are made in one turn, on several shards.
+const DIRECTORIES: usize = 4;
+
+pub(crate) fn check(world: &mut World) -> Result<(), String> {
+    if world.cluster.replicas < 3
+        || !world.seed.is_multiple_of(ONE_IN) && world.cluster.bug != Some(Bug::NoPassingOn)
+    {
+        return Ok(());
+    }
+    world.quiet()?;
+    let groups: Vec<GroupId> =
+        world.shards().map(group_of).chain([GroupId::CROSSDIR, GroupId::SHUCKLE]).collect();
+    // People may have left some with fewer.
+    if !groups.iter().all(|&group| voters(world, group).len() >= 3) {
+        return Ok(());
+    }
+    let group = |world: &mut World| {
+        let groups = [GroupId::SHUCKLE, GroupId::CROSSDIR, group_of(InodeId::ROOT.shard())];
+        groups.choose(&mut world.kernel.rng).copied().unwrap_or(GroupId::SHUCKLE)
+    };
+    let (first, second) = (group(world), group(world));
+    client_is_cut(world, first)?;
+    machines_are_cut(world, second)
+}
+
+/// The machines of a group's voters, the leader's first.
+fn voters(world: &mut World, group: GroupId) -> Vec<usize> {
+    let Some((leader, status)) = world.leading(group) else { return Vec::new() };
+    let votes =
+        |id: &NodeId| world.store_of(*id).is_some_and(|store| status.membership.voters.contains(&store));
+    let mut nodes: Vec<NodeId> = (0..world.nodes.len()).map(NodeId).filter(votes).collect();
+    nodes.sort_by_key(|&id| id != leader);
+    nodes.into_iter().map(|id| world.nodes[id.0].me().machine).collect()
+}
+
+/// A client starts while it does not reach the machine that leads a group.
+fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), String> {
+    let Some(&machine) = voters(world, group).first() else { return Err(format!("{group} is not led")) };
+    let client = NodeId(world.nodes.len() - 1);
+    let partition = Partition::between(&[client], &world.on_machine(machine), true);
+    let during = |why| format!("while a client does not reach host{machine}: {why}");
+    world.cut(&partition);
+    let calls = work(world, "client").map_err(during)?;
+    world.mend(&partition);
+    world.run_for(SETTLED_AFTER)?;
+    // Probes go with the first requests.
+    let mut known = calls.port.leaders(|leaders| leaders.clone());
+    for _ in 0..2 {
+        world.passed_for.clear();
+        let calls = run(world, async move |calls| {
+            calls.port.leaders(|leaders| *leaders = known);
+            look(calls, PATIENCE).await
+        })?;
+        known = calls.port.leaders(|leaders| leaders.clone());
+    }
+    match world.passed_for.contains(&client) {
+        true => Err(format!("a client reaches host{machine} again, and its requests are still passed on")),
+        false => Ok(()),
+    }
+}
+
+/// The machine that leads a group and that of a follower lose all messages in one direction or in both. So do the first and a host of
+/// disks.
+fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), String> {
+    let [leader, follower, ..] = voters(world, group)[..] else { return Err(format!("{group} is not led")) };
+    let (from, to) = if world.kernel.chance(500) { (leader, follower) } else { (follower, leader) };
+    let both = world.kernel.chance(500);
+    let disks = world.nodes.iter().position(|node| matches!(node, Node::Blocks(_))).map(NodeId);
+    let partitions = [
+        Partition::between(&world.on_machine(from), &world.on_machine(to), both),
+        Partition::between(&world.on_machine(leader), disks.as_slice(), true),
+    ];
+    let during = |why| format!("while host{from} does not reach host{to} (both ways: {both}): {why}");
+    let before = world.map().ok_or("no registry leads")?;
+    partitions.iter().for_each(|partition| world.cut(partition));
+    work(world, "begun").map_err(during)?;
+    world.run_for(SETTLED_AFTER)?;
+    let elections = world.kernel.oracle.elections();
+    world.run_for(LASTS)?;
+    work(world, "lasts").map_err(during)?;
+    match world.kernel.oracle.elections() - elections {
+        0 => {}
+        more => return Err(during(format!("leaders do not stay, there were {more} more elections"))),
+    }
+    let map = world.map().ok_or("no registry leads")?;
+    if alive(&map) != alive(&before) {
+        return Err(during(format!("alive were {:?}, and are {:?}", alive(&before), alive(&map))));
+    }
+    let disks = disks.map(|id| world.nodes[id.0].me().machine);
+    let is_cut =
+        |host: &str| [Some(from), Some(to), disks].iter().flatten().any(|at| host == format!("host{at}"));
+    let cut = pb::Cut { from: format!("host{from}"), to: format!("host{to}") };
+    if !map.cuts.contains(&cut) || !map.cuts.iter().all(|cut| is_cut(&cut.from) && is_cut(&cut.to)) {
+        return Err(during(format!("the map has the cuts {:?}", map.cuts)));
+    }
+    world.quiet()?;
+    world.run_for(SETTLED_AFTER)?;
+    match world.map().map(|map| map.cuts).unwrap_or_default()[..] {
+        [] => Ok(()),
+        ref cuts => Err(format!("the network is mended, and the map has the cuts {cuts:?}")),
+    }
+}
+
+/// The stores, groups and disks that a map takes for alive.
+fn alive(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
+    let stores = map.stores.iter().filter(|store| store.alive).map(|store| store.id);
+    let groups = map.groups.iter().filter(|place| place.alive).map(|place| u64::from(place.group));
+    let disks = map.block_services.iter().filter(|disk| disk.flags & flags::STALE == 0).map(|disk| disk.id);
+    stores.chain(groups).chain(disks).collect()
+}
+
+/// A new client makes directories across shards, writes a file into each, and looks at every shard.
+fn work(world: &mut World, name: &'static str) -> Result<Calls, String> {
+    run(world, async move |calls| {
+        let until = || calls.port.now() + PATIENCE;
+        let deadline = until();
+        while !calls.refresh().await {
+            if calls.port.now() > deadline {
+                return Err("the registry does not answer".to_owned());
+            }
+        }
+        for number in 0..DIRECTORIES {
+            let (name, attributes) =
+                (Bytes::from(format!("cut-{name}-{number}")), pb::NewAttributes::default());
+            let (parent, given) = (InodeId::ROOT.0, Some(attributes));
+            let mkdir = pb::Mkdir { parent, name: name.clone(), attributes: given, more: None };
+            let directory = match calls.crossdir(crossdir_request::Op::Mkdir(mkdir), until()).await {
+                Ok(Ok(pb::crossdir_reply::Result::Mkdir(made))) => InodeId(made.inode),
+                other => return Err(format!("mkdir: {other:?}")),
+            };
+            let (replace, contents) = (pb::Replace::default(), b"contents");
+            let file = NewFile { directory, name, replace, attributes, contents, abandon_after: None };
+            calls.write_file(&file, until()).await.map_err(|error| format!("a new file: {error:?}"))?;
+        }
+        look(calls, PATIENCE).await?;
+        look(calls, AT_ONCE).await
+    })
+}
+
+/// Every shard answers a read within `patience`.
+async fn look(calls: &Calls, patience: u64) -> Result<(), String> {
+    for shard in ShardId::all().take(calls.port.cluster.shards) {
+        let stat = shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
+        if calls.shard(shard, stat, None, calls.port.now() + patience).await.is_err() {
+            return Err(format!("shard {shard} does not answer within {} ms", patience / MILLISECOND));
+        }
+    }
+    Ok(())
+}
+
+/// Runs a new client to its end.
+fn run(
+    world: &mut World,
+    client: impl AsyncFnOnce(&Calls) -> Result<(), String> + 'static,
+) -> Result<Calls, String> {
+    let result = Rc::new(RefCell::new(Err("the client came to no end".to_owned())));
+    let report = Rc::clone(&result);
+    world.run_task(move |port: Port| -> Task {
+        Box::pin(async move {
+            let calls = Calls::new(port);
+            let done = client(&calls).await;
+            let complaint = calls.complaints.borrow_mut().pop();
+            *report.borrow_mut() = done.and(complaint.map_or(Ok(calls), Err));
+        })
+    })?;
+    result.replace(Err(String::new()))
+}
