@@ -33,7 +33,7 @@ pub use hosts::{Hosts, HostsConfig, PARTS};
 pub use http::{Page, get, json, problems, send_raw};
 pub use load::{Load, LoadOptions, LoadReport, Phase};
 pub use mounted::{MountedDirectory, Watchdog, can_mount, is_mounted};
-pub use net::{Cut, Network};
+pub use net::{Cut, Loss, Network};
 pub use other_user::OtherUser;
 pub use process::{Process, forget_peak, peak_bytes};
 pub use seed::{bytes, rng, seed};

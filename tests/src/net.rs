@@ -45,6 +45,15 @@ pub enum Cut {
     Mute,
 }
 
+/// What happens to the packets from one place to a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// All are dropped silently, so no connection works in either direction.
+    Dropped,
+    /// Connections to its services fail at once. The host can still open its own.
+    Refused,
+}
+
 impl Network {
     /// `None`, and a line that says why, where it may not be had.
     pub fn new(hosts: usize) -> Option<Network> {
@@ -160,6 +169,36 @@ impl Network {
         self.try_heal(host).expect("filters removed");
     }
 
+    /// From now on, host `from` does not reach host `to`. `None` stands for the clients.
+    ///
+    /// # Panics
+    /// When it cannot.
+    pub fn separate(&self, from: Option<usize>, to: usize, loss: Loss) {
+        let source = from.map_or(CLIENT, |host| self.address(host));
+        let done = match loss {
+            Loss::Dropped => self.drop_packets(to, "egress", &if_from(source)),
+            Loss::Refused => self.rule("add", from, to),
+        };
+        done.expect("a filter");
+    }
+
+    /// Undoes [`Network::separate`].
+    ///
+    /// # Panics
+    /// When it cannot.
+    pub fn rejoin(&self, from: Option<usize>, to: usize, loss: Loss) {
+        match loss {
+            Loss::Dropped => self.heal(to),
+            Loss::Refused => self.rule("del", from, to).expect("a rule removed"),
+        }
+    }
+
+    fn rule(&self, change: &str, from: Option<usize>, to: usize) -> Result<(), String> {
+        let (name, to) =
+            (from.map_or_else(|| self.client(), |host| self.host(host)), self.address(to).to_string());
+        ip(&["-n", &name, "rule", change, "to", &to, "ipproto", "tcp", "dport", "5000-5099", "prohibit"])
+    }
+
     fn drop_packets(&self, host: usize, side: &str, filter: &str) -> Result<(), String> {
         let (hub, port) = (self.hub(), port(host));
         tc(&["-n", &hub, "filter", "add", "dev", &port, side, "bpf", "direct-action", "bytecode", filter])
@@ -197,6 +236,12 @@ fn everything() -> String {
 fn unless_client(field: u32) -> String {
     let client = u32::from(CLIENT);
     format!("6,40 0 0 12,21 0 3 2048,32 0 0 {field},21 1 0 {client},6 0 0 2,6 0 0 4294967295,")
+}
+
+/// TC_ACT_SHOT for IPv4 packets from `source`; the rest passes.
+fn if_from(source: Ipv4Addr) -> String {
+    let source = u32::from(source);
+    format!("6,40 0 0 12,21 0 3 2048,32 0 0 {SOURCE},21 0 1 {source},6 0 0 2,6 0 0 4294967295,")
 }
 
 fn ip(arguments: &[&str]) -> Result<(), String> {

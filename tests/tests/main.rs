@@ -12,6 +12,7 @@ mod compat;
 mod completion;
 mod copies;
 mod crash;
+mod cuts;
 mod daemons;
 mod dashboard;
 mod dead;
