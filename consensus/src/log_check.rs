@@ -48,12 +48,27 @@ pub(crate) fn regions(files: &[PathBuf]) -> BTreeSet<u64> {
     readable.flat_map(|items| items.map_while(Result::ok)).map(|item| item.raft_group_id).collect()
 }
 
+/// What a crash left of a last write, behind the whole records of the newest file.
+pub(crate) struct Torn {
+    path: PathBuf,
+    at: u64,
+}
+
+impl Torn {
+    /// raft-engine checks only the entries of the last record, so it would keep a torn record that whole ones follow. The next write
+    /// makes the cut durable.
+    pub(crate) fn cut(self) -> Result<(), ConsensusError> {
+        let file = File::options().write(true).open(&self.path);
+        file.and_then(|file| file.set_len(self.at)).map_err(|error| io_failed(&self.path, &error))
+    }
+}
+
 /// Reads every file of `DIR/log` except the `stale` ones and makes it durable, so that what a killed process
-/// had written but not synced counts as written from here on. Returns where the log ends; what a crash left
-/// of a last write comes after that.
-pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<End, ConsensusError> {
+/// had written but not synced counts as written from here on. Returns where the log ends, and what comes
+/// after that.
+pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option<Torn>), ConsensusError> {
     let log = &directory.join("log");
-    let mut end = End::default();
+    let (mut end, mut torn) = (End::default(), None);
     for kind in [MOVED, APPENDED] {
         let files = files(log, kind)?;
         let newest = files.last().map(|(number, _)| *number);
@@ -75,8 +90,12 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<End, Consens
                 end.moved = (number, whole as u64);
                 continue;
             }
+            // Without the numbers of writes, a torn end cannot be told from damage.
+            if header.is_some() && whole < bytes.len() && end.sequence > 0 {
+                torn = Some(Torn { path: path.clone(), at: whole as u64 });
+            }
             // A write begins when the one before is durable. So this end is due to a crash only if at most
-            // the next write follows: its record may have reached the disk without the one before it that was
+            // the next write follows: its last record may have reached the disk without those before it that were
             // not synced.
             let header = header.unwrap_or(Header::usual(number));
             let later = records::later_write(&bytes[whole..], header);
@@ -85,7 +104,7 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<End, Consens
             }
         }
     }
-    Ok(end)
+    Ok((end, torn))
 }
 
 /// The newest file of moved entries, and how much of it is written, while the log is open. `before` is the

@@ -1,6 +1,6 @@
-//! The raft logs in raft-engine: every write of a turn is one batch and one fdatasync.
+//! The raft logs in raft-engine: all that a turn writes takes one fdatasync, in one record or several ([`ahead`]).
 //!
-//! Each batch carries the number of the write in a region of its own, so that a log that ends too early is
+//! The last record carries the number of the write in a region of its own, so that a log that ends too early is
 //! noticed ([`written`]).
 //!
 //! raft-engine caches the last block that a thread has read, without regard to which log it is from. So a
@@ -28,6 +28,7 @@ use crate::open::cause::is_refusal;
 use crate::state_files::sync_directory;
 use crate::{last_run, log_check};
 
+mod ahead;
 mod disk;
 pub(crate) mod records;
 pub(crate) mod written;
@@ -98,16 +99,17 @@ impl LogFiles {
         if !can_be_read_back {
             disk::forget_cached(&log).map_err(|error| failed(&error))?;
         }
-        let end = log_check::verify(directory, &stale).inspect_err(|error| {
+        let (end, torn) = log_check::verify(directory, &stale).inspect_err(|error| {
             // The next start must not trust what could not be read.
             if matches!(error, ConsensusError::Storage(why) if !is_refusal(why)) {
                 last_run::write_failed(directory);
             }
         })?;
-        // This must come before raft-engine cuts what it takes for the rest of a last write.
+        // This must come before anything is cut as the rest of a last write.
         if let Some(before) = before {
             end.must_reach(before.end).map_err(lost)?;
         }
+        torn.map_or(Ok(()), log_check::Torn::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
         let capacity = space::free_and_capacity(directory).map_err(|error| failed(&error))?.1;
         let limit = LIMIT_BYTES.min(capacity / LIMIT_SHARE);
@@ -341,7 +343,8 @@ impl LogStore for LogFiles {
         })
     }
 
-    fn write(&self, writes: Vec<LogWrite>) -> Result<(), StorageError> {
+    fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
+        let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
         // For groups that occur more than once.
         let mut hards: BTreeMap<u64, HardState> = BTreeMap::new();
@@ -383,7 +386,8 @@ impl LogStore for LogFiles {
         mark.end.sequence += 1;
         let sequence = mark.end.sequence.to_le_bytes().to_vec();
         batch.put(WRITES, SEQUENCE.to_vec(), sequence).map_err(failed)?;
-        let bytes = self.engine.write(&mut batch, true).map_err(|error| self.write_failed(error))? as u64;
+        let bytes =
+            ahead + self.engine.write(&mut batch, true).map_err(|error| self.write_failed(error))? as u64;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.fsyncs.increment(1);
         self.logged_bytes.increment(bytes);

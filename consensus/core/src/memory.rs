@@ -34,9 +34,17 @@ struct MemoryLogInner {
     durable: Option<BTreeMap<GroupId, GroupEntries>>,
     skip_sync: bool,
     forget_votes: bool,
-    fail_next: Option<(String, bool)>,
+    fail_next: Option<(String, Left)>,
     full: bool,
     syncs: u64,
+}
+
+/// What a write that fails leaves in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Left {
+    Nothing,
+    Appended,
+    All,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -81,12 +89,17 @@ impl MemoryLog {
 
     /// The next write fails, and nothing of it is written.
     pub fn fail_next(&self, why: &str) {
-        self.lock().fail_next = Some((why.to_owned(), false));
+        self.lock().fail_next = Some((why.to_owned(), Left::Nothing));
     }
 
     /// The next write fails, although all of it is written.
     pub fn fail_after_next(&self, why: &str) {
-        self.lock().fail_next = Some((why.to_owned(), true));
+        self.lock().fail_next = Some((why.to_owned(), Left::All));
+    }
+
+    /// The next write fails, and only its entries are written, of groups that [only append](LogWrite::only_appends).
+    pub fn fail_within_next(&self, why: &str) {
+        self.lock().fail_next = Some((why.to_owned(), Left::Appended));
     }
 
     /// Sets whether every write fails for lack of space.
@@ -224,11 +237,18 @@ impl LogStore for MemoryLog {
         Ok(found)
     }
 
-    fn write(&self, writes: Vec<LogWrite>) -> Result<(), StorageError> {
+    fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
         let mut inner = self.lock();
         let failure = inner.fail_next.take();
-        if let Some((why, false)) = &failure {
-            return Err(StorageError::new(why.clone()));
+        match &failure {
+            Some((why, Left::Nothing)) => return Err(StorageError::new(why.clone())),
+            Some((_, Left::Appended)) => writes.retain_mut(|write| {
+                write.hard = None;
+                inner.groups.get(&write.group).is_some_and(|log| {
+                    write.only_appends(log.entries.keys().next_back().copied().unwrap_or(0), log.hard.term)
+                })
+            }),
+            Some((_, Left::All)) | None => {}
         }
         if inner.full {
             return Err(StorageError::new("no space left on device"));

@@ -91,6 +91,14 @@ pub struct LogWrite {
     pub change: Option<LogChange>,
 }
 
+impl LogWrite {
+    /// Whether the entries only extend a log that ends at index `last` and has a hard state of `term`. That log is valid with them,
+    /// also without the rest of the write.
+    pub fn only_appends(&self, last: u64, term: u64) -> bool {
+        self.change.is_none() && self.entries.iter().all(|entry| entry.index > last && entry.term <= term)
+    }
+}
+
 /// A change of the log as a whole, made before the hard state and entries of the same write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogChange {
@@ -120,7 +128,8 @@ pub trait LogStore: Send + Sync + 'static {
         max_bytes: u64,
     ) -> Result<Vec<Entry>, StorageError>;
 
-    /// Writes everything with one fsync, all or nothing. It is durable when this returns.
+    /// Writes everything with one fsync. It is durable when this returns. A crash or a failure leaves all of it, or nothing but the
+    /// entries of some writes that [only append](LogWrite::only_appends).
     fn write(&self, writes: Vec<LogWrite>) -> Result<(), StorageError>;
 
     /// Entries below `first` are no longer needed. Their removal need not be durable.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Checksums are little-endian, everything else is big-endian. A file whose header was cut by a crash becomes
-//! one of version 1; the others are of version 2. The items of each write include its number.
+//! one of version 1; the others are of version 2. The items of the last record of each write include its number.
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const RECORD_HEADER_BYTES: usize = 16;

@@ -8,11 +8,11 @@ fn entry(index: u64, term: u64, data: &'static [u8]) -> Entry {
     Entry { index, term, data: data.into(), ..Entry::default() }
 }
 
-fn hard(term: u64) -> HardState {
+pub(super) fn hard(term: u64) -> HardState {
     HardState { term, vote: 1, commit: 0, ..HardState::default() }
 }
 
-fn write(group: GroupId, entries: Vec<Entry>) -> LogWrite {
+pub(super) fn write(group: GroupId, entries: Vec<Entry>) -> LogWrite {
     LogWrite { group, hard: None, entries, change: None }
 }
 
@@ -24,12 +24,12 @@ fn labels() -> Labels {
     Labels::new("test", StoreId(1))
 }
 
-fn open(directory: &Path) -> LogFiles {
+pub(super) fn open(directory: &Path) -> LogFiles {
     LogFiles::open(directory, labels(), true).unwrap()
 }
 
 /// Bytes that cannot be compressed.
-fn noise(bytes: usize) -> bytes::Bytes {
+pub(super) fn noise(bytes: usize) -> bytes::Bytes {
     let mut state = 1u64;
     let next = move || {
         state ^= state << 13;
@@ -45,7 +45,7 @@ fn big_entry(index: u64, data: &bytes::Bytes) -> Entry {
 }
 
 /// The first write of a group.
-fn founded(group: GroupId, entries: Vec<Entry>) -> LogWrite {
+pub(super) fn founded(group: GroupId, entries: Vec<Entry>) -> LogWrite {
     LogWrite { hard: Some(hard(7)), entries, ..change(group, LogChange::Found(vec![StoreId(1)])) }
 }
 
@@ -166,7 +166,7 @@ fn restarts_survive_purging() {
     }
 }
 
-fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
+pub(super) fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
     let mut flipped = bytes.to_vec();
     flipped[at] ^= 0x10;
     flipped
@@ -263,7 +263,7 @@ fn damage_is_told_from_a_last_write_that_was_cut_without_the_mark() {
 }
 
 /// The length without the space that is allocated ahead.
-fn written_bytes(path: &Path) -> usize {
+pub(super) fn written_bytes(path: &Path) -> usize {
     fs::read(path).unwrap().iter().rposition(|&byte| byte != 0).unwrap() + 1
 }
 

@@ -1,6 +1,7 @@
 //! Faults of the disk of a store. [`crate::faults`] decides when they happen.
 
 use eggs_consensus_core::GroupId;
+use eggs_consensus_core::memory::MemoryLog;
 use eggs_machine::Machine;
 use rand::Rng;
 
@@ -57,12 +58,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
         }
     }
 
-    /// The next write of the log fails, with or without being there all the same.
+    /// The next write of the log fails, and leaves nothing, a part, or everything.
     pub fn fail_next_write(&mut self, kernel: &mut Kernel) {
-        let kept = kernel.chance(500);
+        let fail = [MemoryLog::fail_next, MemoryLog::fail_within_next, MemoryLog::fail_after_next];
+        let fail = fail[kernel.rng.random_range(0..fail.len())];
         if let Some(replicas) = &self.replicas {
-            let why = "input/output error";
-            if kept { replicas.log().fail_after_next(why) } else { replicas.log().fail_next(why) }
+            fail(replicas.log(), "input/output error");
         }
     }
 }
