@@ -105,11 +105,6 @@ impl RecentRows {
         Some((batch, self.applied.as_ref()?))
     }
 
-    /// Drops the changes and the applied row.
-    pub(crate) fn forget(&mut self) {
-        *self = RecentRows::new(self.below.clone(), None);
-    }
-
     pub(crate) fn below(&self) -> &SledTable {
         &self.below
     }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use eggs_consensus_core::{AppliedRow, GroupCommit, GroupId, StateStore, StorageError};
 use eggs_machine::on_sled::{Change, SledTable};
-use eggs_machine::table::after;
 use eggs_machine::{Batch, Table};
 
 use crate::recent_rows::RecentRows;
@@ -254,22 +253,6 @@ impl StateStore for SledState {
         }
         Ok(())
     }
-
-    fn clear(&mut self, group: GroupId) -> Result<(), StorageError> {
-        let Some(table) = self.tables.get_mut(&group) else { return Ok(()) };
-        self.bytes -= table.bytes();
-        table.forget();
-        let table = table.below().clone();
-        self.write_applied(group, None, Vec::new())?;
-        let mut from = Vec::new();
-        loop {
-            let rows = table.page(&from, &[], GROUP_ROWS_MAX)?;
-            let Some((last, _)) = rows.last() else { return Ok(()) };
-            from = after(last);
-            let changes = rows.into_iter().map(|(key, _)| (key, None)).collect();
-            self.db.apply(&table.stage(Batch { changes }).collect::<Vec<_>>())?;
-        }
-    }
 }
 
 #[cfg(test)]
@@ -309,11 +292,6 @@ mod tests {
         assert_eq!(state.table(GroupId(0)).get(b"key").unwrap().unwrap(), "7");
         drop(state);
         assert_eq!(state_files::take_marker(directory.path()).unwrap(), None);
-        let mut state = open(directory.path());
-        state.clear(GroupId(0)).unwrap();
-        assert_eq!(state.applied(GroupId(0)).unwrap(), None);
-        assert_eq!(state.table(GroupId(0)).page(b"", b"", 10).unwrap(), []);
-        assert_eq!(state.table(GroupId(257)).page(b"", b"", 10).unwrap().len(), 1);
         assert_eq!(prefix_end(&APPLIED.to_be_bytes()), b"");
     }
 
@@ -532,21 +510,5 @@ mod tests {
         assert_eq!(state_files::take_marker(directory.path()).unwrap(), Some(true));
         let state = open(directory.path());
         check(&state);
-    }
-
-    #[test]
-    fn a_cleared_group_stays_cleared() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut state = open(directory.path());
-        state.commit(vec![commit(GroupId(0), 7)]).unwrap();
-        state.write_all().unwrap();
-        state.commit(vec![commit(GroupId(0), 8)]).unwrap();
-        state.clear(GroupId(0)).unwrap();
-        assert_eq!(state.table(GroupId(0)).get(b"key").unwrap(), None);
-        state.write_all().unwrap();
-        drop(state);
-        let state = open(directory.path());
-        assert_eq!(state.applied(GroupId(0)).unwrap(), None);
-        assert_eq!(state.table(GroupId(0)).page(b"", b"", 10).unwrap(), []);
     }
 }

@@ -66,6 +66,8 @@ bugs! {
     DamagedLogKept = "damaged-log-kept", seed 1;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
+    /// A store deletes all rows of a group in one turn, while its other groups wait.
+    DeleteAtOnce = "delete-at-once", seed 1;
     /// A log is refused because files are missing that an earlier version had purged.
     GapIsLoss = "gap-is-loss", seed 2;
     /// A log that has lost a file is opened as if an earlier version had purged it.

@@ -411,6 +411,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let early = self.turned(kernel, me, turn)?;
         let Some(replicas) = &mut self.replicas else { return Ok((early, Ok(Turned::default()))) };
         let ended = replicas.end_turn(begun, me.now(kernel), &mut |to, batch| mail.push((to, batch)));
+        let restored = replicas.state_mut().take_restored_rows();
+        if restored > MemoryState::RESTORED_ROWS_MAX {
+            let what = format!("{} has deleted or restored {restored} rows in one turn (CO-14)", me.id);
+            kernel.oracle.failures.push(what);
+        }
         // What was sent before the disk failed is sent.
         unsent.extend(self.send(kernel, me, mail));
         // Between the halves of a turn raft is told nothing.

@@ -37,6 +37,8 @@
 //! - **CO-12** A host whose clock is off by more than the limit takes no proposals that another store could
 //!   take, and does not stand for election. The exception is a group that has long been without a leader: the
 //!   host may have entries that no other log has, so it stands, and hands leadership over once it is elected.
+//! - **CO-14** While a host serves, it deletes and replaces the state of a group in steps: a turn deletes a bounded
+//!   number of rows, and stores at most one page of a snapshot. No start uses a state that a crash left between two steps.
 
 mod applying;
 mod group_log;
@@ -51,6 +53,7 @@ mod queue;
 pub mod reads;
 mod replica;
 mod replicas;
+mod restoring;
 mod snapshots;
 pub mod storage;
 mod survivor;

@@ -19,6 +19,8 @@ pub use self::log_files::MemoryLogFiles;
 
 /// Rows in one page of a snapshot.
 const PAGE_ROWS: usize = 64;
+/// Few, so that small states take several steps too.
+const DELETIONS_PER_STEP: usize = 8;
 
 /// A log in memory. Every write is durable at once, unless [`MemoryLog::skip_sync`] was called.
 #[derive(Debug, Default)]
@@ -311,9 +313,25 @@ pub struct MemoryState {
     groups: BTreeMap<GroupId, (MemoryTable, AppliedRow)>,
     empty: MemoryTable,
     closed: bool,
+    /// Rows that were changed for a state of index 0.
+    restored_rows: usize,
+    deletes_at_once: bool,
 }
 
 impl MemoryState {
+    /// Rows that one turn may delete or store for states that are removed or replaced (CO-14).
+    pub const RESTORED_ROWS_MAX: usize = PAGE_ROWS + DELETIONS_PER_STEP;
+
+    /// The number of such rows since the last call.
+    pub fn take_restored_rows(&mut self) -> usize {
+        std::mem::take(&mut self.restored_rows)
+    }
+
+    /// From now on, all rows of a group are deleted in one step: a deliberate bug.
+    pub fn delete_at_once(&mut self) {
+        self.deletes_at_once = true;
+    }
+
     /// Marks the state as closed in order: it is trusted without verification.
     #[must_use]
     pub fn closed(mut self) -> Self {
@@ -368,6 +386,9 @@ impl StateStore for MemoryState {
 
     fn commit(&mut self, commits: Vec<GroupCommit>) -> Result<(), StorageError> {
         for commit in commits {
+            if commit.applied.index == 0 {
+                self.restored_rows += commit.batch.changes.len();
+            }
             let (table, applied) = self.groups.entry(commit.group).or_default();
             table.apply(commit.batch);
             *applied = commit.applied;
@@ -375,9 +396,8 @@ impl StateStore for MemoryState {
         Ok(())
     }
 
-    fn clear(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.groups.remove(&group);
-        Ok(())
+    fn deletions_per_step(&self) -> usize {
+        if self.deletes_at_once { usize::MAX } else { DELETIONS_PER_STEP }
     }
 }
 

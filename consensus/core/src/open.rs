@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::table::scan;
-use eggs_machine::{Batch, Machine, Tx};
+use eggs_machine::{Machine, Tx};
 use eggs_proto::StoreId;
 use raft::RawNode;
 use raft::eraftpb::HardState;
 
-use crate::applying::ROWS_PER_CHANGE;
 use crate::group_log::GroupLog;
 use crate::membership::Membership;
 use crate::replica::{Replica, raft_failed};
 use crate::replicas::Replicas;
+use crate::restoring::Restoring;
 use crate::storage::{
     AppliedRow, GroupCommit, GroupId, LogChange, LogState, LogStore, LogWrite, SnapshotMeta, SnapshotStore,
     StateStore, StorageError,
@@ -26,61 +26,6 @@ const ENTRY_BYTES: u64 = 64;
 /// Index and term at which a founded group begins, as if its genesis were a snapshot. A store that joins
 /// later lacks it, and so gets a snapshot that has the members in it.
 pub(crate) const FOUNDED: (u64, u64) = (1, 1);
-
-/// Builds the state of a group from a snapshot, a page at a time.
-pub(crate) struct Restoring {
-    meta: SnapshotMeta,
-    at: u64,
-    hash: StateHash,
-}
-
-impl Restoring {
-    /// The state of the group must be empty.
-    pub(crate) fn new(meta: SnapshotMeta) -> Self {
-        Restoring { meta, at: 0, hash: StateHash::default() }
-    }
-
-    /// Restores one page. Returns the applied row once the state is complete. Until then the stored row has
-    /// index 0, so after a crash the work begins again.
-    pub(crate) fn step<S: StateStore, P: SnapshotStore>(
-        &mut self,
-        id: GroupId,
-        state: &mut S,
-        snapshots: &P,
-    ) -> Result<Option<AppliedRow>, StorageError> {
-        let (rows, next) = snapshots.page(id, self.at)?;
-        for (key, value) in &rows {
-            self.hash.insert(key, value);
-        }
-        let SnapshotMeta { index, term, hash, membership, .. } = self.meta.clone();
-        let mut applied = AppliedRow::default();
-        let mut rows = rows.into_iter().map(|(key, value)| (key, Some(value))).peekable();
-        while rows.peek().is_some() {
-            let changes = rows.by_ref().take(ROWS_PER_CHANGE).collect();
-            state.commit(vec![GroupCommit {
-                group: id,
-                batch: Batch { changes },
-                applied: applied.clone(),
-            }])?;
-        }
-        if next.is_none() {
-            if self.hash != hash {
-                let found = self.hash;
-                return Err(StorageError::damaged(format!(
-                    "the snapshot at index {index} has hash {found}, not {hash}"
-                )));
-            }
-            applied = AppliedRow { index, term, hash, membership };
-            state.commit(vec![GroupCommit {
-                group: id,
-                batch: Batch::default(),
-                applied: applied.clone(),
-            }])?;
-        }
-        self.at = next.unwrap_or(self.at);
-        Ok(next.is_none().then_some(applied))
-    }
-}
 
 /// Whether the log holds another history than the one that led to the snapshot of this index and term.
 pub(crate) fn is_other_history(
@@ -106,18 +51,19 @@ where
     S: StateStore,
     P: SnapshotStore,
 {
-    /// Opens a group that the log knows. A replica that was removed stays closed.
-    pub(crate) fn open_group(&mut self, id: GroupId) -> Result<(), StorageError> {
+    /// Opens a group that the log knows. A replica that was removed stays closed. `is_restored`: its rows were stored a moment
+    /// ago, and need no verification.
+    pub(crate) fn open_group(&mut self, id: GroupId, is_restored: bool) -> Result<(), StorageError> {
         let Some(machine) = (self.machine_of)(id) else {
             return Err(StorageError::new(format!("{id} is not one of this kind of store")));
         };
         let Some(log_state) = self.log.load(id)? else { return Ok(()) };
         self.state.add(id)?;
         if log_state.removed {
-            self.snapshots.remove(id)?;
-            return self.state.clear(id);
+            self.discard(id);
+            return self.snapshots.remove(id);
         }
-        let replica = self.open_replica(id, machine, log_state)?;
+        let replica = self.open_replica(id, machine, log_state, is_restored)?;
         self.insert(replica)
     }
 
@@ -126,6 +72,7 @@ where
         id: GroupId,
         machine: M,
         mut log_state: LogState,
+        is_restored: bool,
     ) -> Result<Replica<M, L>, StorageError> {
         let snapshot = self.snapshots.latest(id)?;
         let before = match &snapshot {
@@ -150,11 +97,14 @@ where
         // The entries that a snapshot covers were committed, and the log behind it may be empty.
         log_state.hard.commit = log_state.hard.commit.max(before.0);
         log_state.hard.term = log_state.hard.term.max(before.1);
-        if before.0 == 0 && log_state.last == 0 {
+        let usable = if log_state.last == 0 {
             // The replica waits for its first snapshot. Any state here is left from an earlier membership.
-            self.state.clear(id)?;
-        }
-        let applied = match self.usable_state(id, before.0, &log_state)? {
+            self.discard(id);
+            Some(AppliedRow::default())
+        } else {
+            self.usable_state(id, before.0, &log_state, is_restored)?
+        };
+        let applied = match usable {
             Some(applied) => applied,
             None => {
                 // A group that crashed before any state was stored does not count as rebuilt.
@@ -239,6 +189,7 @@ where
         id: GroupId,
         from: u64,
         log_state: &LogState,
+        is_restored: bool,
     ) -> Result<Option<AppliedRow>, StorageError> {
         let Some(applied) = self.state.applied(id)? else { return Ok(None) };
         if applied.index > log_state.last {
@@ -253,10 +204,10 @@ where
                 applied.index, log_state.last
             )));
         }
-        if applied.index < from {
+        if applied.index < from.max(1) {
             return Ok(None);
         }
-        if self.state.is_verified(id) {
+        if is_restored || self.state.is_verified(id) {
             return Ok(Some(applied));
         }
         let mut hash = StateHash::default();
@@ -269,7 +220,8 @@ where
         Ok((hash == applied.hash).then_some(applied))
     }
 
-    /// Rebuilds the state from what is durable: the snapshot, or the genesis of a founded group, or nothing.
+    /// Rebuilds the state from what is durable: the snapshot, or the genesis of a founded group, or nothing. All steps are
+    /// made at once: the host does not serve yet, or the group has no rows.
     fn rebuild(
         &mut self,
         id: GroupId,
@@ -277,12 +229,14 @@ where
         snapshot: Option<SnapshotMeta>,
         founding: &[StoreId],
     ) -> Result<AppliedRow, StorageError> {
-        if let Some(meta) = snapshot {
-            return self.rebuild_from(id, meta);
-        }
-        self.state.clear(id)?;
-        if founding.is_empty() {
-            return Ok(AppliedRow::default());
+        let mut restoring = Restoring::new(snapshot);
+        let applied = loop {
+            if let Some(applied) = restoring.step(id, &mut self.state, &self.snapshots)? {
+                break applied;
+            }
+        };
+        if applied.index > 0 || founding.is_empty() {
+            return Ok(applied);
         }
         let mut tx = Tx::new(self.state.table(id), StateHash::default());
         machine.genesis(&mut tx)?;
@@ -291,16 +245,6 @@ where
         let applied = AppliedRow { index, term, hash, membership: Membership::founding(founding) };
         self.state.commit(vec![GroupCommit { group: id, batch, applied: applied.clone() }])?;
         Ok(applied)
-    }
-
-    fn rebuild_from(&mut self, id: GroupId, meta: SnapshotMeta) -> Result<AppliedRow, StorageError> {
-        self.state.clear(id)?;
-        let mut restoring = Restoring::new(meta);
-        loop {
-            if let Some(applied) = restoring.step(id, &mut self.state, &self.snapshots)? {
-                return Ok(applied);
-            }
-        }
     }
 
     /// Raft has replaced its log by a snapshot; the state is the snapshot's already.
@@ -338,10 +282,9 @@ where
         let LogState { hard, floor, .. } = self.log.load(id)?.unwrap_or_default();
         let hard = HardState { commit: 0, ..hard };
         self.state.add(id)?;
-        self.state.clear(id)?;
         self.snapshots.remove(id)?;
         let log_state = LogState { hard, first: 1, floor, ..LogState::default() };
-        let mut replica = self.open_replica(id, machine, log_state)?;
+        let mut replica = self.open_replica(id, machine, log_state, false)?;
         replica.change = Some(LogChange::Restart { floor });
         self.insert(replica)?;
         Ok(true)
@@ -356,23 +299,7 @@ where
     ) -> Result<(), StorageError> {
         let (entries, change) = (Vec::new(), Some(LogChange::Remove { floor }));
         self.log.write(vec![LogWrite { group: id, hard: Some(hard), entries, change }])?;
-        self.snapshots.remove(id)?;
-        self.state.clear(id)
-    }
-
-    /// Rebuilds a state that differs from the leader's, from snapshot and log. If the result differs again,
-    /// this build and the leader's do not agree, and the host stops.
-    pub(crate) fn heal(&mut self, id: GroupId) -> Result<(), StorageError> {
-        let index = self.replicas.get(&id).map_or(0, |replica| replica.applied.index);
-        if self.healed.insert(id, index) == Some(index) {
-            return Err(StorageError::new(format!(
-                "the state at index {index} is not the leader's, also when made anew from snapshot and log"
-            )));
-        }
-        self.rebuilt.push(id);
-        self.replicas.remove(&id);
-        self.forget(id);
-        self.state.clear(id)?;
-        self.open_group(id)
+        self.discard(id);
+        self.snapshots.remove(id)
     }
 }

@@ -10,15 +10,14 @@ use eggs_machine::Machine;
 use eggs_machine::group::Applied;
 use eggs_machine::hash::StateHash;
 use eggs_proto::{Message, SessionId, StoreId, Time, pb};
-use raft::eraftpb;
 
 use crate::membership::Membership;
-use crate::open::Restoring;
 use crate::peer::Now;
 use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::replica::Replica;
-use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
+use crate::restoring::{Restore, Restoring};
+use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 use crate::taking::Taking;
 use crate::transfers::Transfers;
 use crate::wanted::Wanted;
@@ -213,8 +212,10 @@ pub struct Replicas<M, L: LogStore, S, P> {
     /// Groups that need a new snapshot, usually because their log has outgrown the last one. First come, first
     /// served: the log of all groups is freed from its beginning.
     pub(crate) outgrown: Queue,
-    /// Groups whose state is being replaced by that of a snapshot. Raft gets the message once that is done.
-    pub(crate) restoring: BTreeMap<GroupId, (Option<Restoring>, SnapshotMeta, eraftpb::Message)>,
+    /// Groups whose state is being replaced by that of a snapshot.
+    pub(crate) restoring: BTreeMap<GroupId, Restore>,
+    /// Groups whose rows are being deleted.
+    pub(crate) discarding: BTreeMap<GroupId, Restoring>,
     pub(crate) taking: Option<Taking>,
     /// Snapshots that are complete but not durable yet: the index of each.
     pub(crate) sealing: BTreeMap<GroupId, u64>,
@@ -282,6 +283,7 @@ where
             transfers: Transfers::new(options.snapshot_bytes_per_second / ticks_per_second),
             outgrown: Queue::default(),
             restoring: BTreeMap::new(),
+            discarding: BTreeMap::new(),
             taking: None,
             sealing: BTreeMap::new(),
             log_bytes: 0,
@@ -297,7 +299,7 @@ where
         };
         let groups = all.log.groups().map_err(|error| GroupError { group: GroupId(0), error })?;
         for id in groups {
-            all.open_group(id).map_err(|error| GroupError { group: id, error })?;
+            all.open_group(id, false).map_err(|error| GroupError { group: id, error })?;
         }
         all.members_changed();
         Ok(all)
@@ -343,7 +345,7 @@ where
         let Some(&(group, _)) = founded.first() else { return Ok(()) };
         self.write_founding(&founded).map_err(|error| GroupError { group, error })?;
         for (id, _) in founded {
-            self.open_group(id).map_err(|error| GroupError { group: id, error })?;
+            self.open_group(id, false).map_err(|error| GroupError { group: id, error })?;
         }
         self.members_changed();
         Ok(())
@@ -402,6 +404,7 @@ where
             || !self.outgrown.is_empty()
             || self.transfers.has_work()
             || !self.restoring.is_empty()
+            || !self.discarding.is_empty()
             || self.peers.has_mail()
             || !self.told.roles.is_empty()
     }
@@ -410,6 +413,7 @@ where
     pub fn is_sealing(&self) -> bool {
         self.dirty.is_empty()
             && self.restoring.is_empty()
+            && self.discarding.is_empty()
             && !self.peers.has_mail()
             && self.taking.is_none()
             && self.next_to_take().is_none()

@@ -1,10 +1,8 @@
-//! The host's work on snapshots, a step per turn: it takes those of its own groups, and installs and restores
-//! those of other stores.
+//! The host's work on snapshots, a step per turn: it takes those of its own groups, and installs those of other stores.
 
 use eggs_machine::Machine;
 use raft::Storage;
 
-use crate::open::Restoring;
 use crate::replicas::{GroupError, Replicas};
 use crate::storage::{AppliedRow, GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
 use crate::taking::Taking;
@@ -50,44 +48,7 @@ where
             // The log has reached the snapshot by itself, so raft continues from where it is.
             replica.step(message);
         } else {
-            replica.restoring = true;
-            self.restoring.insert(id, (None, meta, message));
-        }
-        self.dirty.insert(id);
-        self.wake(id);
-        Ok(())
-    }
-
-    /// One step of building the state of a snapshot that raft will continue from. Meanwhile the group takes
-    /// in no messages.
-    pub(crate) fn step_restore(&mut self) -> Result<(), GroupError> {
-        let Some(&id) = self.restoring.keys().next() else { return Ok(()) };
-        let failed = |error| GroupError { group: id, error };
-        let (Some(replica), Some((restoring, meta, _))) =
-            (self.replicas.get_mut(&id), self.restoring.get_mut(&id))
-        else {
-            self.restoring.remove(&id);
-            return Ok(());
-        };
-        if replica.node.has_ready() {
-            // Entries that were committed before are applied first.
-            self.dirty.insert(id);
-            return Ok(());
-        }
-        let restoring = match restoring {
-            Some(restoring) => restoring,
-            None => {
-                self.state.clear(id).map_err(failed)?;
-                replica.applied.index = 0;
-                restoring.insert(Restoring::new(meta.clone()))
-            }
-        };
-        let step = restoring.step(id, &mut self.state, &self.snapshots).map_err(failed)?;
-        let Some(applied) = step else { return Ok(()) };
-        replica.restoring = false;
-        replica.restored = Some(applied);
-        if let Some((_, _, message)) = self.restoring.remove(&id) {
-            replica.step(message);
+            self.restore(id, Some(message));
         }
         self.dirty.insert(id);
         self.wake(id);

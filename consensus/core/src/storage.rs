@@ -6,6 +6,7 @@ use eggs_machine::{Batch, Row, Table, TableError};
 use eggs_proto::{Message, StoreId, pb};
 use raft::eraftpb::{Entry, HardState};
 
+use crate::applying::ROWS_PER_CHANGE;
 use crate::membership::Membership;
 use crate::replicas::GroupError;
 
@@ -195,8 +196,10 @@ pub trait StateStore {
     /// Makes all changes. After a crash, either all changes of a group are there or none (CO-2).
     fn commit(&mut self, commits: Vec<GroupCommit>) -> Result<(), StorageError>;
 
-    /// Removes the rows and the applied row of a group.
-    fn clear(&mut self, group: GroupId) -> Result<(), StorageError>;
+    /// How many rows one commit should delete when all rows of a group go (CO-14).
+    fn deletions_per_step(&self) -> usize {
+        ROWS_PER_CHANGE
+    }
 }
 
 /// Describes a snapshot, and its place in the group's log.

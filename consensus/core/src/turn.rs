@@ -109,7 +109,12 @@ where
         let answers = self.apply(committed)?;
         self.after_turn(dirty)?;
         self.step_install()?;
-        self.step_restore()?;
+        if let Some(&group) = self.restoring.keys().next() {
+            self.step_restore(group).map_err(|error| GroupError { group, error })?;
+        }
+        if let Some(&group) = self.discarding.keys().next() {
+            self.step_discard(group).map_err(|error| GroupError { group, error })?;
+        }
         self.step_snapshots()?;
         self.peers.flush(self.ticks, now, send);
         let Told { dropped, confirmed, lost, roles } = std::mem::take(&mut self.told);

@@ -138,7 +138,7 @@ impl StateDb {
         self.row_count.changed(changes.len());
         let mut copied = self.copying.as_ref().map(|copying| copying.shared.copied());
         self.db.apply_batch(to_sled(changes)).map_err(failed)?;
-        // One turn may write many batches, as when it clears a large group.
+        // One call may write many batches, as when a start rebuilds a large group.
         eggs_daemon::watchdog::progress();
         if let Some(copied) = copied.as_mut().and_then(|copied| copied.as_mut()) {
             let next = copied.next.as_deref();

@@ -58,7 +58,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
             opened.map_err(|error| error.to_string())
         });
         match opened {
-            Ok(replicas) => {
+            Ok(mut replicas) => {
+                // A start may take as long as it needs.
+                replicas.state_mut().take_restored_rows();
+                if self.bug == Some(Bug::DeleteAtOnce) {
+                    replicas.state_mut().delete_at_once();
+                }
                 kernel.note(format_args!("{} is {}", me.id, self.id));
                 self.replicas = Some(replicas);
             }

@@ -418,10 +418,6 @@ impl StateStore for SmallSteps {
         assert!(rows <= 300, "{rows} rows at once");
         self.0.commit(commits)
     }
-
-    fn clear(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.0.clear(group)
-    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod elections;
 mod members;
 mod reads;
 mod rest;
+mod restoring;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -60,6 +61,10 @@ struct Net {
     confirmed: BTreeSet<(u64, ReadTicket)>,
     lost: BTreeSet<(u64, ReadTicket)>,
     sent: u64,
+    /// Turns that deleted or stored rows of a state that is removed or replaced.
+    steps: u64,
+    /// The host that makes this step is killed after it. It starts again, and trusts its rows.
+    kill_at: Option<u64>,
 }
 
 fn stores(ids: &[u64]) -> Vec<StoreId> {
@@ -82,6 +87,8 @@ impl Net {
             confirmed: BTreeSet::new(),
             lost: BTreeSet::new(),
             sent: 0,
+            steps: 0,
+            kill_at: None,
         };
         for &id in ids {
             net.start(id);
@@ -102,6 +109,7 @@ impl Net {
             snapshot_bytes_per_second: 64 << 20,
         };
         self.hosts.insert(id, Replicas::open(options, |_| Some(KeyValue), log, state, snapshots).unwrap());
+        self.host(id).state_mut().take_restored_rows();
     }
 
     fn crash(&mut self, id: u64) {
@@ -149,6 +157,8 @@ impl Net {
         let now = self.clock(id);
         let mut out = Vec::new();
         let turn = self.host(id).turn(now, &mut |to, batch| out.push((to, batch))).unwrap();
+        let restored = self.host(id).state_mut().take_restored_rows();
+        assert!(restored <= MemoryState::RESTORED_ROWS_MAX, "CO-14: {restored} rows in one turn");
         self.sent += out.len() as u64;
         self.mail.extend(out.into_iter().map(|(to, batch)| (id, to.0, batch)));
         let answers = turn.answers.into_iter();
@@ -156,6 +166,12 @@ impl Net {
         self.dropped.extend(turn.dropped.into_iter().map(|proposal| (id, proposal)));
         self.confirmed.extend(turn.confirmed.into_iter().map(|ticket| (id, ticket)));
         self.lost.extend(turn.lost.into_iter().map(|ticket| (id, ticket)));
+        self.steps += u64::from(restored > 0);
+        if restored > 0 && self.kill_at == Some(self.steps) {
+            self.crash(id);
+            self.stores.entry(id).and_modify(|(_, state, _)| *state = state.clone().closed());
+            self.start(id);
+        }
     }
 
     fn tick(&mut self) {

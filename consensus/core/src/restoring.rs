@@ -1,0 +1,162 @@
+//! Replaces or deletes the state of a group, a step per turn, so that the other groups of the store go on (CO-14).
+//!
+//! Every step stores an applied row of index 0, and only the last one that of the snapshot. No log continues a state of index 0, so after a
+//! crash the work begins again.
+
+use eggs_machine::hash::StateHash;
+use eggs_machine::table::after;
+use eggs_machine::{Batch, Machine, Table};
+use raft::eraftpb;
+
+use crate::applying::ROWS_PER_CHANGE;
+use crate::replicas::Replicas;
+use crate::storage::{
+    AppliedRow, GroupCommit, GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError,
+};
+
+/// Deletes the rows of a group, and then stores those of a snapshot, if there is one.
+pub(crate) struct Restoring {
+    /// The old rows before this key are deleted; `None` if all are.
+    deleted: Option<Vec<u8>>,
+    snapshot: Option<SnapshotMeta>,
+    /// Where the next page of the snapshot begins.
+    at: u64,
+    hash: StateHash,
+}
+
+/// A replica that takes in no messages until it has a new state.
+pub(crate) struct Restore {
+    /// `None` until the first step.
+    restoring: Option<Restoring>,
+    /// The message that announced the leader's snapshot, for raft. Without one, the replica is opened again from its own.
+    announcement: Option<eraftpb::Message>,
+}
+
+impl Restoring {
+    pub(crate) fn new(snapshot: Option<SnapshotMeta>) -> Self {
+        Restoring { deleted: Some(Vec::new()), snapshot, at: 0, hash: StateHash::default() }
+    }
+
+    /// Deletes some rows, or stores one page. Returns the applied row once the state is complete.
+    pub(crate) fn step(
+        &mut self,
+        group: GroupId,
+        state: &mut impl StateStore,
+        snapshots: &impl SnapshotStore,
+    ) -> Result<Option<AppliedRow>, StorageError> {
+        let partial =
+            |changes| vec![GroupCommit { group, batch: Batch { changes }, applied: AppliedRow::default() }];
+        if let Some(from) = self.deleted.take() {
+            let rows = state.table(group).page(&from, &[], state.deletions_per_step())?;
+            self.deleted = rows.last().map(|(last, _)| after(last));
+            if !rows.is_empty() || state.applied(group)?.is_some_and(|applied| applied.index > 0) {
+                state.commit(partial(rows.into_iter().map(|(key, _)| (key, None)).collect()))?;
+                return Ok(None);
+            }
+        }
+        let Some(SnapshotMeta { index, term, hash, membership, .. }) = self.snapshot.clone() else {
+            return Ok(Some(AppliedRow::default()));
+        };
+        let (rows, next) = snapshots.page(group, self.at)?;
+        for rows in rows.chunks(ROWS_PER_CHANGE) {
+            rows.iter().for_each(|(key, value)| self.hash.insert(key, value));
+            state.commit(partial(
+                rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
+            ))?;
+        }
+        if let Some(next) = next {
+            self.at = next;
+            return Ok(None);
+        }
+        if self.hash != hash {
+            let found = self.hash;
+            return Err(StorageError::damaged(format!(
+                "the snapshot at index {index} has hash {found}, not {hash}"
+            )));
+        }
+        let applied = AppliedRow { index, term, hash, membership };
+        state.commit(vec![GroupCommit { group, batch: Batch::default(), applied: applied.clone() }])?;
+        Ok(Some(applied))
+    }
+}
+
+impl<M, L, S, P> Replicas<M, L, S, P>
+where
+    M: Machine,
+    L: LogStore,
+    S: StateStore,
+    P: SnapshotStore,
+{
+    /// Begins to replace the state of a replica by that of its newest snapshot.
+    pub(crate) fn restore(&mut self, id: GroupId, announcement: Option<eraftpb::Message>) {
+        let Some(replica) = self.replicas.get_mut(&id) else { return };
+        replica.restoring = true;
+        self.discarding.remove(&id);
+        self.restoring.insert(id, Restore { restoring: None, announcement });
+    }
+
+    /// One step for one of the replicas that get a new state.
+    pub(crate) fn step_restore(&mut self, id: GroupId) -> Result<(), StorageError> {
+        let (Some(replica), Some(restore)) = (self.replicas.get_mut(&id), self.restoring.get_mut(&id)) else {
+            self.restoring.remove(&id);
+            return Ok(());
+        };
+        if replica.node.has_ready() {
+            // Entries that were committed before are applied first.
+            self.dirty.insert(id);
+            return Ok(());
+        }
+        if restore.announcement.is_none()
+            && (self.sealing.contains_key(&id) || self.transfers.is_fetching(id))
+        {
+            // The snapshot is about to be replaced.
+            return Ok(());
+        }
+        replica.applied.index = 0;
+        let restoring = restore.restoring.get_or_insert_with(|| Restoring::new(replica.snapshot.clone()));
+        let Some(applied) = restoring.step(id, &mut self.state, &self.snapshots)? else { return Ok(()) };
+        let Some(announcement) = self.restoring.remove(&id).and_then(|restore| restore.announcement) else {
+            self.replicas.remove(&id);
+            self.forget(id);
+            return self.open_group(id, true);
+        };
+        replica.restoring = false;
+        replica.restored = Some(applied);
+        replica.step(announcement);
+        self.dirty.insert(id);
+        self.wake(id);
+        Ok(())
+    }
+
+    /// Begins to delete the rows of a group that was removed here, or that waits for its first snapshot. Nothing reads them meanwhile.
+    pub(crate) fn discard(&mut self, id: GroupId) {
+        self.discarding.entry(id).or_insert_with(|| Restoring::new(None));
+    }
+
+    /// One step for one of those groups.
+    pub(crate) fn step_discard(&mut self, id: GroupId) -> Result<(), StorageError> {
+        if let Some(discarding) = self.discarding.get_mut(&id)
+            && discarding.step(id, &mut self.state, &self.snapshots)?.is_some()
+        {
+            self.discarding.remove(&id);
+        }
+        Ok(())
+    }
+
+    /// Rebuilds a state that differs from the leader's, from snapshot and log. If the result differs again, this build and the leader's do
+    /// not agree, and the host stops.
+    pub(crate) fn heal(&mut self, id: GroupId) -> Result<(), StorageError> {
+        let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
+        let index = std::mem::take(&mut replica.applied.index);
+        if self.healed.insert(id, index) == Some(index) {
+            return Err(StorageError::new(format!(
+                "the state at index {index} is not the leader's, also when made anew from snapshot and log"
+            )));
+        }
+        self.rebuilt.push(id);
+        self.taking.take_if(|taking| taking.group == id);
+        self.transfers.forget(id);
+        self.restore(id, None);
+        Ok(())
+    }
+}
