@@ -72,6 +72,50 @@ fn large_directories_are_there_after_a_kill_and_leave_the_log_short() {
     rounds(&[], "large directories", TOGETHER);
 }
 
+/// All shards write in the same turns, and each must find its entries without reading those of the others.
+#[test]
+fn a_start_after_a_kill_reads_each_file_a_few_times() {
+    const BATCH: u64 = 8;
+    let files = std::env::var("EGGS_TEST_FILES").ok().and_then(|text| text.parse().ok()).unwrap_or(8192_u64);
+    let (folder, runtime) = (scratch(), runtime());
+    let data = folder.path().join("data");
+    let up = Up::start(&data);
+    let client = runtime.block_on(up.client());
+    let fill = |writer: u64| {
+        let client = client.clone();
+        runtime.spawn(async move {
+            client.mkdir(format!("/{writer}"), None).await.unwrap();
+            let directory = client.directory(format!("/{writer}")).await.unwrap();
+            for first in (writer * BATCH..files).step_by(256 * BATCH as usize) {
+                let batch = (first..first + BATCH).map(small_file).collect();
+                assert!(directory.put_many(batch).await.iter().all(Result::is_ok));
+            }
+        })
+    };
+    let writers: Vec<_> = (0..256).map(fill).collect();
+    writers.into_iter().for_each(|writer| runtime.block_on(writer).unwrap());
+    up.kill();
+    let [log, state, snapshots] = ["log", "state", "snapshots"].map(|part| {
+        let files = files_below(&data.join("shard").join(part));
+        files.iter().map(|path| fs::metadata(path).unwrap().len()).sum::<u64>() >> 20
+    });
+    let mut up = Up::start(&data);
+    let counts = fs::read_to_string(format!("/proc/{}/io", up.process().id())).unwrap();
+    let read =
+        counts.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse::<u64>().ok()).unwrap() >> 20;
+    println!(
+        "{read} MiB were read for {log} MiB of log, {state} MiB of state and {snapshots} MiB of snapshots"
+    );
+    // The log is verified, sampled and applied; sled reads its file, and then the pages that change.
+    assert!(read <= 4 * log + 2 * state + snapshots + 16);
+    up.stop();
+}
+
+fn small_file(number: u64) -> SmallFile {
+    let (name, contents) = (format!("{number:08}").into(), bytes(FILE_BYTES, number).into());
+    SmallFile { name, contents, ..SmallFile::default() }
+}
+
 fn rounds(options: &[&str], name: &str, per_directory: u64) {
     let asked = std::env::var("EGGS_TEST_ROUNDS").ok().and_then(|text| text.parse().ok());
     let rounds = asked.unwrap_or(1);
@@ -149,11 +193,7 @@ async fn write(client: Client, written: Arc<Written>) {
             return;
         }
         let Ok(directory) = client.directory(&path).await else { return };
-        let files = (first..first + FILES_PER_BATCH).map(|number| SmallFile {
-            name: Bytes::from(format!("{number:08}")),
-            contents: Bytes::from(bytes(FILE_BYTES, number)),
-            ..SmallFile::default()
-        });
+        let files = (first..first + FILES_PER_BATCH).map(small_file);
         let answers = directory.put_many(files.collect()).await;
         // Those that were acknowledged when the others were not may be there; they do not count.
         if answers.iter().any(Result::is_err) {
