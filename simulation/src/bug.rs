@@ -98,6 +98,8 @@ bugs! {
     NoRecovery = "no-recovery", seed 1;
     /// A block service proves a block before it is durable.
     ProofBeforeSync = "proof-before-sync", seed 1;
+    /// A client forgets after each span which hosts are silent.
+    ForgetSilence = "forget-silence", seed 1;
     /// A reader believes every cell it gets.
     IgnoreCellCrc = "ignore-cell-crc", seed 4;
     /// Copies are swapped in whatever the span has by now.

@@ -30,6 +30,7 @@ mod hostile;
 mod interrupt;
 mod json_forms;
 mod keeping_up;
+mod late_blocks;
 mod lifecycle;
 mod limits;
 mod month;

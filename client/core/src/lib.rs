@@ -35,6 +35,8 @@
 //!   the other only after the shard's log has refused the operation: never after silence, nor after a refusal that
 //!   is not in the log.
 //! - **CL-17** `publish` removes nothing of the old tree until `PUBLISH_PAUSE` after it has marked its top.
+//! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
+//!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
 
 pub mod alone;
 pub mod code;
@@ -45,6 +47,7 @@ pub mod keep;
 pub mod latency;
 pub mod layout;
 pub mod read;
+pub mod silence;
 pub mod span;
 pub mod verify;
 pub mod ways;

@@ -1,4 +1,5 @@
-//! Writes the blocks of one span: all at once, and a block that fails is placed again (CL-4, CL-5).
+//! Writes the blocks of one span: all at once, and a block that fails or whose host is silent is placed again (CL-4, CL-5,
+//! CL-20).
 //!
 //! The driver calls [`WriteSpan::poll`] until it returns nothing, does what each step says, and reports the
 //! result.
@@ -50,6 +51,11 @@ pub enum WriteStep {
         indexes: Vec<u32>,
         avoid: Vec<u64>,
     },
+    /// The same for blocks that are still being written. If the shard has no other place, call [`WriteSpan::not_moved`].
+    Move {
+        indexes: Vec<u32>,
+        avoid: Vec<u64>,
+    },
     /// Every block is durable. There is one proof for each, in order.
     Ready(Vec<Bytes>),
     /// The span was given up, for these reasons.
@@ -75,7 +81,12 @@ pub struct WriteSpan {
     size: u32,
     crcs: Vec<u32>,
     slots: Vec<(Slot, u32)>,
-    avoid: BTreeSet<u64>,
+    /// The services that were avoided from the beginning, that have failed since, and that are silent now.
+    avoided: Vec<u64>,
+    failed: BTreeSet<u64>,
+    silent: Vec<u64>,
+    /// The shard had no other place for the blocks on silent services.
+    stays: bool,
     rounds: u32,
     replacing: Vec<u32>,
     reasons: Vec<String>,
@@ -94,7 +105,10 @@ impl WriteSpan {
             size,
             crcs: blocks.blocks.iter().map(|block| block.crc).collect(),
             slots: blocks.blocks.iter().map(|_| (Slot::Unplaced, 0)).collect(),
-            avoid: blocks.avoid.iter().copied().collect(),
+            avoided: blocks.avoid.clone(),
+            failed: BTreeSet::new(),
+            silent: Vec::new(),
+            stays: false,
             rounds: 0,
             replacing: (0..blocks.blocks.len() as u32).collect(),
             reasons: Vec::new(),
@@ -112,7 +126,40 @@ impl WriteSpan {
 
     /// The services that could not be written to. They are worth avoiding in the next span too.
     pub fn avoid(&self) -> impl Iterator<Item = BlockServiceId> {
-        self.avoid.iter().map(|&id| BlockServiceId(id))
+        self.failed.iter().map(|&id| BlockServiceId(id))
+    }
+
+    /// The services whose proofs are missing.
+    pub fn awaited(&self) -> impl Iterator<Item = BlockServiceId> {
+        self.slots.iter().filter_map(|(slot, _)| match slot {
+            Slot::Writing(service) => Some(*service),
+            _ => None,
+        })
+    }
+
+    /// Whether the block still has this place, and no proof.
+    pub fn awaits(&self, block: &WriteBlock) -> bool {
+        self.current(block.index, block.attempt).is_some()
+    }
+
+    /// These services are on silent hosts, so the blocks that wait for them should go elsewhere.
+    pub fn silent(&mut self, services: Vec<u64>) {
+        self.silent = services;
+        if self.over || self.stays || !self.replacing.is_empty() || self.rounds >= REPLACE_ROUNDS_MAX {
+            return;
+        }
+        let indexes = self.indexes(|slot| matches!(slot, Slot::Writing(at) if self.silent.contains(&at.0)));
+        if !indexes.is_empty() {
+            let avoid = self.begin_round(&indexes);
+            self.steps.push_back(WriteStep::Move { indexes, avoid });
+        }
+    }
+
+    /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail.
+    pub fn not_moved(&mut self) {
+        self.stays = true;
+        self.replacing.clear();
+        self.advance();
     }
 
     /// The block service says that the block is durable.
@@ -131,12 +178,12 @@ impl WriteSpan {
     pub fn failed(&mut self, index: usize, attempt: u32, why: String) {
         let Some(service) = self.current(index, attempt) else { return };
         self.slots[index].0 = Slot::Unplaced;
-        self.avoid.insert(service.0);
+        self.failed.insert(service.0);
         self.reasons.push(format!("block {index} on {service}: {why}"));
         self.advance();
     }
 
-    /// The shard's answer to [`WriteStep::Replace`].
+    /// The shard's answer to [`WriteStep::Replace`] or [`WriteStep::Move`].
     pub fn replaced(&mut self, placed: &[pb::PlacedBlock]) -> Result<(), PlacementError> {
         self.place(placed)?;
         self.advance();
@@ -179,21 +226,30 @@ impl WriteSpan {
         Ok(())
     }
 
+    fn indexes(&self, is: impl Fn(&Slot) -> bool) -> Vec<u32> {
+        (0..).zip(&self.slots).filter(|(_, (slot, _))| is(slot)).map(|(index, _)| index).collect()
+    }
+
+    /// Notes that the shard is asked for other places. Returns the services to avoid.
+    fn begin_round(&mut self, indexes: &[u32]) -> Vec<u64> {
+        self.rounds += 1;
+        self.replacing = indexes.to_vec();
+        let avoid: BTreeSet<u64> =
+            self.avoided.iter().chain(&self.failed).chain(&self.silent).copied().collect();
+        avoid.into_iter().collect()
+    }
+
     fn advance(&mut self) {
         if self.over || !self.replacing.is_empty() {
             return;
         }
-        let unplaced =
-            |(n, (slot, _)): (usize, &(Slot, u32))| matches!(slot, Slot::Unplaced).then_some(n as u32);
-        let indexes: Vec<u32> = self.slots.iter().enumerate().filter_map(unplaced).collect();
+        let indexes = self.indexes(|slot| matches!(slot, Slot::Unplaced));
         if !indexes.is_empty() {
-            self.rounds += 1;
-            if self.rounds > REPLACE_ROUNDS_MAX {
+            if self.rounds >= REPLACE_ROUNDS_MAX {
                 self.over = true;
                 return self.steps.push_back(WriteStep::Failed(self.reasons.join("; ")));
             }
-            self.replacing.clone_from(&indexes);
-            let avoid = self.avoid.iter().copied().collect();
+            let avoid = self.begin_round(&indexes);
             return self.steps.push_back(WriteStep::Replace { indexes, avoid });
         }
         let proof = |(slot, _): &(Slot, u32)| match slot {
@@ -255,6 +311,38 @@ mod tests {
         span.written(1, 2, Bytes::from_static(b"p1"));
         let proofs = vec![Bytes::from_static(b"p0"), Bytes::from_static(b"p1")];
         assert_eq!(steps(&mut span), [WriteStep::Ready(proofs)]);
+    }
+
+    #[test]
+    fn a_block_on_a_silent_host_moves_or_else_stays() {
+        let proofs = |last: &'static str| [WriteStep::Ready(vec!["p0".into(), last.into()])];
+        let moving = || {
+            let mut span = WriteSpan::new(&new_blocks(2), &[placed(0, 1), placed(1, 2)]).unwrap();
+            steps(&mut span);
+            span.written(0, 1, "p0".into());
+            span.silent(vec![1, 2, 9]);
+            span.silent(vec![1, 2, 9]);
+            assert_eq!(steps(&mut span), [WriteStep::Move { indexes: vec![1], avoid: vec![1, 2, 9] }]);
+            span
+        };
+        // CL-4: a proof that comes while the shard is asked counts only if the block stays.
+        let (mut moved, mut stayed) = (moving(), moving());
+        for span in [&mut moved, &mut stayed] {
+            span.written(1, 1, "late".into());
+            assert_eq!(steps(span), []);
+        }
+        stayed.not_moved();
+        assert_eq!(steps(&mut stayed), proofs("late"));
+        moved.replaced(&[placed(1, 3)]).unwrap();
+        assert!(matches!(steps(&mut moved)[..], [WriteStep::Write(_)]));
+        moved.written(1, 2, "p1".into());
+        assert_eq!(steps(&mut moved), proofs("p1"));
+        assert_eq!(moved.avoid().count(), 0, "the host may be back for the next span");
+
+        let mut waits = moving();
+        waits.not_moved();
+        waits.silent(vec![2]);
+        assert_eq!((steps(&mut waits), waits.awaited().collect()), (vec![], vec![BlockServiceId(2)]));
     }
 
     proptest! {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use eggs_client_core::keep::Keeper;
 use eggs_client_core::latency::Latencies;
+use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
 use eggs_proto::{BlockServiceId, ClusterId, Time, pb};
@@ -82,6 +83,8 @@ pub(crate) struct Shared {
     given_up: Mutex<BTreeMap<BlockServiceId, Instant>>,
     /// How fast block services are.
     latencies: Mutex<Latencies>,
+    /// Which of their hosts do not answer, by address.
+    pub silences: Mutex<Silences<Arc<str>>>,
     /// Files that are being written, and the task that keeps them from expiring.
     pub keeper: Mutex<Keeper>,
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
@@ -123,6 +126,7 @@ impl Shared {
             reported: Mutex::default(),
             given_up: Mutex::default(),
             latencies: Mutex::default(),
+            silences: Mutex::default(),
             keeper: Mutex::default(),
             keeping: Mutex::default(),
             tasks: TaskTracker::new(),

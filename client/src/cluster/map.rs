@@ -14,7 +14,8 @@ use crate::cluster::connection::Peer;
 pub(crate) struct Map {
     /// Hosts by address, for people.
     hosts: BTreeMap<Arc<str>, String>,
-    services: BTreeMap<u64, (Peer, u32)>,
+    /// With their flags and storage classes.
+    services: BTreeMap<u64, (Peer, u32, u32)>,
     /// Whether the cluster has switched to [`LEVEL_PAST`]: all shards and the coordinator do what is new there.
     pub has_level_past: bool,
     pub fetched: Instant,
@@ -40,8 +41,9 @@ impl Map {
             }
         }
         let services = reply.block_services.iter().take(BLOCK_SERVICES_MAX);
-        let services =
-            services.filter_map(|info| Some((info.id, (peer(&info.address)?, info.flags)))).collect();
+        let services = services
+            .filter_map(|info| Some((info.id, (peer(&info.address)?, info.flags, info.storage_class))))
+            .collect();
         let has_level_past = reply.level >= LEVEL_PAST;
         Map { hosts, services, has_level_past, fetched: Instant::now() }
     }
@@ -52,22 +54,34 @@ impl Map {
     }
 
     pub fn service(&self, service: BlockServiceId) -> Option<&Peer> {
-        self.services.get(&service.0).map(|(peer, _)| peer)
+        self.services.get(&service.0).map(|(peer, ..)| peer)
     }
 
     /// Whether the registry thinks that the service is worth asking for blocks.
     pub fn readable(&self, service: BlockServiceId) -> bool {
-        self.services.get(&service.0).is_some_and(|&(_, bits)| flags::readable(bits))
+        self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::readable(bits))
     }
 
     /// Whether the registry would place new blocks on the service.
     pub fn writable(&self, service: BlockServiceId) -> bool {
-        self.services.get(&service.0).is_some_and(|&(_, bits)| flags::writable(bits))
+        self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::writable(bits))
+    }
+
+    /// Whether it would place those of this storage class there.
+    pub fn takes(&self, service: BlockServiceId, storage_class: u8) -> bool {
+        let takes =
+            |&(_, bits, class): &(Peer, u32, u32)| flags::writable(bits) && class == u32::from(storage_class);
+        self.services.get(&service.0).is_some_and(takes)
+    }
+
+    /// All disks, with the addresses of their daemons.
+    pub fn disks(&self) -> impl Iterator<Item = (u64, Arc<str>)> {
+        self.services.iter().map(|(&id, (peer, ..))| (id, peer.address.clone()))
     }
 
     /// One connection for each daemon that has disks.
     pub fn block_peers(&self) -> Vec<Peer> {
-        let mut peers: Vec<Peer> = self.services.values().map(|(peer, _)| peer.clone()).collect();
+        let mut peers: Vec<Peer> = self.services.values().map(|(peer, ..)| peer.clone()).collect();
         peers.sort_by(|a, b| a.address.cmp(&b.address));
         peers.dedup_by(|a, b| a.address == b.address);
         peers

@@ -196,7 +196,9 @@ impl Shared {
         let (map, shared) = (self.map(), self.clone());
         move |service| match map.readable(service) {
             false => Standing::Avoided,
-            true if shared.options.hedge && shared.is_slow(service) => Standing::Slow,
+            true if shared.options.hedge && (shared.is_slow(service) || shared.is_silent(service)) => {
+                Standing::Slow
+            }
             true => Standing::Good,
         }
     }

@@ -67,7 +67,10 @@ impl Shared {
     ) -> BoxFuture<'a, Vec<Result<Bytes, NotWritten>>> {
         Box::pin(async move {
             let about = |block: &pb::WholeBlock| (block.block_service, block.data.len());
-            let write = |peer: Peer, blocks: Vec<pb::WholeBlock>| self.write_to(peer, blocks);
+            let write = |peer: Peer, blocks: Vec<pb::WholeBlock>| {
+                let service = BlockServiceId(blocks.first().map_or(0, |block| block.block_service));
+                self.unless_silent(service, self.write_to(peer, blocks))
+            };
             let results = self.spread(blocks, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
@@ -151,9 +154,11 @@ impl Shared {
             let lengths: Vec<usize> = ranges.iter().map(|range| range.length as usize).collect();
             let about = |range: &pb::BlockRange| (range.block_service, range.length as usize);
             let fetch = |peer: Peer, ranges: Vec<pb::BlockRange>| async move {
+                let service = BlockServiceId(ranges.first().map_or(0, |range| range.block_service));
                 let request = pb::FetchBlocksRequest { header: Some(self.header()), ranges };
                 let mut client = client(peer.bulk.clone());
-                let reply = within(self.options.block_timeout, client.fetch_many(request)).await?;
+                let call = within(self.options.block_timeout, client.fetch_many(request));
+                let reply = self.unless_silent(service, call).await?;
                 refused(reply.error)?;
                 Ok(reply.results)
             };

@@ -9,13 +9,13 @@ use eggs_client_core::crc::Crc;
 use eggs_client_core::encode::{Encoded, encode, is_zero};
 use eggs_client_core::layout::{Rules, Storage};
 use eggs_client_core::span::{Body, StoredSpan};
-use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
+use eggs_client_core::write::WriteSpan;
 use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op, write_result};
-use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::connection::{Shared, lock};
+use crate::contents::span_writer::{SpanWriter, Written};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::Unfinished;
 use crate::error::{ClientError, Refusal, Result};
@@ -27,8 +27,6 @@ use crate::{Client, Directory};
 
 /// Services remembered as bad for the spans to come.
 const AVOID_MAX: usize = 16;
-/// How often to ask for places again if those that the leader chose do not fit any more.
-const REPLACE_TRIES: usize = 4;
 
 /// A span cut and coded, not yet placed.
 #[derive(Debug)]
@@ -88,13 +86,19 @@ impl Prepared {
         Ok(Prepared { size: encoded.size, crc: encoded.crc, body: Form::Blocks { encoded, storage_class } })
     }
 
-    /// What the shard is asked to place at `offset`, and the blocks in it.
-    pub fn describe(&self, offset: u64, avoid: Vec<u64>) -> (pb::NewSpan, Option<pb::NewBlocks>) {
+    /// What the shard is asked to place at `offset`, and the blocks in it. `failed`: services that could not be written to.
+    pub fn describe(
+        &self,
+        offset: u64,
+        shared: &Shared,
+        failed: &BTreeSet<u64>,
+    ) -> (pb::NewSpan, Option<pb::NewBlocks>) {
         let (body, blocks) = match &self.body {
             Form::Zeros => (new_span::Body::Zeros(pb::Done {}), None),
             Form::Inline(bytes) => (new_span::Body::Inline(bytes.clone()), None),
             Form::Blocks { encoded, storage_class } => {
-                let blocks = encoded.new_blocks(*storage_class, avoid);
+                let mut blocks = encoded.new_blocks(*storage_class, Vec::new());
+                blocks.avoid = shared.avoided(*storage_class, blocks.blocks.len(), failed);
                 (new_span::Body::Blocks(blocks.clone()), Some(blocks))
             }
         };
@@ -149,12 +153,6 @@ struct InFlight {
     offset: u64,
     /// None for a span without blocks: nothing to wait for.
     writing: Option<AbortOnDropHandle<Result<Written>>>,
-}
-
-pub(crate) struct Written {
-    pub proofs: Vec<Bytes>,
-    encoded: Encoded,
-    pub avoid: Vec<u64>,
 }
 
 impl EdenFile {
@@ -217,7 +215,7 @@ impl EdenFile {
     /// request certifies the span before and places this one.
     pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
         let certify = self.settle(spare).await?.or_else(|| self.certify.take());
-        let (new, new_blocks) = span.describe(self.sum.length, self.avoid.iter().copied().collect());
+        let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid);
         let reply = match &self.begun {
             None => self.begin(Some(new)).await?,
             Some(_) => self.extend(certify, Some(new)).await?,
@@ -319,7 +317,7 @@ impl EdenFile {
         if span.sum() != in_progress.sum {
             return Err(changed(&self.what));
         }
-        let (_, new_blocks) = span.describe(self.sum.length, Vec::new());
+        let (_, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid);
         // Every block must have the CRC it was placed with, too.
         let machine = new_blocks.map(|new_blocks| WriteSpan::new(&new_blocks, &in_progress.blocks));
         let machine = machine.transpose().map_err(|_| changed(&self.what))?;
@@ -488,83 +486,5 @@ pub(crate) fn eden_reply(result: pb::WriteResult, what: &str) -> Result<pb::Eden
         Some(write_result::Result::Eden(reply)) => Ok(reply),
         Some(write_result::Result::Error(error)) => Err(ClientError::from_shard(&error, what)),
         _ => Err(ClientError::other_reply("write")),
-    }
-}
-
-/// Writes the blocks of one span, all at once.
-pub(crate) struct SpanWriter {
-    pub shared: Arc<Shared>,
-    pub file: InodeId,
-    pub cookie: u64,
-    pub what: Arc<str>,
-}
-
-impl SpanWriter {
-    /// `again`: blocks that the machine has asked for already.
-    pub async fn run(
-        self,
-        mut machine: WriteSpan,
-        encoded: Encoded,
-        again: Vec<WriteBlock>,
-    ) -> Result<Written> {
-        let mut writing: FuturesUnordered<_> =
-            again.into_iter().map(|block| self.write(block, &encoded)).collect();
-        let proofs = loop {
-            match machine.poll() {
-                Some(WriteStep::Write(block)) => writing.push(self.write(block, &encoded)),
-                Some(WriteStep::Replace { indexes, avoid }) => {
-                    let placed = self.replace(indexes, avoid).await?;
-                    machine.replaced(&placed).map_err(ClientError::protocol)?;
-                }
-                Some(WriteStep::Ready(proofs)) => break proofs,
-                Some(WriteStep::Failed(what)) => {
-                    return Err(ClientError::WriteFailed { path: self.what.to_string(), what });
-                }
-                None => match writing.next().await {
-                    Some((block, Ok(proof))) => machine.written(block.index, block.attempt, proof),
-                    Some((block, Err(why))) => {
-                        tracing::warn!(file = %self.file, block = %block.block, block_service = %block.service, %why, "block not written; placing it elsewhere");
-                        machine.failed(block.index, block.attempt, why);
-                    }
-                    None => return Err(ClientError::protocol("nothing left to write, and no end")),
-                },
-            }
-        };
-        drop(writing);
-        let avoid = machine.avoid().map(|service| service.0).collect();
-        Ok(Written { proofs, encoded, avoid })
-    }
-
-    async fn write(&self, block: WriteBlock, span: &Encoded) -> (WriteBlock, Result<Bytes, String>) {
-        let result = self.shared.write_block(&block, &span.slices(block.index)).await;
-        (block, result)
-    }
-
-    async fn replace(&self, indexes: Vec<u32>, avoid: Vec<u64>) -> Result<Vec<pb::PlacedBlock>> {
-        let ask = |avoid| {
-            let (file, cookie, indexes) = (self.file.0, self.cookie, indexes.clone());
-            let op = write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid });
-            self.shared.shard_write(self.file.shard(), vec![pb::WriteOp { op: Some(op) }])
-        };
-        let first = |results: Vec<pb::WriteResult>| {
-            results.into_iter().next().ok_or_else(|| ClientError::other_reply("write"))
-        };
-        let refused = |result: &pb::WriteResult, code: ShardError| match &result.result {
-            Some(write_result::Result::Error(error)) => error.code == code.code(),
-            _ => false,
-        };
-        let mut result = first(ask(avoid.clone()).await?)?;
-        for _ in 1..REPLACE_TRIES {
-            if !refused(&result, ShardError::Changed) {
-                break;
-            }
-            // Another block of the span was moved meanwhile, because its disk is being emptied.
-            result = first(ask(avoid.clone()).await?)?;
-        }
-        if refused(&result, ShardError::NoBlockServices) {
-            // Nowhere else: perhaps those that failed are back.
-            result = first(ask(Vec::new()).await?)?;
-        }
-        Ok(eden_reply(result, &self.what)?.blocks)
     }
 }

@@ -10,6 +10,8 @@ pub(crate) mod put_many;
 pub(crate) mod read_many;
 pub(crate) mod reader;
 pub(crate) mod reading;
+pub(crate) mod silence;
+pub(crate) mod span_writer;
 pub(crate) mod stream;
 pub(crate) mod unpublished;
 pub(crate) mod verify;

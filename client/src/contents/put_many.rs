@@ -27,7 +27,8 @@ use tokio::sync::Semaphore;
 use crate::Directory;
 use crate::cluster::connection::lock;
 use crate::contents::blocks_many::NotWritten;
-use crate::contents::eden::{Prepared, SpanWriter, Spare, eden_reply};
+use crate::contents::eden::{Prepared, Spare, eden_reply};
+use crate::contents::span_writer::SpanWriter;
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{blocking, published, put_small};
 use crate::error::{ClientError, Result};
@@ -231,10 +232,10 @@ impl Directory {
         if starting.is_empty() {
             return Vec::new();
         }
-        let avoid: Vec<u64> = lock(avoid).iter().copied().collect();
+        let avoid = lock(avoid).clone();
         let (mut ops, mut asked) = (Vec::new(), Vec::new());
         for (n, what, options, prepared) in starting {
-            let (span, blocks) = prepared.describe(0, avoid.clone());
+            let (span, blocks) = prepared.describe(0, &self.client.shared, &avoid);
             let op = write_op::Op::StartEden(pb::StartEden {
                 directory: self.inode.0,
                 attributes: Some(file_attributes(&options)),

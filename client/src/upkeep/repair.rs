@@ -92,10 +92,11 @@ impl Upkeep {
         Ok(pieces)
     }
 
-    /// Writes a block where the shard has placed it. Returns the proof once the block is durable.
+    /// Writes a block where the shard has placed it. Returns the proof once the block is durable. Fails at once if the host is silent.
     pub async fn write_placed(&self, placed: &pb::PlacedBlock, pieces: Vec<Bytes>) -> Result<Bytes, String> {
         let block = WriteBlock::placed(placed, 1);
-        self.client.shared.write_block(&block, &pieces).await
+        let shared = &self.client.shared;
+        shared.unless_silent(block.service, shared.write_block(&block, &pieces)).await
     }
 
     /// Has blocks checked where they are. The results are in the order of the blocks.

@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 use crate::Directory;
 use crate::contents::stream::FileStream;
 use crate::contents::writer::FileWriter;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Refusal, Result};
 use crate::types::{CreateOptions, Span};
 use crate::upkeep::Upkeep;
 
@@ -92,8 +92,29 @@ impl Upkeep {
         }
     }
 
-    /// Places copies of blocks, for spans of files of one shard. Returns a result for each.
+    /// Places copies of blocks, for spans of files of one shard. Returns a result for each. Hosts that this client has found silent get
+    /// a copy only if no others can take it.
     pub async fn place_replacements(
+        &self,
+        shard: ShardId,
+        places: Vec<pb::PlaceReplacements>,
+    ) -> Result<Vec<Result<Placement>>> {
+        let silent = self.client.shared.silent_disks();
+        let mut avoiding = places.clone();
+        avoiding.iter_mut().for_each(|place| place.avoid.extend(&silent));
+        let mut results = self.place(shard, avoiding).await?;
+        for (place, result) in places.into_iter().zip(&mut results) {
+            if !silent.is_empty()
+                && result.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::NoSpace))
+                && let Some(again) = self.place(shard, vec![place]).await?.pop()
+            {
+                *result = again;
+            }
+        }
+        Ok(results)
+    }
+
+    async fn place(
         &self,
         shard: ShardId,
         places: Vec<pb::PlaceReplacements>,

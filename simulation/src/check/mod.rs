@@ -15,7 +15,8 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks, [`silence`] at a writer
-//! that says nothing for hours, [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
+//! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
+//! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
 //! with half a network; [`run`] adds the audit of every file and the rebuilding of every state.
 
 pub(crate) mod access;
@@ -23,6 +24,7 @@ pub(crate) mod cuts;
 pub(crate) mod edges;
 pub(crate) mod facts;
 pub(crate) mod kept;
+pub(crate) mod late_blocks;
 pub(crate) mod linear;
 pub(crate) mod looks;
 pub(crate) mod past;
@@ -87,6 +89,9 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
     }
     if wrong.is_empty() {
         wrong.extend(silence::check(world).err());
+    }
+    if wrong.is_empty() {
+        wrong.extend(late_blocks::check(world).err());
     }
     if wrong.is_empty() {
         expiry(world, &mut wrong);

@@ -47,7 +47,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 }
 
 /// Runs a part of what the writer does; what came of it.
-fn run<T: 'static>(
+pub(super) fn run<T: 'static>(
     world: &mut World,
     part: impl FnOnce(Calls) -> std::pin::Pin<Box<dyn Future<Output = Result<T, String>>>> + 'static,
 ) -> Result<T, String> {
@@ -62,7 +62,7 @@ fn run<T: 'static>(
         })
     })?;
     let came = result.borrow_mut().take();
-    came.unwrap_or_else(|| Err("the silent writer came to no end".to_owned()))
+    came.unwrap_or_else(|| Err("the writer came to no end".to_owned()))
 }
 
 fn now(calls: &Calls) -> Duration {

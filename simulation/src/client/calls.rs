@@ -33,6 +33,7 @@ use rand::RngCore;
 
 use super::Task;
 use super::port::Port;
+use super::probing::Probes;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, node_at, request_header};
@@ -106,6 +107,9 @@ pub(crate) struct Calls {
     pub places: Rc<RefCell<Places>>,
     /// Answers that are not the first ones, and requests that went the wrong way.
     pub complaints: Rc<RefCell<Vec<String>>>,
+    pub(super) probes: Rc<RefCell<Probes>>,
+    /// Of each span that was written: how long its blocks took, and whether some were moved from a silent host.
+    pub waits: Rc<RefCell<Vec<(u64, bool)>>>,
     /// It has the cluster's secret, as the janitor does.
     pub secret: bool,
     /// The pass that it shows, if it has a login.
@@ -120,6 +124,8 @@ impl Calls {
             port,
             places: Rc::default(),
             complaints: Rc::default(),
+            probes: Rc::default(),
+            waits: Rc::default(),
             secret: false,
             pass: None,
             renewing: Rc::default(),

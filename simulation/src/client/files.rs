@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use eggs_client_core::encode::{Encoded, encode as encode_span, is_zero};
 use eggs_client_core::layout::{Rules, Storage};
 use eggs_client_core::read::{Damage, Fetch, FetchFailure, ReadSpan, ReadStep};
+use eggs_client_core::silence::{LOOK_EVERY, Silences};
 use eggs_client_core::span::{Body, StoredSpan, check_page};
 use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
@@ -20,6 +21,8 @@ use crate::nodes::{decode, encode, request_header};
 
 /// In percent: spans of which a block is moved to another disk before their writer has certified them.
 const MOVED: u32 = 10;
+/// A block that is not written in this time has failed.
+pub(crate) const BLOCK_TIMEOUT: u64 = 3 * SECOND;
 
 /// How the files of a run are cut: small enough that a run has many spans.
 pub(crate) fn policies() -> pb::Policies {
@@ -107,7 +110,11 @@ impl Prepared {
                 let bad = calls.places.borrow();
                 let avoid =
                     bad.services.iter().filter(|(_, (_, flags))| !eggs_proto::flags::writable(*flags));
-                let blocks = encoded.new_blocks(storage_class, avoid.map(|(id, _)| id.0).collect());
+                let mut blocks = encoded.new_blocks(storage_class, avoid.map(|(id, _)| id.0).collect());
+                if calls.port.cluster.bug == Some(Bug::ForgetSilence) {
+                    calls.probes.borrow_mut().silences = Silences::default();
+                }
+                blocks.avoid.extend(calls.avoided(blocks.blocks.len()));
                 let span = span(pb::new_span::Body::Blocks(blocks.clone()));
                 Ok(Prepared::Blocks(span, blocks, Box::new(encoded)))
             }
@@ -257,6 +264,14 @@ impl Calls {
         let mut span =
             WriteSpan::new(blocks, &eden.blocks).map_err(|error| FileError::Wrong(error.to_string()))?;
         let mut flying: Vec<(u64, WriteBlock)> = Vec::new();
+        let (began, mut has_moved, mut look) = (self.port.now(), false, self.port.alarm(LOOK_EVERY));
+        let replace = |indexes, avoid| {
+            let op = pb::ReplaceBlocks { file: eden.file, cookie: eden.cookie, indexes, avoid };
+            self.eden(directory, Op::ReplaceBlocks(op), until)
+        };
+        let replaced = |span: &mut WriteSpan, placed: pb::EdenReply| {
+            span.replaced(&placed.blocks).map_err(|error| FileError::Wrong(error.to_string()))
+        };
         loop {
             while let Some(step) = span.poll() {
                 match step {
@@ -265,20 +280,31 @@ impl Calls {
                         None => span.failed(block.index, block.attempt, "nowhere".to_owned()),
                     },
                     WriteStep::Replace { indexes, avoid } => {
-                        let (file, cookie) = (eden.file, eden.cookie);
-                        let op = Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid });
-                        let placed = self.eden(directory, op, until).await?;
-                        span.replaced(&placed.blocks).map_err(|error| FileError::Wrong(error.to_string()))?;
+                        replaced(&mut span, replace(indexes, avoid).await?)?
                     }
+                    WriteStep::Move { indexes, avoid } => match replace(indexes, avoid).await {
+                        Err(FileError::Refused(ShardError::NoBlockServices, _)) => span.not_moved(),
+                        placed => {
+                            has_moved = true;
+                            replaced(&mut span, placed?)?;
+                        }
+                    },
                     WriteStep::Ready(proofs) => {
-                        self.port.forget(&flying.iter().map(|(tag, _)| *tag).collect::<Vec<_>>());
+                        self.port
+                            .forget(&flying.iter().map(|(tag, _)| *tag).chain([look]).collect::<Vec<_>>());
+                        self.waits.borrow_mut().push((self.port.now() - began, has_moved));
                         return Ok(proofs);
                     }
                     WriteStep::Failed(why) => return Err(FileError::Blocks(why)),
                 }
             }
-            let tags: Vec<u64> = flying.iter().map(|(tag, _)| *tag).collect();
+            let tags: Vec<u64> = flying.iter().map(|(tag, _)| *tag).chain([look]).collect();
             let (tag, parts) = self.port.any(&tags).await;
+            if tag == look {
+                self.probe(span.awaited());
+                span.silent(self.avoided(0));
+                look = self.port.alarm(LOOK_EVERY);
+            }
             let Some(at) = flying.iter().position(|(flying, _)| *flying == tag) else { continue };
             let (_, block) = flying.swap_remove(at);
             match parts.and_then(|parts| decode::<pb::WriteBlockReply>(&parts)).and_then(|reply| reply.result)
@@ -312,7 +338,7 @@ impl Calls {
         let part = |part| encode(&pb::WriteBlockRequest { part: Some(part) });
         let mut parts = vec![part(pb::write_block_request::Part::Start(start))];
         parts.extend(pieces.into_iter().map(|piece| part(pb::write_block_request::Part::Data(piece))));
-        Some(self.port.send(host, Rpc::WriteBlock, parts, SECOND))
+        Some(self.port.send(host, Rpc::WriteBlock, parts, BLOCK_TIMEOUT))
     }
 
     // ---- reading ----

@@ -16,6 +16,7 @@ mod keeping;
 mod looking;
 mod moving;
 pub(crate) mod port;
+mod probing;
 mod removing;
 mod reviving;
 pub(crate) mod sharing;

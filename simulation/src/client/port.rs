@@ -229,6 +229,11 @@ impl Port {
         self.ask(timeout, Some((to, rpc, parts)))
     }
 
+    /// A timeout comes under the tag returned.
+    pub fn alarm(&self, after: Duration) -> u64 {
+        self.ask(after.as_nanos() as u64, None)
+    }
+
     fn ask(&self, timeout: u64, message: Option<(NodeId, Rpc, Vec<Bytes>)>) -> u64 {
         let mut inner = self.inner.borrow_mut();
         let tag = inner.next_tag;
@@ -239,7 +244,7 @@ impl Port {
     }
 
     /// What has come of a call; `None`: nothing yet.
-    fn take(&self, tag: u64) -> Option<Option<Vec<Bytes>>> {
+    pub fn take(&self, tag: u64) -> Option<Option<Vec<Bytes>>> {
         let mut inner = self.inner.borrow_mut();
         if matches!(inner.calls.get(&tag), Some(Some(_))) { inner.calls.remove(&tag).flatten() } else { None }
     }

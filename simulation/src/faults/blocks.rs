@@ -26,7 +26,7 @@ impl World {
 
     pub(super) fn spoil_disk(&mut self) {
         let (id, at) = self.random_disk();
-        match self.kernel.rng.random_range(0..10) {
+        match self.kernel.rng.random_range(0..13) {
             0..2 => {
                 if let Node::Blocks(host) = &mut self.nodes[id.0] {
                     host.disks[at].full = true;
@@ -42,7 +42,17 @@ impl World {
                     self.lose_disk(id, at);
                 }
             }
-            _ => self.flip_bits(id, at),
+            6..10 => self.flip_bits(id, at),
+            kind => {
+                let until = self.kernel.now + self.kernel.rng.random_range(SECOND..6 * SECOND);
+                let (name, hosts) = match kind {
+                    10 => ("busy disks", &mut self.kernel.slow_disks),
+                    _ => ("frozen disks", &mut self.paused),
+                };
+                hosts.insert(id, until);
+                self.counts.fault(name);
+                self.kernel.note(format_args!("{id} has {name}"));
+            }
         }
     }
 

@@ -142,7 +142,9 @@ impl BlockHost {
     }
 
     fn next_step(&mut self, kernel: &mut Kernel, number: u64) {
+        let is_busy = kernel.slow_disks.get(&self.me.id).is_some_and(|until| *until > kernel.now);
         let delay = match kernel.rng.random_range(0..40) {
+            _ if is_busy => kernel.rng.random_range(SECOND..2 * SECOND),
             0 => kernel.rng.random_range(MILLISECOND..400 * MILLISECOND),
             _ => kernel.rng.random_range(20 * MICROSECOND..MILLISECOND),
         };

@@ -1,0 +1,177 @@
+//! Finds out whether blocks wait because their host is silent, or only because a disk is busy or the network slow (CL-20).
+//!
+//! How long a write takes does not tell these apart. So a host whose blocks wait is sent a *probe*, a request that needs no disk and
+//! travels apart from the blocks. The host is *silent* when another one has answered a probe that was sent [`SILENT_AFTER`] later than
+//! its own. A slow network and a client that stands still delay all probes, so they make no host silent.
+//!
+//! A silent host stays so until it answers a probe. Memory: a few words for each host.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A driver looks at the blocks that wait this often. Blocks that are written sooner cause no probe.
+pub const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// With the look that follows, a host has as long as the others give a leader before they elect a new one.
+const SILENT_AFTER: Duration = Duration::from_millis(600);
+/// Between the probes of a silent host.
+const SILENT_PAUSE: Duration = Duration::from_secs(1);
+/// A request names at most this many silent disks for each of its spans, so that a batch fits into a message.
+const AVOIDED_MAX: usize = 512;
+
+#[derive(Debug, Clone, Copy)]
+struct Probe {
+    /// When the first try was sent.
+    since: Duration,
+    has_failed: bool,
+    is_silent: bool,
+}
+
+/// What a client knows about which hosts answer. Times are counted from any one instant that the driver chooses.
+#[derive(Debug, Clone)]
+pub struct Silences<H> {
+    unanswered: BTreeMap<H, Probe>,
+    /// When hosts have answered, if that was since the last look.
+    answered: BTreeMap<H, Duration>,
+}
+
+impl<H> Default for Silences<H> {
+    fn default() -> Self {
+        Silences { unanswered: BTreeMap::new(), answered: BTreeMap::new() }
+    }
+}
+
+impl<H: Ord + Clone> Silences<H> {
+    /// Blocks have waited for the hosts `awaited` for another [`LOOK_EVERY`]. Returns the hosts to probe, which may include one other of
+    /// `all`, for comparison. The driver probes each of them again and again until it answers.
+    pub fn look(&mut self, awaited: &[H], mut all: impl Iterator<Item = H>, now: Duration) -> Vec<H> {
+        self.answered.retain(|_, at| now < *at + LOOK_EVERY);
+        let mut probes = awaited.iter().filter_map(|host| self.unanswered.get(host));
+        let is_overdue = probes.any(|probe| !probe.is_silent && probe.since + SILENT_AFTER <= now);
+        let other = if is_overdue { all.find(|host| !self.unanswered.contains_key(host)) } else { None };
+        let mut hosts = Vec::new();
+        for host in awaited.iter().cloned().chain(other) {
+            if !self.unanswered.contains_key(&host) && !self.answered.contains_key(&host) {
+                self.unanswered
+                    .insert(host.clone(), Probe { since: now, has_failed: false, is_silent: false });
+                hosts.push(host);
+            }
+        }
+        hosts
+    }
+
+    /// The host has answered a probe, with whatever.
+    pub fn answered(&mut self, host: &H, now: Duration) {
+        let Some(answered) = self.unanswered.remove(host) else { return };
+        self.answered.insert(host.clone(), now);
+        for other in self.unanswered.values_mut() {
+            if !answered.has_failed {
+                other.is_silent |= other.since + SILENT_AFTER <= answered.since;
+            } else if !answered.is_silent {
+                // The client's own network may have been down, so the others get their time again.
+                other.since = now;
+            }
+        }
+    }
+
+    /// A probe was not answered. Returns the pause before the next one.
+    pub fn failed(&mut self, host: &H) -> Duration {
+        let Some(probe) = self.unanswered.get_mut(host) else { return SILENT_PAUSE };
+        probe.has_failed = true;
+        if probe.is_silent { SILENT_PAUSE } else { LOOK_EVERY }
+    }
+
+    /// The host has left the cluster, and is not probed any more.
+    pub fn forget(&mut self, host: &H) {
+        self.unanswered.remove(host);
+    }
+
+    pub fn is_silent(&self, host: &H) -> bool {
+        self.unanswered.get(host).is_some_and(|probe| probe.is_silent)
+    }
+
+    /// Those of `disks` that are on silent hosts; none if fewer than `needed` others would be left.
+    pub fn avoided(&self, disks: impl Iterator<Item = (u64, H)>, needed: usize) -> Vec<u64> {
+        if !self.unanswered.values().any(|probe| probe.is_silent) {
+            return Vec::new();
+        }
+        let (silent, others): (Vec<_>, Vec<_>) = disks.partition(|(_, host)| self.is_silent(host));
+        let most = if others.len() < needed { 0 } else { AVOIDED_MAX };
+        silent.into_iter().take(most).map(|(disk, _)| disk).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOSTS: [u8; 3] = [0, 1, 2];
+    const PROBE_TIMEOUT_MS: u64 = 2000;
+
+    /// Blocks wait for host 0 for ten seconds. `answer` says how many milliseconds a probe takes that is sent to a host at some
+    /// millisecond; `None`: it is lost. Returns at which looks the host was silent, and the number of probes.
+    fn watch(answer: impl Fn(u8, u64) -> Option<u64>) -> (Vec<u64>, usize) {
+        let (mut silences, mut silent, mut count) = (Silences::default(), Vec::new(), 0);
+        // For each host: when its probe was or will be sent.
+        let mut probes: BTreeMap<u8, u64> = BTreeMap::new();
+        for ms in 1..=10_000 {
+            let now = Duration::from_millis(ms);
+            probes.retain(|host, sent| {
+                count += usize::from(*sent + 1 == ms);
+                let is_answered = answer(*host, *sent).is_some_and(|took| *sent + took == ms);
+                if is_answered {
+                    silences.answered(host, now);
+                } else if *sent + PROBE_TIMEOUT_MS == ms {
+                    *sent = ms + silences.failed(host).as_millis() as u64;
+                }
+                !is_answered
+            });
+            if ms % LOOK_EVERY.as_millis() as u64 == 0 {
+                // Many writers look, and share the probes.
+                for _ in 0..10 {
+                    probes.extend(
+                        silences.look(&[0], HOSTS.into_iter(), now).into_iter().map(|host| (host, ms)),
+                    );
+                }
+                silent.extend(silences.is_silent(&0).then_some(ms));
+            }
+        }
+        (silent, count)
+    }
+
+    #[test]
+    fn a_host_is_silent_after_a_second_and_until_it_answers() {
+        let (silent, probes) = watch(|host, sent| (host != 0 || sent > 5000).then_some(1));
+        assert_eq!(silent, (1000..=6200).step_by(200).collect::<Vec<_>>());
+        assert!(probes < 20, "{probes} probes");
+    }
+
+    #[test]
+    fn it_is_found_beside_another_silent_host_and_on_a_slow_network() {
+        assert_eq!(watch(|host, _| (host == 2).then_some(1)).0.first(), Some(&1200));
+        assert_eq!(watch(|host, _| (host != 0).then_some(1500)).0.first(), Some(&2400));
+    }
+
+    #[test]
+    fn what_delays_all_hosts_makes_none_silent() {
+        for took in [1, 500, 1900] {
+            let (silent, probes) = watch(|_, _| Some(took));
+            assert!(silent.is_empty() && probes <= 50, "{took} ms: {silent:?}, {probes} probes");
+        }
+        // The client's network is down for a while, and the first probe after that goes to any host.
+        for back in (1500..8000).step_by(100) {
+            let (silent, _) = watch(|_, sent| (sent >= back).then_some(1));
+            assert!(silent.len() <= 5, "back at {back}: {silent:?}");
+        }
+    }
+
+    #[test]
+    fn silent_disks_are_avoided_only_if_enough_others_are_left() {
+        let mut silences = Silences::default();
+        let disks = || (0..6).map(|disk| (disk, HOSTS[disk as usize / 2]));
+        silences.look(&[0], HOSTS.into_iter(), Duration::ZERO);
+        assert_eq!(silences.look(&[0], HOSTS.into_iter(), SILENT_AFTER), [1]);
+        assert_eq!(silences.avoided(disks(), 4), []);
+        silences.answered(&1, SILENT_AFTER);
+        assert_eq!((silences.avoided(disks(), 4), silences.avoided(disks(), 5)), (vec![0, 1], vec![]));
+    }
+}

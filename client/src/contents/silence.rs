@@ -1,0 +1,93 @@
+//! Probes the hosts whose blocks wait, and knows which of them are silent (CL-20). [`Silences`](eggs_client_core::silence::Silences)
+//! decides.
+
+use std::collections::BTreeSet;
+use std::error::Error as _;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use eggs_client_core::silence::LOOK_EVERY;
+use eggs_proto::{BlockServiceId, pb};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::connection::{Shared, lock};
+use crate::contents::blocks::client;
+
+/// A connection that is not answered breaks before this time is over.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Shared {
+    pub fn is_silent(&self, service: BlockServiceId) -> bool {
+        let map = self.map_at_hand();
+        map.service(service).is_some_and(|peer| lock(&self.silences).is_silent(&peer.address))
+    }
+
+    /// The disks of silent hosts.
+    pub fn silent_disks(&self) -> Vec<u64> {
+        let map = self.map_at_hand();
+        lock(&self.silences).avoided(map.disks(), 0)
+    }
+
+    /// The disks that a new span of `blocks` blocks should avoid: those that have `failed`, and those of silent hosts if it can do
+    /// without them.
+    pub fn avoided(&self, storage_class: u8, blocks: usize, failed: &BTreeSet<u64>) -> Vec<u64> {
+        let map = self.map_at_hand();
+        let usable = map
+            .disks()
+            .filter(|(id, _)| map.takes(BlockServiceId(*id), storage_class) && !failed.contains(id));
+        let mut avoided = lock(&self.silences).avoided(usable, blocks);
+        avoided.extend(failed);
+        avoided
+    }
+
+    /// Blocks have waited for these services for another [`LOOK_EVERY`].
+    pub fn probe(self: &Arc<Self>, awaited: impl Iterator<Item = BlockServiceId>) {
+        let map = self.map_at_hand();
+        let awaited: Vec<_> =
+            awaited.filter_map(|service| Some(map.service(service)?.address.clone())).collect();
+        let all = map.disks().filter(|(id, _)| map.readable(BlockServiceId(*id))).map(|(_, address)| address);
+        for address in lock(&self.silences).look(&awaited, all, self.elapsed()) {
+            tokio::spawn(probe_until_answered(Arc::downgrade(self), address));
+        }
+    }
+
+    /// Waits for a call to the host of a service, but not while that host is silent.
+    pub async fn unless_silent<T>(
+        self: &Arc<Self>,
+        service: BlockServiceId,
+        call: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, String> {
+        let mut call = pin!(call);
+        while !self.is_silent(service) {
+            match timeout(LOOK_EVERY, &mut call).await {
+                Ok(result) => return result,
+                Err(_) => self.probe([service].into_iter()),
+            }
+        }
+        Err("its host does not answer".to_owned())
+    }
+}
+
+/// Also ends with the client, and when the map has no disk at that address any more.
+async fn probe_until_answered(weak: Weak<Shared>, address: Arc<str>) {
+    while let Some(shared) = weak.upgrade() {
+        let Some(peer) = shared.map_at_hand().block_peers().into_iter().find(|peer| peer.address == address)
+        else {
+            return lock(&shared.silences).forget(&address);
+        };
+        let nothing = pb::FetchBlocksRequest { header: Some(shared.header()), ranges: Vec::new() };
+        drop(shared);
+        // On the connection for metadata, the probe does not wait behind blocks.
+        let reply = timeout(PROBE_TIMEOUT, client(peer.meta).fetch_many(nothing)).await;
+        // A refusal is an answer, too. Only failures of the transport have a cause.
+        let is_answered = reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.source().is_none()));
+        let Some(shared) = weak.upgrade() else { return };
+        if is_answered {
+            return lock(&shared.silences).answered(&address, shared.elapsed());
+        }
+        let pause = lock(&shared.silences).failed(&address);
+        drop(shared);
+        sleep(pause).await;
+    }
+}

@@ -1,0 +1,134 @@
+//! Writes the blocks of one span, all at once, and has the shard place those elsewhere that fail or whose host is silent (CL-5, CL-20).
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_client_core::encode::Encoded;
+use eggs_client_core::silence::LOOK_EVERY;
+use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::sleep;
+
+use crate::cluster::connection::Shared;
+use crate::contents::eden::eden_reply;
+use crate::error::{ClientError, Result};
+
+/// How often to ask for places again if those that the leader chose do not fit any more.
+const REPLACE_TRIES: usize = 4;
+
+pub(crate) struct SpanWriter {
+    pub shared: Arc<Shared>,
+    pub file: InodeId,
+    pub cookie: u64,
+    pub what: Arc<str>,
+}
+
+pub(crate) struct Written {
+    pub proofs: Vec<Bytes>,
+    pub encoded: Encoded,
+    /// The services that could not be written to.
+    pub avoid: Vec<u64>,
+}
+
+impl SpanWriter {
+    /// `unsent`: blocks that the machine has asked for already.
+    pub async fn run(
+        self,
+        mut machine: WriteSpan,
+        encoded: Encoded,
+        mut unsent: Vec<WriteBlock>,
+    ) -> Result<Written> {
+        let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
+        machine.silent(self.shared.silent_disks());
+        let proofs = loop {
+            match machine.poll() {
+                Some(WriteStep::Write(block)) => unsent.push(block),
+                Some(WriteStep::Replace { indexes, avoid }) => {
+                    let mut result = self.replace(&indexes, &avoid).await?;
+                    if is_refused(&result, ShardError::NoBlockServices) {
+                        // Nowhere else: perhaps those that failed are back.
+                        result = self.replace(&indexes, &[]).await?;
+                    }
+                    self.replaced(&mut machine, result)?;
+                }
+                Some(WriteStep::Move { indexes, avoid }) => match self.replace(&indexes, &avoid).await? {
+                    result if is_refused(&result, ShardError::NoBlockServices) => machine.not_moved(),
+                    result => {
+                        tracing::debug!(file = %self.file, ?indexes, "a host does not answer; placing its blocks elsewhere");
+                        self.replaced(&mut machine, result)?;
+                    }
+                },
+                Some(WriteStep::Ready(proofs)) => break proofs,
+                Some(WriteStep::Failed(what)) => {
+                    return Err(ClientError::WriteFailed { path: self.what.to_string(), what });
+                }
+                None => {
+                    let awaited = unsent.drain(..).filter(|block| machine.awaits(block));
+                    writing.extend(awaited.map(|block| self.write(block, &encoded)));
+                    tokio::select! {
+                        biased;
+                        next = writing.next() => {
+                            let nothing = || ClientError::protocol("nothing left to write, and no end");
+                            self.ended(&mut machine, next.ok_or_else(nothing)?);
+                        }
+                        () = &mut look => {
+                            self.shared.probe(machine.awaited());
+                            machine.silent(self.shared.silent_disks());
+                            look.set(sleep(LOOK_EVERY));
+                        }
+                    }
+                }
+            }
+        };
+        drop(writing);
+        let avoid = machine.avoid().map(|service| service.0).collect();
+        Ok(Written { proofs, encoded, avoid })
+    }
+
+    async fn write(&self, block: WriteBlock, span: &Encoded) -> (WriteBlock, Result<Bytes, String>) {
+        let result = self.shared.write_block(&block, &span.slices(block.index)).await;
+        (block, result)
+    }
+
+    fn ended(&self, machine: &mut WriteSpan, (block, result): (WriteBlock, Result<Bytes, String>)) {
+        match result {
+            Ok(proof) => machine.written(block.index, block.attempt, proof),
+            Err(why) if machine.awaits(&block) => {
+                tracing::warn!(file = %self.file, block = %block.block, block_service = %block.service, %why, "block not written; placing it elsewhere");
+                machine.failed(block.index, block.attempt, why);
+            }
+            // It has moved meanwhile.
+            Err(_) => {}
+        }
+    }
+
+    async fn replace(&self, indexes: &[u32], avoid: &[u64]) -> Result<pb::WriteResult> {
+        let (file, cookie, indexes, avoid) = (self.file.0, self.cookie, indexes.to_vec(), avoid.to_vec());
+        let op = Some(write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid }));
+        let ask = || async {
+            let results =
+                self.shared.shard_write(self.file.shard(), vec![pb::WriteOp { op: op.clone() }]).await?;
+            results.into_iter().next().ok_or_else(|| ClientError::other_reply("write"))
+        };
+        let mut result = ask().await?;
+        for _ in 1..REPLACE_TRIES {
+            if !is_refused(&result, ShardError::Changed) {
+                break;
+            }
+            // Another block of the span was moved meanwhile, because its disk is being emptied.
+            result = ask().await?;
+        }
+        Ok(result)
+    }
+
+    fn replaced(&self, machine: &mut WriteSpan, result: pb::WriteResult) -> Result<()> {
+        machine.replaced(&eden_reply(result, &self.what)?.blocks).map_err(ClientError::protocol)
+    }
+}
+
+fn is_refused(result: &pb::WriteResult, code: ShardError) -> bool {
+    matches!(&result.result, Some(write_result::Result::Error(error)) if error.code == code.code())
+}

@@ -1,0 +1,74 @@
+//! While a host of disks is frozen, one span of a writer waits for it, briefly, and the next ones do not. A host whose disks are only
+//! busy keeps its blocks (CL-20).
+
+use eggs_proto::{InodeId, pb};
+use rand::seq::IndexedRandom;
+
+use super::silence::run;
+use crate::client::calls::Calls;
+use crate::client::files::{BLOCK_TIMEOUT, FileError, policies};
+use crate::history::contents;
+use crate::kernel::{MILLISECOND, NodeId, SECOND};
+use crate::world::{Node, World};
+
+/// One span of six blocks.
+const SIZE: u32 = 10_000;
+const FILES: usize = 5;
+/// Longer than the files take.
+const TROUBLE: u64 = 12 * SECOND;
+/// A second to find the host silent, and then the slowest shard and the slowest disk.
+const FIRST_WAIT_MAX: u64 = 2 * SECOND;
+const _: () = assert!(FIRST_WAIT_MAX < BLOCK_TIMEOUT);
+/// The slowest disk that is not busy.
+const USUAL_WAIT_MAX: u64 = 500 * MILLISECOND;
+/// A host that is back gets blocks again within this time.
+const RETURN_MAX: u64 = 3 * SECOND;
+
+pub(crate) fn check(world: &mut World) -> Result<(), String> {
+    let hosts = (0..world.nodes.len()).filter(|&at| matches!(world.nodes[at], Node::Blocks(_)));
+    let Some(&host) = hosts.map(NodeId).collect::<Vec<_>>().choose(&mut world.kernel.rng) else {
+        return Ok(());
+    };
+
+    world.kernel.slow_disks.insert(host, world.kernel.now + TROUBLE);
+    let waits = write_files(world, 0)?;
+    world.kernel.slow_disks.remove(&host);
+    if waits.iter().any(|&(_, has_moved)| has_moved) {
+        return Err(format!("blocks were moved while the disks of {host} were only busy"));
+    }
+
+    let thaw = world.kernel.now + TROUBLE;
+    world.paused.insert(host, thaw);
+    let waits = write_files(world, thaw)?;
+    let long: Vec<u64> = waits.iter().map(|&(took, _)| took).filter(|&took| took > USUAL_WAIT_MAX).collect();
+    if long.len() > 1 || long.iter().any(|&took| took > FIRST_WAIT_MAX) {
+        return Err(format!("while {host} was frozen, spans have waited {long:?} ns for their blocks"));
+    }
+    Ok(())
+}
+
+/// Returns [`Calls::waits`] of a new client. No host may count as silent soon after `thaw`.
+fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String> {
+    let bytes = contents(world.seed, u32::MAX, SIZE);
+    let write = async move |calls: Calls| {
+        for _ in 0..FILES {
+            let (attributes, until) = (pb::NewAttributes::default(), calls.port.now() + TROUBLE);
+            match calls.write_spans(InodeId::ROOT, attributes, &bytes, &policies(), Some(1), until).await {
+                Ok(_) => {}
+                Err(error @ FileError::Wrong(_)) => {
+                    return Err(format!("a writer beside a slow host: {error:?}"));
+                }
+                // With too many disks away nothing can be written.
+                Err(_) => break,
+            }
+        }
+        while calls.port.now() < thaw || !calls.avoided(0).is_empty() {
+            if calls.port.now() > thaw + RETURN_MAX {
+                return Err("a host that answers counts as silent".to_owned());
+            }
+            calls.port.sleep(SECOND).await;
+        }
+        Ok(calls.waits.take())
+    };
+    run(world, |calls| Box::pin(write(calls)))
+}
