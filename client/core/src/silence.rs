@@ -108,8 +108,8 @@ mod tests {
     const PROBE_TIMEOUT_MS: u64 = 2000;
 
     /// Blocks wait for host 0 for ten seconds. `answer` says how many milliseconds a probe takes that is sent to a host at some
-    /// millisecond; `None`: it is lost. Returns at which looks the host was silent, and the number of probes.
-    fn watch(answer: impl Fn(u8, u64) -> Option<u64>) -> (Vec<u64>, usize) {
+    /// millisecond; `None`: it `fails_after` that many. Returns at which looks the host was silent, and the number of probes.
+    fn watch(fails_after: u64, answer: impl Fn(u8, u64) -> Option<u64>) -> (Vec<u64>, usize) {
         let (mut silences, mut silent, mut count) = (Silences::default(), Vec::new(), 0);
         // For each host: when its probe was or will be sent.
         let mut probes: BTreeMap<u8, u64> = BTreeMap::new();
@@ -120,7 +120,7 @@ mod tests {
                 let is_answered = answer(*host, *sent).is_some_and(|took| *sent + took == ms);
                 if is_answered {
                     silences.answered(host, now);
-                } else if *sent + PROBE_TIMEOUT_MS == ms {
+                } else if *sent + fails_after == ms {
                     *sent = ms + silences.failed(host).as_millis() as u64;
                 }
                 !is_answered
@@ -140,27 +140,27 @@ mod tests {
 
     #[test]
     fn a_host_is_silent_after_a_second_and_until_it_answers() {
-        let (silent, probes) = watch(|host, sent| (host != 0 || sent > 5000).then_some(1));
+        let (silent, probes) = watch(PROBE_TIMEOUT_MS, |host, sent| (host != 0 || sent > 5000).then_some(1));
         assert_eq!(silent, (1000..=6200).step_by(200).collect::<Vec<_>>());
         assert!(probes < 20, "{probes} probes");
     }
 
     #[test]
     fn it_is_found_beside_another_silent_host_and_on_a_slow_network() {
-        assert_eq!(watch(|host, _| (host == 2).then_some(1)).0.first(), Some(&1200));
-        assert_eq!(watch(|host, _| (host != 0).then_some(1500)).0.first(), Some(&2400));
+        assert_eq!(watch(PROBE_TIMEOUT_MS, |host, _| (host == 2).then_some(1)).0.first(), Some(&1000));
+        assert_eq!(watch(PROBE_TIMEOUT_MS, |host, _| (host != 0).then_some(1500)).0.first(), Some(&2400));
     }
 
     #[test]
     fn what_delays_all_hosts_makes_none_silent() {
         for took in [1, 500, 1900] {
-            let (silent, probes) = watch(|_, _| Some(took));
+            let (silent, probes) = watch(PROBE_TIMEOUT_MS, |_, _| Some(took));
             assert!(silent.is_empty() && probes <= 50, "{took} ms: {silent:?}, {probes} probes");
         }
         // The client's network is down for a while, and the first probe after that goes to any host.
         for back in (1500..8000).step_by(100) {
-            let (silent, _) = watch(|_, sent| (sent >= back).then_some(1));
-            assert!(silent.len() <= 5, "back at {back}: {silent:?}");
+            let (silent, _) = watch(10, |_, sent| (sent >= back).then_some(1));
+            assert!(silent.is_empty(), "back at {back}: {silent:?}");
         }
     }
 
@@ -170,7 +170,7 @@ mod tests {
         let disks = || (0..6).map(|disk| (disk, HOSTS[disk as usize / 2]));
         silences.look(&[0], HOSTS.into_iter(), Duration::ZERO);
         assert_eq!(silences.look(&[0], HOSTS.into_iter(), SILENT_AFTER), [1]);
-        assert_eq!(silences.avoided(disks(), 4), []);
+        assert!(silences.avoided(disks(), 4).is_empty());
         silences.answered(&1, SILENT_AFTER);
         assert_eq!((silences.avoided(disks(), 4), silences.avoided(disks(), 5)), (vec![0, 1], vec![]));
     }

@@ -50,7 +50,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 /// Returns [`Calls::waits`] of a new client. No host may count as silent soon after `thaw`.
 fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
-    let write = async move |calls: Calls| {
+    let write = move |calls: Calls| async move {
         for _ in 0..FILES {
             let (attributes, until) = (pb::NewAttributes::default(), calls.port.now() + TROUBLE);
             match calls.write_spans(InodeId::ROOT, attributes, &bytes, &policies(), Some(1), until).await {
@@ -70,5 +70,5 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String>
         }
         Ok(calls.waits.take())
     };
-    run(world, |calls| Box::pin(write(calls)))
+    run(world, move |calls| Box::pin(write(calls)))
 }
