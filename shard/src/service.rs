@@ -2,7 +2,7 @@
 
 use eggs_daemon::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use bytes::Bytes;
@@ -13,8 +13,8 @@ use eggs_daemon::server::Routes;
 use eggs_machine::Table;
 use eggs_proto::{Message, SessionId, ShardId, Time, pb};
 use eggs_replica::{Reported, Settings, StartError, Store};
-use eggs_shard_core::{Cluster, ShardMachine};
-use tokio::sync::watch;
+use eggs_shard_core::{Cluster, ShardMachine, shapes};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
@@ -23,12 +23,18 @@ use crate::handler::{Handler, SHELL};
 
 /// How often the deadlines of files in writing are checked. They are an hour long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// Shards that count their spans again at the same time. All shards of a host wait for their steps.
+const COUNTING_MAX: usize = 4;
+/// The longest rest between such steps, since a step that was only lost needs none.
+const COUNTING_REST_MAX: Duration = Duration::from_secs(1);
 
 /// The shards of one process.
 #[derive(Debug)]
 pub struct Service {
     handler: Handler,
     cluster: watch::Sender<Arc<Cluster>>,
+    /// Signals that a shard led here cannot report how its spans are spread.
+    uncounted: Notify,
     store: Store,
 }
 
@@ -61,7 +67,7 @@ impl Service {
             space: Arc::clone(store.space()),
             cluster: receiver,
         };
-        Ok(Service { handler, cluster, store })
+        Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }
 
     /// Its routes on the port, without those for other stores: see [`peers`](Service::peers).
@@ -105,21 +111,31 @@ impl Service {
                 () = self.follow(joined.map.clone()) => Ok(()),
                 () = self.expire() => Ok(()),
                 () = self.raise_levels() => Ok(()),
+                () = self.count_spans() => Ok(()),
             }
         })
     }
 
     /// What the shards that are led here have, for the heartbeat.
     async fn reported(&self) -> Reported {
-        let weights = self.handler.shell.consensus.local(|views, _| {
-            let weight = |shard: ShardId| {
-                let group = GroupId::from(shard);
-                Some((group, eggs_shard_core::weight(views.get(group)?).ok()?))
-            };
-            ShardId::all().filter_map(weight).collect()
+        let cluster = Arc::clone(&self.cluster.borrow());
+        let reported = self.handler.shell.consensus.local(move |views, _| {
+            let mut reported = Reported { disks_hash: cluster.disks_hash, ..Reported::default() };
+            for group in ShardId::all().map(GroupId::from) {
+                let Some(view) = views.get(group) else { continue };
+                reported.weights.extend(eggs_shard_core::weight(view).ok().map(|weight| (group, weight)));
+                reported
+                    .spans
+                    .extend(shapes::report(view, &cluster).ok().flatten().map(|spans| (group, spans)));
+            }
+            reported
         });
         // There is no answer only if this store stops.
-        Reported { weights: weights.await.unwrap_or_default(), ..Reported::default() }
+        let reported = reported.await.unwrap_or_default();
+        if reported.spans.len() < reported.weights.len() {
+            self.uncounted.notify_one();
+        }
+        reported
     }
 
     /// Does not end.
@@ -135,9 +151,9 @@ impl Service {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
             let due = |view: &dyn Table, now| eggs_shard_core::expiry(view, now).ok().flatten();
-            match self.tidy(due).await {
+            match self.tidy(usize::MAX, due).await {
                 // Who leads now will.
-                Ok(()) | Err(ConsensusError::NotLeader { .. }) => {}
+                Ok(_) | Err(ConsensusError::NotLeader { .. }) => {}
                 Err(error) => tracing::warn!(%error, "files past their deadline could not be expired"),
             }
         }
@@ -151,22 +167,44 @@ impl Service {
             let _ = tokio::time::timeout(EXPIRY_INTERVAL, clusters.changed()).await;
             let cluster = Arc::clone(&clusters.borrow_and_update());
             let due = move |view: &dyn Table, _| eggs_shard_core::level::due(view, &cluster).ok().flatten();
-            if let Err(error) = self.tidy(due).await {
+            if let Err(error) = self.tidy(usize::MAX, due).await {
                 tracing::warn!(%error, "shards could not be raised to a new level");
             }
         }
     }
 
-    /// Proposes a command for each shard that is led here and needs one. If this host no longer leads a shard, the
-    /// command is refused.
+    /// Logs new failure domains, and counts spans again where that is due, in half of the time. Does not end.
+    async fn count_spans(&self) {
+        let mut clusters = self.cluster.subscribe();
+        loop {
+            let (cluster, began) = (Arc::clone(&clusters.borrow_and_update()), Instant::now());
+            let due = move |view: &dyn Table, _| shapes::due(view, &cluster).ok().flatten();
+            let steps = self.tidy(COUNTING_MAX, due).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "shards could not count their spans");
+                0
+            });
+            if steps > 0 {
+                tokio::time::sleep(began.elapsed().min(COUNTING_REST_MAX)).await;
+                continue;
+            }
+            tokio::select! {
+                _ = clusters.changed() => {}
+                () = self.uncounted.notified() => {}
+            }
+        }
+    }
+
+    /// Proposes a command for each shard that is led here and needs one, but for no more than `most`. Returns for how many. If this
+    /// host no longer leads a shard, the command is refused.
     async fn tidy(
         &self,
+        most: usize,
         due: impl Fn(&dyn Table, Time) -> Option<pb::ShardCommand> + Send + 'static,
-    ) -> Result<(), ConsensusError> {
+    ) -> Result<usize, ConsensusError> {
         let consensus = &self.handler.shell.consensus;
         let commands = consensus.local(move |views, now| {
             let due = |shard: ShardId| Some((shard, due(views.get(GroupId::from(shard))?, now)?));
-            ShardId::all().filter_map(due).collect::<Vec<_>>()
+            ShardId::all().filter_map(due).take(most).collect::<Vec<_>>()
         });
         let mut writes = JoinSet::new();
         for (shard, command) in commands.await? {
@@ -176,6 +214,7 @@ impl Service {
                 tokio::time::timeout(EXPIRY_INTERVAL, written).await
             });
         }
+        let proposed = writes.len();
         while let Some(written) = writes.join_next().await {
             match written {
                 // Who leads now will do it.
@@ -183,7 +222,7 @@ impl Service {
                 Ok(Ok(Err(error))) => return Err(error),
             }
         }
-        Ok(())
+        Ok(proposed)
     }
 
     /// Finishes what was accepted and makes the state durable. Blocks for as long as that takes.

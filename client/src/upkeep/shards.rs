@@ -36,6 +36,24 @@ impl Upkeep {
         }
     }
 
+    /// Published files of a shard that have under-spread spans of a shape, in the order of their ids.
+    pub async fn files_of_shape(
+        &self,
+        shard: ShardId,
+        shape: pb::Shape,
+        after: InodeId,
+        limit: u32,
+    ) -> Result<pb::ListUnderSpreadReply> {
+        let op = pb::ListUnderSpread { shape: Some(shape), after_file: after.0, limit };
+        match self.ask_shard(shard, shard_request::Op::ListUnderSpread(op)).await? {
+            shard_reply::Result::ListUnderSpread(page) => {
+                follows(after, page.files.iter().copied(), page.more)?;
+                Ok(page)
+            }
+            _ => Err(ClientError::other_reply("files")),
+        }
+    }
+
     /// Files of a shard that have blocks on a block service.
     pub async fn files_of_service(
         &self,

@@ -43,6 +43,9 @@ pub struct Reported {
     pub slow: Vec<pb::TransactionInfo>,
     /// What each shard has: [`eggs_proto::balance`].
     pub weights: BTreeMap<GroupId, u64>,
+    /// How the spans of each shard are spread, if it knows, and by which disks: see [`pb::LedGroup`].
+    pub spans: BTreeMap<GroupId, pb::SpanCounts>,
+    pub disks_hash: u64,
 }
 
 /// The settings of a store.
@@ -312,12 +315,12 @@ impl Store {
         self.directory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn report(&self, advertised: &str, reported: Reported, map: &MapWatch) -> Op {
+    async fn report(&self, advertised: &str, mut reported: Reported, map: &MapWatch) -> Op {
         let status = self.handle.status().await;
         let weight = |group: GroupId| reported.weights.get(&group).copied().unwrap_or(0);
         let led = status.into_iter().filter(|status| status.leader).map(|status| {
-            let weight = weight(status.group);
-            led(status, weight)
+            let (weight, spans) = (weight(status.group), reported.spans.remove(&status.group));
+            pb::LedGroup { spans, disks_hash: reported.disks_hash, ..led(status, weight) }
         });
         let led: Vec<pb::LedGroup> = led.collect();
         // Until the members are the wanted ones, others wait for each step, so the next heartbeat follows at

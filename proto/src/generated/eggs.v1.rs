@@ -5872,7 +5872,7 @@ pub struct ChosenOp {
     /// Blocks of the span share a failure domain: there was no choice.
     #[prost(bool, tag = "6")]
     pub under_spread: bool,
-    /// From level 3 on: the leader's map has other disks or failure domains than the shard knows. They hold before `op` is applied.
+    /// From level 3 on: the leader's map has other disks or failure domains than the shard knows. It takes them in unless `op` is refused.
     #[prost(message, optional, tag = "7")]
     pub domains: ::core::option::Option<DiskDomains>,
 }

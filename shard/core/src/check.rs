@@ -1,7 +1,9 @@
-//! fsck of a shard: the invariants SH-1 to SH-10, SH-19, SH-20, SH-22 and SH-23, row by row.
+//! fsck of a shard: the invariants SH-1 to SH-10, SH-19, SH-20 and SH-22 to SH-24, row by row.
 //!
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
+
+mod shapes;
 
 use std::collections::BTreeMap;
 
@@ -13,6 +15,7 @@ use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId,
 
 use crate::context::{next_inode, read_meta};
 use crate::schema::{self, Key, Step};
+use crate::shapes::is_counted;
 use crate::{counts, span};
 
 /// Rows of one page when the caller does not say.
@@ -57,6 +60,7 @@ struct Checker<'a, T: ?Sized> {
     shard: ShardId,
     view: &'a T,
     meta: pb::ShardMetaRow,
+    domains: pb::DiskDomains,
     /// Nothing was applied later; `None` when nothing was applied through a group.
     clock: Option<Time>,
     reply: pb::CheckReply,
@@ -89,7 +93,15 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             next_block: u64::MAX,
             ..Default::default()
         });
-        Ok(Checker { shard, view, meta, clock, reply: pb::CheckReply::default() })
+        let domains = view.get(schema::DOMAINS_KEY)?.and_then(|row| pb::DiskDomains::decode(row).ok());
+        Ok(Checker {
+            shard,
+            view,
+            meta,
+            domains: domains.unwrap_or_default(),
+            clock,
+            reply: pb::CheckReply::default(),
+        })
     }
 
     fn find(&mut self, number: u32, message: impl std::fmt::Display) {
@@ -127,8 +139,19 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             Some(Key::Eden(id)) => self.eden(id, value)?,
             Some(Key::PastAttributes(inode, until)) => self.past_attributes(inode, until, value)?,
             Some(Key::Blocks(service, file)) => self.blocks(service, file, value)?,
+            Some(Key::Count(subject)) => self.count(&subject, value)?,
+            Some(Key::Listed(subject, file)) => self.listed(&subject, file, value)?,
+            Some(Key::Domains) => {
+                self.decode::<pb::DiskDomains>("W", value);
+            }
             Some(Key::Visit(at, directory)) => self.visit(at, directory)?,
             Some(Key::Kept(directory)) => self.kept(directory, value)?,
+            Some(Key::Policy(directory)) => {
+                let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
+                if row.is_none_or(|row| row.policies.is_none()) {
+                    self.find(24, format_args!("directory {directory} is listed, and has no policy"));
+                }
+            }
             Some(Key::Transaction(transaction, step)) => self.transaction(transaction, step, value),
             Some(Key::Meta) => {
                 self.decode::<pb::ShardMetaRow>("M", value);
@@ -181,6 +204,9 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         self.inode(id);
         if row.visit != 0 && !self.exists(&schema::visit_key(Time(row.visit), id))? {
             self.find(22, format_args!("the visit of directory {id} is not listed"));
+        }
+        if row.policies.is_some() && is_counted(&self.meta, id) && !self.exists(&schema::policy_key(id))? {
+            self.find(24, format_args!("the policy of directory {id} is not listed"));
         }
         let removed_until = row.removed_until.max(row.whole_since);
         for instant in [row.created_at, row.changed_at, removed_until, row.mtime_set_at] {
@@ -341,6 +367,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if id.special_file().is_some() && row.size > 0 {
             self.find(7, format_args!("special file {id} has contents"));
         }
+        self.shapes(id)?;
         self.contents(id, Some(&FileSums { size: row.size, crc: row.crc }))
     }
 

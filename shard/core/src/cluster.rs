@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use eggs_proto::limits::GRACE;
 use eggs_proto::room::FullHosts;
-use eggs_proto::{BlockServiceId, balance, flags, mac, pb};
+use eggs_proto::{BlockServiceId, balance, flags, mac, pb, spread};
 
 /// What placement and signing need of the cluster map.
 #[derive(Clone, Default)]
@@ -13,6 +13,11 @@ pub struct Cluster {
     pub(crate) services: BTreeMap<u64, Service>,
     /// Storage class → its block services that take new blocks.
     pub(crate) writable: BTreeMap<u32, Vec<Candidate>>,
+    /// The failure domains as a shard keeps them, and their digest.
+    pub(crate) domains: pb::DiskDomains,
+    pub(crate) domains_hash: u64,
+    /// [`spread::disks_hash`]
+    pub disks_hash: u64,
     pub(crate) full: FullHosts,
     /// What all stores can apply, for good.
     pub(crate) level: u32,
@@ -47,7 +52,11 @@ pub(crate) struct Candidate {
 impl Cluster {
     /// From a map that was asked for with keys. Services without a key of 32 bytes get no blocks.
     pub fn from_map(map: &pb::ClusterMapReply) -> Cluster {
+        let domains = pb::DiskDomains::of(&map.block_services);
         let mut cluster = Cluster {
+            domains_hash: domains.digest(),
+            domains,
+            disks_hash: spread::disks_hash(&map.block_services),
             level: map.level,
             keep_ns: map.keep_ns,
             grace_ns: map.grace_ns,

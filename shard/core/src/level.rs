@@ -75,8 +75,10 @@ enum News {
 
 /// Takes out of an operation the fields that 0.2.0 did not know.
 fn take_level_3(op: &mut Op) -> News {
-    if let Op::PutSmall(op) = op {
-        op.placeholder = false;
+    match op {
+        Op::PutSmall(op) => op.placeholder = false,
+        Op::CountSpans(_) => return News::All("counting spans"),
+        _ => {}
     }
     News::Parts(None)
 }

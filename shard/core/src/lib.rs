@@ -3,9 +3,9 @@
 //! Reading order: [`schema`] (what is stored under which key), [`machine`] (commands in, answers
 //! out), `ops/` (one file per operation), [`prepare`] (what the leader chooses before it logs),
 //! [`read`], [`list`] and [`walk`] (what changes nothing), [`look`] (which replica answers them, and when), [`check`] (fsck),
-//! [`level`] (what waits until all hosts are upgraded).
+//! [`level`] (what waits until all hosts are upgraded), [`shapes`] (how the spans are spread).
 //!
-//! Invariants, cited by [`check`] and the tests. `check` looks for the first ten, SH-19, SH-20 and SH-22 in the rows;
+//! Invariants, cited by [`check`] and the tests. `check` looks for the first ten, SH-19, SH-20, SH-22 and SH-24 in the rows;
 //! the rest are about how states follow each other, and the tests hold them.
 //!
 //! - **SH-1** Every row has a known tag, a well-formed key and a value that decodes.
@@ -49,6 +49,10 @@
 //!   leaves no dead edge. Its file goes in the step that replaces or unlinks it.
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
 //!   has no dead entries, and neither it nor the edge is locked.
+//! - **SH-24** N counts the spans of the published files that counting has reached, by their shapes under the failure domains in W, and by
+//!   the domains that they cannot do without. U has the same numbers for each file, but for spans that are not under-spread.
+//!   P lists only directories with a policy of their own, and all of them that counting has reached.
+//! - **SH-25** A leader reports counts only if they include all files and go by the failure domains of its map.
 //!
 //! What the collector may remove is said by GC-1 to GC-9 in `janitor/core`. This crate checks what one shard can see of them
 //! (`removal`, `ops/collect`).
@@ -76,7 +80,7 @@ pub mod read;
 mod removal;
 mod room;
 pub mod schema;
-mod shapes;
+pub mod shapes;
 mod sign;
 mod span;
 mod stored;

@@ -79,14 +79,19 @@ fn apply_one<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     chosen: pb::ChosenOp,
 ) -> Result<pb::WriteResult, TableError> {
-    let pb::ChosenOp { op, cookie, block_services, refused, proven_blocks, under_spread, .. } = chosen;
+    let pb::ChosenOp { op, cookie, block_services, refused, proven_blocks, under_spread, domains } = chosen;
     let choices = Choices { cookie, block_services, proven_blocks, under_spread };
     let op = op.and_then(|op| level::as_at(context.meta().level, op.op?));
-    match (refused, op) {
+    let outcome = match (refused, op) {
         (Some(error), _) => settle(context.time, Err(Stop::Refused(error))),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
         (None, Some(op)) => dispatch(context, op, &choices),
+    }?;
+    let is_refused = matches!(outcome.result, Some(pb::write_result::Result::Error(_)));
+    if let Some(domains) = domains.filter(|_| !is_refused) {
+        context.learn_domains(&domains)?;
     }
+    Ok(outcome)
 }
 
 fn settle(time: Time, answer: Answer) -> Result<pb::WriteResult, TableError> {

@@ -2,11 +2,12 @@
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::PAGE_ENTRIES_MAX;
+use eggs_proto::limits::{LEVEL_PLACEHOLDERS, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb, retention};
 
-use crate::context::{Stop, local_directory};
+use crate::context::{Context, Stop, local_directory, read_meta};
 use crate::schema::{self, Key};
+use crate::shapes::ALL;
 use crate::visits::has_no_dead;
 
 /// Directories that one page of [`list_policies`] looks at: a few milliseconds.
@@ -29,18 +30,33 @@ pub(crate) fn get<T: Table + ?Sized>(
     Ok(reply)
 }
 
-/// Those that say something themselves, or that have dead entries.
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Keeps the P row of a directory whose policies are these now (SH-24).
+    pub fn note_policies(&mut self, directory: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
+        match row.policies {
+            _ if self.meta().level < LEVEL_PLACEHOLDERS => Ok(()),
+            Some(_) => self.put(schema::policy_key(directory), &pb::Done {}),
+            None => self.tx.delete(schema::policy_key(directory)),
+        }
+    }
+}
+
+/// Those that say something themselves, or that have dead entries. The janitor asks for the former each day, so they have an index.
 pub(crate) fn list_policies<T: Table + ?Sized>(
     view: &T,
     op: &pb::ListPolicies,
 ) -> Result<pb::ListPoliciesReply, Stop> {
     let (mut reply, mut looked_at) = (pb::ListPoliciesReply::default(), 0);
-    let from = after(&schema::directory_key(InodeId(op.after_directory)));
-    scan(view, &from, &prefix_end(&[schema::DIRECTORY]), |key, value| {
-        let Some(Key::Directory(directory)) = Key::parse(key) else {
-            return Err(TableError("a key of the directories is not one".to_owned()));
+    let is_indexed = !op.with_dead && read_meta(view)?.counted_until == Some(ALL);
+    let table = if is_indexed { schema::POLICY } else { schema::DIRECTORY };
+    let from = after(&schema::id_key(table, op.after_directory));
+    scan(view, &from, &prefix_end(&[table]), |key, value| {
+        let (directory, row) = match Key::parse(key) {
+            Some(Key::Directory(id)) => (id, schema::decode(value.clone())?),
+            Some(Key::Policy(id)) => (id, schema::get(view, &schema::directory_key(id))?.unwrap_or_default()),
+            _ => return Err(TableError("a key of the directories is not one".to_owned())),
         };
-        let place = of(directory, schema::decode(value.clone())?);
+        let place = of(directory, row);
         let is_meant = match op.with_dead {
             true => !has_no_dead(view, directory)?,
             false => place.retention.is_some() || place.keeps_all,

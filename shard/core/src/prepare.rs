@@ -16,7 +16,7 @@ use crate::eden::cut_note;
 use crate::ops::place_replacements::{Meant, meant};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
-use crate::{level, schema, span};
+use crate::{level, schema, shapes, span};
 
 /// Makes the choices for a write on the leader's current state.
 ///
@@ -56,13 +56,15 @@ pub fn prepare<T: Table + ?Sized>(
     if made > BATCH_OPS_MAX {
         return Err(ShardError::TooLarge.with(format_args!("{made} directories to make at once")));
     }
-    let level = read_meta(view).map_err(|error| ShardError::Internal.with(error))?.level;
-    let mut preparation = Preparation { shard, view, now, entropy, cluster, level };
-    let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<_, TableError>>();
-    match ops {
-        Ok(ops) => Ok(pb::ShardCommand { ops }),
-        Err(error) => Err(ShardError::Internal.with(error)),
+    let meta = read_meta(view).map_err(|error| ShardError::Internal.with(error))?;
+    let mut preparation = Preparation { shard, view, now, entropy, cluster, level: meta.level };
+    let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<Vec<_>, TableError>>();
+    let mut ops = ops.map_err(|error| ShardError::Internal.with(error))?;
+    // A shard that learned of a disk only after it had blocks there would have to count all its spans again.
+    if let Some(placing) = ops.iter_mut().find(|op| !op.block_services.is_empty()) {
+        placing.domains = shapes::new_domains(&meta, cluster);
     }
+    Ok(pb::ShardCommand { ops })
 }
 
 fn held_files(op: &pb::WriteOp) -> usize {
@@ -118,7 +120,7 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
-            Some(Op::SkipNumbers(_)) => Err(ShardError::Unauthorized.bare().into()),
+            Some(Op::SkipNumbers(_) | Op::CountSpans(_)) => Err(ShardError::Unauthorized.bare().into()),
             _ => Ok(()),
         };
         match outcome {

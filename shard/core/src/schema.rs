@@ -14,15 +14,19 @@
 //! E file                   EdenRow           files in writing, and what is left of those given up
 //! A inode until            PastAttributesRow what a change of attributes at that instant replaced; the last 16
 //! B block_service file     BlockCountRow     reverse index for migration
+//! N subject                SpanCountRow      spans of published files that have a shape, or need a failure domain
+//! U subject file           SpanCountRow      the same of one file, for under-spread shapes and for domains
+//! W                        DiskDomains       the failure domains that N and U go by
 //! G time dir               (empty)           dead entries to be looked at when the grace has passed since
 //! K dir                    KeptRow           instants of snapshots at which nothing that was removed is missing
+//! P dir                    (empty)           directories with a policy of their own
 //! T transaction step       TransactionRow    outcome of a coordinator's step
 //! M                        ShardMetaRow      counters
 //! ```
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
-use eggs_proto::{BlockServiceId, InodeId, Message, Time, TransactionId};
+use eggs_proto::{BlockServiceId, InodeId, Message, Time, TransactionId, pb};
 
 pub const DIRECTORY: u8 = b'D';
 pub const LIVING: u8 = b'L';
@@ -32,8 +36,12 @@ pub const SPAN: u8 = b'S';
 pub const EDEN: u8 = b'E';
 pub const PAST_ATTRIBUTES: u8 = b'A';
 pub const BLOCKS: u8 = b'B';
+pub const COUNT: u8 = b'N';
+pub const LISTED: u8 = b'U';
+pub const DOMAINS: u8 = b'W';
 pub const VISIT: u8 = b'G';
 pub const KEPT: u8 = b'K';
+pub const POLICY: u8 = b'P';
 pub const TRANSACTION: u8 = b'T';
 pub const META: u8 = b'M';
 
@@ -128,6 +136,58 @@ pub fn blocks_key(service: BlockServiceId, file: InodeId) -> Vec<u8> {
     two_ids(BLOCKS, service.0, file.0)
 }
 
+/// What spans are counted by.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Subject {
+    /// In a key: 0, class, data, parity, `in_domains`, 0, `on_disks`, 0. Each number is one byte.
+    Shape(pb::Shape),
+    /// Spans that would be lost with this failure domain. In a key: 1, the domain.
+    Domain(u64),
+}
+
+impl Subject {
+    /// Whether U rows name the files.
+    pub fn is_listed(&self) -> bool {
+        !matches!(self, Subject::Shape(shape) if !shape.is_under_spread())
+    }
+
+    fn key(&self, tag: u8) -> Vec<u8> {
+        match self {
+            Subject::Shape(shape) => {
+                let head = [0, shape.storage_class, shape.data, shape.parity];
+                let numbers = [&head[..], &shape.in_domains, &[0], &shape.on_disks, &[0]].concat();
+                let bytes = numbers.into_iter().map(|number| u8::try_from(number).unwrap_or(u8::MAX));
+                std::iter::once(tag).chain(bytes).collect()
+            }
+            Subject::Domain(domain) => [&[tag, 1][..], &domain.to_be_bytes()].concat(),
+        }
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Subject> {
+        match *bytes {
+            [0, class, data, parity, ref lists @ .., 0] => {
+                let [storage_class, data, parity] = [class, data, parity].map(u32::from);
+                let mut lists = lists.split(|&byte| byte == 0);
+                let mut list = || Some(lists.next()?.iter().copied().map(u32::from).collect());
+                let shape = pb::Shape { storage_class, data, parity, in_domains: list()?, on_disks: list()? };
+                lists.next().is_none().then_some(Subject::Shape(shape))
+            }
+            [1, ref domain @ ..] => Some(Subject::Domain(u64::from_be_bytes(domain.try_into().ok()?))),
+            _ => None,
+        }
+    }
+}
+
+pub fn count_key(subject: &Subject) -> Vec<u8> {
+    subject.key(COUNT)
+}
+
+pub fn listed_key(subject: &Subject, file: InodeId) -> Vec<u8> {
+    [&subject.key(LISTED)[..], &file.0.to_be_bytes()].concat()
+}
+
+pub const DOMAINS_KEY: &[u8] = &[DOMAINS];
+
 /// `at`: as in the directory's row.
 pub fn visit_key(at: Time, directory: InodeId) -> Vec<u8> {
     two_ids(VISIT, at.0, directory.0)
@@ -135,6 +195,10 @@ pub fn visit_key(at: Time, directory: InodeId) -> Vec<u8> {
 
 pub fn kept_key(directory: InodeId) -> Vec<u8> {
     id_key(KEPT, directory.0)
+}
+
+pub fn policy_key(directory: InodeId) -> Vec<u8> {
+    id_key(POLICY, directory.0)
 }
 
 pub fn transaction_key(transaction: TransactionId, step: Step) -> Vec<u8> {
@@ -154,8 +218,12 @@ pub enum Key<'a> {
     Eden(InodeId),
     PastAttributes(InodeId, Time),
     Blocks(BlockServiceId, InodeId),
+    Count(Subject),
+    Listed(Subject, InodeId),
+    Domains,
     Visit(Time, InodeId),
     Kept(InodeId),
+    Policy(InodeId),
     Transaction(TransactionId, Step),
     Meta,
 }
@@ -163,8 +231,15 @@ pub enum Key<'a> {
 impl<'a> Key<'a> {
     pub fn parse(key: &'a [u8]) -> Option<Key<'a>> {
         let (&tag, rest) = key.split_first()?;
-        if tag == META {
-            return rest.is_empty().then_some(Key::Meta);
+        match tag {
+            META => return rest.is_empty().then_some(Key::Meta),
+            DOMAINS => return rest.is_empty().then_some(Key::Domains),
+            COUNT => return Subject::parse(rest).map(Key::Count),
+            LISTED => {
+                let (subject, file) = rest.split_last_chunk::<8>()?;
+                return Some(Key::Listed(Subject::parse(subject)?, InodeId(u64::from_be_bytes(*file))));
+            }
+            _ => {}
         }
         let (first, rest) = take_u64(rest)?;
         let only = |key: Key<'a>| rest.is_empty().then_some(key);
@@ -185,6 +260,7 @@ impl<'a> Key<'a> {
             BLOCKS => Some(Key::Blocks(BlockServiceId(first), InodeId(then_u64()?))),
             VISIT => Some(Key::Visit(Time(first), InodeId(then_u64()?))),
             KEPT => only(Key::Kept(InodeId(first))),
+            POLICY => only(Key::Policy(InodeId(first))),
             TRANSACTION => match rest {
                 [step] => Some(Key::Transaction(TransactionId(first), Step::from_byte(*step)?)),
                 _ => None,
@@ -211,7 +287,6 @@ pub fn get<R: Message, T: Table + ?Sized>(table: &T, key: &[u8]) -> Result<Optio
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::pb;
     use eggs_proto::pb::write_op::Op;
 
     use super::*;
@@ -226,7 +301,17 @@ mod tests {
     /// Golden: keys are a stored format.
     #[test]
     fn golden_keys() {
-        let cases: [(Vec<u8>, &str, Key<'_>); 12] = [
+        let shape =
+            pb::Shape { storage_class: 3, data: 4, parity: 2, in_domains: vec![4, 2], on_disks: vec![] };
+        let (shape, domain) = (Subject::Shape(shape), Subject::Domain(7));
+        let cases = [
+            (count_key(&shape), "4e0003040204020000", Key::Count(shape)),
+            (
+                listed_key(&domain, FILE_ID),
+                "550100000000000000072020000000000003",
+                Key::Listed(domain, FILE_ID),
+            ),
+            (DOMAINS_KEY.to_vec(), "57", Key::Domains),
             (directory_key(DIR), "440020000000000102", Key::Directory(DIR)),
             (living_key(DIR, b"ab"), "4c00200000000001026162", Key::Living(DIR, b"ab")),
             (
@@ -248,6 +333,7 @@ mod tests {
                 Key::Blocks(BlockServiceId(7), FILE_ID),
             ),
             (visit_key(Time(5), DIR), "4700000000000000050020000000000102", Key::Visit(Time(5), DIR)),
+            (policy_key(DIR), "500020000000000102", Key::Policy(DIR)),
             (kept_key(DIR), "4b0020000000000102", Key::Kept(DIR)),
             (
                 transaction_key(TransactionId(9), Step::LinkEdge),
@@ -291,6 +377,9 @@ mod tests {
             b"S00000000",
             b"T00000000\x01",
             b"M0",
+            b"N\x00342\x00",
+            b"N\x00342\x00\x00\x00",
+            b"U\x0100000000",
         ] {
             assert_eq!(Key::parse(key), None, "{key:?}");
         }

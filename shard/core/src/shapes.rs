@@ -1,13 +1,204 @@
-//! Spans by how they are spread.
+//! Counts the spans of published files by how they are spread, and lists the files with under-spread ones (SH-24, SH-25).
+//!
+//! The shape of a span depends on the failure domains of its disks. `apply` cannot ask the registry, so the leader logs them, and the
+//! W row keeps them. The N rows count by that row, and the U rows name the files. If a disk with blocks gets another domain, the shard
+//! counts again, in steps ([`due`]). So does a shard that has spans when it reaches level 3.
 
-use eggs_machine::Table;
-use eggs_proto::pb;
+use std::collections::BTreeMap;
 
-use crate::context::Stop;
+use eggs_machine::table::{after, prefix_end, scan};
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, pb, spread};
 
+use crate::cluster::Cluster;
+use crate::context::{Context, Stop, read_meta};
+use crate::read::page_limit;
+use crate::schema::{self, Key, Subject};
+
+/// [`pb::ShardMetaRow::counted_until`] once the spans of all files are counted.
+pub(crate) const ALL: u64 = u64::MAX;
+
+/// Numbers of spans, or changes of them.
+#[derive(Debug, Default)]
+pub(crate) struct Tally(Vec<(Subject, i64)>);
+
+impl Tally {
+    /// Adds a span, or with `sign` -1 takes it away.
+    pub fn add(&mut self, span: &pb::Span, domains: &pb::DiskDomains, sign: i64) {
+        let Some((shape, needed)) = spread::shape(span, |disk| domains.get(disk)) else { return };
+        for subject in needed.into_iter().map(Subject::Domain).chain([Subject::Shape(shape)]) {
+            match self.0.iter_mut().find(|(known, _)| *known == subject) {
+                Some((_, spans)) => *spans += sign,
+                None => self.0.push((subject, sign)),
+            }
+        }
+    }
+
+    pub fn into_changes(self) -> impl Iterator<Item = (Subject, i64)> {
+        self.0.into_iter().filter(|(_, spans)| *spans != 0)
+    }
+}
+
+/// Whether the N and U rows include a file while it is published, or the P rows a directory.
+pub(crate) fn is_counted(meta: &pb::ShardMetaRow, file: InodeId) -> bool {
+    meta.counted_until.is_some_and(|until| file.0 <= until)
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Counts all spans of a file that is published now, or with `sign` -1 those of one that is about to lose them.
+    pub fn count_file(&mut self, file: InodeId, sign: i64) -> Result<(), TableError> {
+        if !is_counted(self.meta(), file) {
+            return Ok(());
+        }
+        let (domains, mut tally) = (self.domains()?, Tally::default());
+        let prefix = schema::id_key(schema::SPAN, file.0);
+        scan(&*self.tx, &prefix, &prefix_end(&prefix), |_, value| {
+            tally.add(&schema::decode(value.clone())?, &domains, sign);
+            Ok(true)
+        })?;
+        self.count(file, tally)
+    }
+
+    /// A span of a file gets other blocks. The file may still be in writing.
+    pub fn count_swap(&mut self, file: InodeId, old: &pb::Span, new: &pb::Span) -> Result<(), TableError> {
+        if !is_counted(self.meta(), file) || self.tx.get(&schema::file_key(file))?.is_none() {
+            return Ok(());
+        }
+        let (domains, mut tally) = (self.domains()?, Tally::default());
+        tally.add(old, &domains, -1);
+        tally.add(new, &domains, 1);
+        self.count(file, tally)
+    }
+
+    fn count(&mut self, file: InodeId, tally: Tally) -> Result<(), TableError> {
+        for (subject, spans) in tally.into_changes() {
+            let files = match subject.is_listed() {
+                true => self.add_to(schema::listed_key(&subject, file), spans, 0)?,
+                false => 0,
+            };
+            self.add_to(schema::count_key(&subject), spans, files)?;
+        }
+        Ok(())
+    }
+
+    /// Changes a row, which exists while it counts a span. Returns 1 if it is new, and -1 if it is gone.
+    fn add_to(&mut self, key: Vec<u8>, spans: i64, files: i64) -> Result<i64, TableError> {
+        let old: pb::SpanCountRow = schema::get(&*self.tx, &key)?.unwrap_or_default();
+        let (spans, files) = (old.spans.saturating_add_signed(spans), old.files.saturating_add_signed(files));
+        match spans {
+            0 => self.tx.delete(key)?,
+            _ => self.put(key, &pb::SpanCountRow { spans, files })?,
+        }
+        Ok(i64::from(spans > 0) - i64::from(old.spans > 0))
+    }
+
+    fn domains(&self) -> Result<pb::DiskDomains, TableError> {
+        Ok(schema::get(&*self.tx, schema::DOMAINS_KEY)?.unwrap_or_default())
+    }
+
+    /// Takes in the failure domains that the leader has logged. Its map may be older than that of the leader before it, so a disk
+    /// that it lacks keeps its domain while it has blocks.
+    pub fn learn_domains(&mut self, logged: &pb::DiskDomains) -> Result<(), TableError> {
+        let hash = logged.digest();
+        if !lacks(self.meta(), hash) {
+            return Ok(());
+        }
+        let (known, mut all) = (self.domains()?, logged.iter().collect::<BTreeMap<u64, u64>>());
+        for (disk, domain) in known.iter() {
+            if !all.contains_key(&disk) && self.has_blocks_on(disk)? {
+                all.insert(disk, domain);
+            }
+        }
+        for (&disk, &domain) in &all {
+            if known.get(disk) != Some(domain) && self.has_blocks_on(disk)? {
+                self.change_meta().counted_until = None;
+            }
+        }
+        self.change_meta().domains_hash = hash;
+        self.put(schema::DOMAINS_KEY.to_vec(), &all.into_iter().collect::<pb::DiskDomains>())
+    }
+
+    fn has_blocks_on(&self, disk: u64) -> Result<bool, TableError> {
+        has_rows(&*self.tx, &schema::id_key(schema::BLOCKS, disk))
+    }
+}
+
+fn has_rows<T: Table + ?Sized>(view: &T, prefix: &[u8]) -> Result<bool, TableError> {
+    Ok(!view.page(prefix, &prefix_end(prefix), 1)?.is_empty())
+}
+
+/// Whether a shard counts, and goes by other domains than those with this hash.
+fn lacks(meta: &pb::ShardMetaRow, hash: u64) -> bool {
+    meta.level >= LEVEL_PLACEHOLDERS && meta.domains_hash != hash
+}
+
+/// The failure domains that a leader must log, because the shard goes by others.
+pub(crate) fn new_domains(meta: &pb::ShardMetaRow, cluster: &Cluster) -> Option<pb::DiskDomains> {
+    (cluster.is_known() && lacks(meta, cluster.domains_hash)).then(|| cluster.domains.clone())
+}
+
+/// The next command by which a leader makes its [`report`] possible; `None`: it is, or no command helps yet.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::ShardCommand>, TableError> {
+    let meta = read_meta(view)?;
+    if meta.level < LEVEL_PLACEHOLDERS || !cluster.is_known() {
+        return Ok(None);
+    }
+    let is_whole = meta.counted_until == Some(ALL);
+    if is_whole && !(lacks(&meta, cluster.domains_hash) && has_rows(view, &[schema::COUNT])?) {
+        return Ok(None);
+    }
+    let op = Some(pb::WriteOp { op: Some(Op::CountSpans(pb::CountSpans {})) });
+    let step = pb::ChosenOp { op, domains: new_domains(&meta, cluster), ..Default::default() };
+    Ok(Some(pb::ShardCommand { ops: vec![step] }))
+}
+
+/// The counts for the leader's heartbeat. `None` unless they include all files, by the failure domains of `cluster` (SH-25).
+///
+/// # Errors
+/// The state cannot be read.
+pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::SpanCounts>, TableError> {
+    let (meta, mut counts) = (read_meta(view)?, pb::SpanCounts::default());
+    // The shard has never placed a block.
+    if meta.next_block == 1 {
+        return Ok(Some(counts));
+    }
+    if meta.counted_until != Some(ALL) {
+        return Ok(None);
+    }
+    scan(view, &[schema::COUNT], &prefix_end(&[schema::COUNT]), |key, value| {
+        let Some(Key::Count(subject)) = Key::parse(key) else { return Err(not_a_key()) };
+        let pb::SpanCountRow { spans, files } = schema::decode(value.clone())?;
+        match subject {
+            Subject::Shape(shape) => counts.shapes.push(pb::ShapeCount { shape: Some(shape), spans, files }),
+            Subject::Domain(domain) => counts.needed.push(pb::DomainFiles { domain, files }),
+        }
+        Ok(true)
+    })?;
+    Ok((counts.shapes.is_empty() || meta.domains_hash == cluster.domains_hash).then_some(counts))
+}
+
+/// While the shard counts again, files may be missing, or have other shapes by now.
 pub(crate) fn list<T: Table + ?Sized>(
-    _: &T,
-    _: &pb::ListUnderSpread,
+    view: &T,
+    op: &pb::ListUnderSpread,
 ) -> Result<pb::ListUnderSpreadReply, Stop> {
-    Ok(pb::ListUnderSpreadReply::default())
+    let (limit, mut reply) = (page_limit(op.limit), pb::ListUnderSpreadReply::default());
+    let subject = Subject::Shape(op.shape.clone().unwrap_or_default());
+    let from = after(&schema::listed_key(&subject, InodeId(op.after_file)));
+    for (key, _) in view.page(&from, &schema::listed_key(&subject, InodeId(ALL)), limit + 1)? {
+        let Some(Key::Listed(_, file)) = Key::parse(&key) else { return Err(not_a_key().into()) };
+        reply.files.push(file.0);
+    }
+    reply.more = reply.files.len() > limit;
+    reply.files.truncate(limit);
+    Ok(reply)
+}
+
+fn not_a_key() -> TableError {
+    TableError("a key of the counts of spans is invalid".to_owned())
 }

@@ -39,6 +39,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if row.visit != 0 {
             self.tx.delete(schema::visit_key(Time(row.visit), directory))?;
         }
+        if row.policies.is_some() {
+            self.tx.delete(schema::policy_key(directory))?;
+        }
         if row.removed_until != 0 {
             self.tx.delete(schema::kept_key(directory))?;
         }

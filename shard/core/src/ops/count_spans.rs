@@ -1,10 +1,85 @@
-//! CountSpans.
+//! CountSpans: one step in counting all spans again ([`crate::shapes`]). The first steps delete the old counts, and the others go
+//! through the inodes in the order of their ids. Meanwhile other operations count what they do to the files that were reached (SH-24).
+//!
+//! Directories come first in that order. Those that got a policy below level 3 get their P rows on the way (SH-24).
 
-use eggs_machine::Table;
-use eggs_proto::pb;
+use eggs_machine::table::{after, prefix_end};
+use eggs_machine::{Table, TableError};
+use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 use crate::context::{Answer, Context, done};
+use crate::schema::{self, Key};
+use crate::shapes::ALL;
 
-pub(crate) fn apply<T: Table + ?Sized>(_: &mut Context<'_, '_, T>, _: &pb::CountSpans) -> Answer {
+/// The rows of one step, for which all shards of a host wait. The last file of a step is counted whole.
+const ROWS: usize = 256;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, _: &pb::CountSpans) -> Answer {
+    context.change_meta().counted_until = match context.meta().counted_until {
+        None => clear(context)?.then_some(0),
+        Some(ALL) => return done(),
+        Some(until) if until < before_files() => Some(directories_after(context, until)?),
+        Some(until) => Some(count_after(context, until)?),
+    };
     done()
+}
+
+/// The group has reached level 3. A new one needs no further step.
+pub(super) fn begin<T: Table + ?Sized>(context: &mut Context<'_, '_, T>) -> Result<(), TableError> {
+    let until = directories_after(context, 0)?;
+    let is_done = until == before_files() && context.meta().next_block == 1;
+    context.change_meta().counted_until = Some(if is_done { ALL } else { until });
+    Ok(())
+}
+
+/// Above the ids of all directories, and below those of all files.
+fn before_files() -> u64 {
+    InodeId::new(InodeType::File, ShardId(0), 0).0
+}
+
+/// Notes the policies of the next directories. Returns up to which one that is done.
+fn directories_after<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    until: u64,
+) -> Result<u64, TableError> {
+    let from = after(&schema::directory_key(InodeId(until)));
+    let rows = context.tx.page(&from, &prefix_end(&[schema::DIRECTORY]), ROWS)?;
+    let mut last = until;
+    for (key, value) in &rows {
+        let Some(Key::Directory(directory)) = Key::parse(key) else {
+            return Err(TableError("a key of the directories is invalid".to_owned()));
+        };
+        context.note_policies(directory, &schema::decode(value.clone())?)?;
+        last = directory.0;
+    }
+    Ok(if rows.len() < ROWS { before_files() } else { last })
+}
+
+/// Deletes old counts. Returns whether none is left.
+fn clear<T: Table + ?Sized>(context: &mut Context<'_, '_, T>) -> Result<bool, TableError> {
+    let mut is_clear = true;
+    for tag in [schema::COUNT, schema::LISTED] {
+        let rows = context.tx.page(&[tag], &prefix_end(&[tag]), ROWS)?;
+        is_clear &= rows.len() < ROWS;
+        rows.into_iter().try_for_each(|(key, _)| context.tx.delete(key))?;
+    }
+    Ok(is_clear)
+}
+
+/// Counts the next files. Returns up to which one all are counted.
+fn count_after<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, until: u64) -> Result<u64, TableError> {
+    let from = prefix_end(&schema::id_key(schema::SPAN, until));
+    let rows = context.tx.page(&from, &prefix_end(&[schema::SPAN]), ROWS)?;
+    let mut last = until;
+    for (key, _) in &rows {
+        let Some(Key::Span(file, _)) = Key::parse(key) else {
+            return Err(TableError("a key of the table of spans is invalid".to_owned()));
+        };
+        if file.0 > last && context.tx.get(&schema::file_key(file))?.is_some() {
+            context.change_meta().counted_until = Some(file.0);
+            context.count_file(file, 1)?;
+        }
+        last = file.0;
+    }
+    Ok(if rows.len() < ROWS { ALL } else { last })
 }

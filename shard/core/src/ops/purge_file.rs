@@ -46,6 +46,7 @@ pub(crate) fn purge<T: Table + ?Sized>(
         context.count_gone(file);
         return Ok(());
     }
+    context.count_file(file, -1)?;
     let eden = pb::EdenRow {
         cookie: NO_WRITER,
         deadline: context.time.0,

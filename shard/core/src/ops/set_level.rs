@@ -1,9 +1,10 @@
 //! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can ([`crate::level`]).
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::LEVEL_PAST;
+use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, pb, retention};
 
+use super::count_spans;
 use crate::context::{Answer, Context, done};
 use crate::{level, schema};
 
@@ -16,6 +17,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let is_new = before < LEVEL_PAST && op.level >= LEVEL_PAST;
     if is_new && op.root_keep_ns != 0 && context.shard == InodeId::ROOT.shard() {
         keep(context, op.root_keep_ns)?;
+    }
+    if before < LEVEL_PLACEHOLDERS && op.level >= LEVEL_PLACEHOLDERS {
+        count_spans::begin(context)?;
     }
     done()
 }

@@ -39,6 +39,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     if context.has_past() {
         row.changed_at = context.time.0;
     }
+    context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
 }

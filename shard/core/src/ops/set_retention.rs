@@ -20,6 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
+    context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
 }

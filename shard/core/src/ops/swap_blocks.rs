@@ -35,6 +35,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
             .into());
     }
     let Meant { span, mut blocks, indexes, writing, .. } = meant;
+    let before = pb::Span { blocks: Some(blocks.clone()), ..span.clone() };
     let mut old = Vec::with_capacity(indexes.len());
     for (&index, copy) in indexes.iter().zip(copies) {
         old.push(std::mem::replace(&mut blocks.blocks[index], copy.clone()));
@@ -49,6 +50,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         context.put(schema::eden_key(file), &writing)?;
     } else {
         context.recount(file, &old, copies)?;
+        context.count_swap(file, &before, &span)?;
         let last = span.offset + u64::from(span.size).saturating_sub(1);
         context.put(schema::span_key(file, last), &span)?;
     }

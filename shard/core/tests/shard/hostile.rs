@@ -424,6 +424,18 @@ fn reads() -> impl Strategy<Value = Read> {
         (times(), ids(), numbers()).prop_map(|(block_service, after_file, limit)| {
             Read::ListServiceFiles(pb::ListServiceFiles { block_service, after_file, limit })
         }),
+        (prop::collection::vec(numbers(), 0..4), times(), numbers()).prop_map(
+            |(in_domains, after_file, limit)| {
+                let shape = Some(pb::Shape {
+                    storage_class: 3,
+                    data: 4,
+                    parity: limit,
+                    in_domains,
+                    on_disks: vec![],
+                });
+                Read::ListUnderSpread(pb::ListUnderSpread { shape, after_file, limit })
+            }
+        ),
         prop::collection::vec(ids(), 0..5).prop_map(|inodes| Read::OpenMany(pb::OpenMany { inodes })),
         (names(), numbers()).prop_map(|(cursor, limit_rows)| Read::Check(pb::Check { cursor, limit_rows })),
         (ids(), prop::collection::vec(names(), 0..4), times()).prop_map(|(start, components, at)| {

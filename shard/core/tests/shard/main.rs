@@ -13,6 +13,7 @@ mod operations;
 mod past;
 mod reads;
 mod repair;
+mod shapes;
 mod steps;
 mod support;
 mod writing;

@@ -1,0 +1,89 @@
+//! fsck of the counts of spans (SH-24).
+
+use bytes::Bytes;
+use eggs_machine::table::{prefix_end, scan};
+use eggs_machine::{Table, TableError};
+use eggs_proto::{InodeId, Message, pb};
+
+use super::Checker;
+use crate::schema::{self, Subject};
+use crate::shapes::{Tally, is_counted};
+
+/// The most U rows that are added up for one N row, since the shard waits for it.
+const SUMMED_MAX: u64 = 1 << 16;
+
+impl<T: Table + ?Sized> Checker<'_, T> {
+    /// What a published file adds to the counts.
+    fn tally(&self, file: InodeId) -> Result<Tally, TableError> {
+        let mut tally = Tally::default();
+        if is_counted(&self.meta, file) {
+            let prefix = schema::id_key(schema::SPAN, file.0);
+            scan(self.view, &prefix, &prefix_end(&prefix), |_, value| {
+                tally.add(&pb::Span::decode(value.clone()).unwrap_or_default(), &self.domains, 1);
+                Ok(true)
+            })?;
+        }
+        Ok(tally)
+    }
+
+    /// From the side of a published file.
+    pub(super) fn shapes(&mut self, file: InodeId) -> Result<(), TableError> {
+        for (subject, spans) in self.tally(file)?.into_changes() {
+            let counted = |key: Vec<u8>| -> Result<u64, TableError> {
+                Ok(self.look::<pb::SpanCountRow>(&key)?.map_or(0, |row| row.spans))
+            };
+            let (all, own) =
+                (counted(schema::count_key(&subject))?, counted(schema::listed_key(&subject, file))?);
+            let spans = spans.unsigned_abs();
+            if all < spans || subject.is_listed() && own != spans {
+                self.find(
+                    24,
+                    format_args!("file {file} has {spans} spans of {subject:?}, counted {own} of {all}"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// From the side of a U row. How many spans there are is compared from the file's side.
+    pub(super) fn listed(
+        &mut self,
+        subject: &Subject,
+        file: InodeId,
+        value: Bytes,
+    ) -> Result<(), TableError> {
+        let what = format!("count of the spans of {file} of {subject:?}");
+        if self.decode::<pb::SpanCountRow>(&what, value).is_none() || self.meta.counted_until.is_none() {
+            return Ok(());
+        }
+        let has_some = self.tally(file)?.into_changes().any(|(found, _)| found == *subject);
+        if !has_some || !subject.is_listed() || !self.exists(&schema::file_key(file))? {
+            self.find(24, format_args!("{what}: there are none to list"));
+        }
+        Ok(())
+    }
+
+    /// From the side of an N row: it is the sum of its U rows.
+    pub(super) fn count(&mut self, subject: &Subject, value: Bytes) -> Result<(), TableError> {
+        let what = format!("count of the spans of {subject:?}");
+        let Some(row) = self.decode::<pb::SpanCountRow>(&what, value) else { return Ok(()) };
+        if self.meta.counted_until.is_none() || !subject.is_listed() {
+            return Ok(());
+        }
+        let mut sum = pb::SpanCountRow::default();
+        let [from, to] = [0, u64::MAX].map(|file| schema::listed_key(subject, InodeId(file)));
+        scan(self.view, &from, &to, |_, value| {
+            let spans = pb::SpanCountRow::decode(value.clone()).unwrap_or_default().spans;
+            (sum.spans, sum.files) = (sum.spans.saturating_add(spans), sum.files + 1);
+            Ok(sum.files < SUMMED_MAX)
+        })?;
+        if row != sum && row.files.min(sum.files) < SUMMED_MAX {
+            let pb::SpanCountRow { spans, files } = sum;
+            self.find(
+                24,
+                format_args!("{what} is {} in {} files, listed {spans} in {files}", row.spans, row.files),
+            );
+        }
+        Ok(())
+    }
+}
