@@ -140,6 +140,7 @@ fn store(map: &pb::ClusterMapReply, number: usize, kind: StoreKind, round: u64) 
             conf_index: place.conf_index + u64::from(changed && !place.voters.is_empty()),
             voters: members.clone(),
             learners,
+            spans: Some(pb::SpanCounts::default()),
             ..Default::default()
         }
     };

@@ -8,6 +8,7 @@ mod groups;
 mod hosts;
 mod metrics;
 mod mounts;
+mod safety;
 mod summary;
 mod upkeep;
 
@@ -20,6 +21,7 @@ pub use self::disks::{BlockService, BlockServiceCounts, DiskState};
 pub use self::groups::{Group, GroupState, Member, ShardCounts};
 pub use self::hosts::{KnownHost, Store};
 pub use self::mounts::Mount;
+pub use self::safety::{CanLose, Exposed};
 pub use self::summary::{
     Access, Class, Crossdir, FailureDomain, Health, Leader, Reason, Space, Summary, Transaction,
 };

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use eggs_janitor_core::spread::{Place, shared};
-use eggs_proto::pb::{BlockServiceInfo, Blocks, ClusterMapReply};
-use eggs_proto::{BlockServiceId, flags};
+use eggs_proto::pb::{BlockServiceInfo, Blocks, ClusterMapReply, Span};
+use eggs_proto::{BlockServiceId, flags, spread};
 use serde_json::{Value, json};
 
 /// The disks of a cluster by id.
@@ -38,6 +38,12 @@ impl Disks {
         document["failure_domain"] = disk.map(|disk| disk.failure_domain.clone()).into();
         document["path"] = disk.map(|disk| disk.path.clone()).into();
         document["flags"] = json!(disk.map(|disk| flags::names(disk.flags)));
+    }
+
+    /// `crowded` or `exposed`, if the span is under-spread.
+    pub fn word(&self, blocks: &Blocks) -> Option<&'static str> {
+        let span = Span { blocks: Some(blocks.clone()), ..Span::default() };
+        spread::shape(&span, |disk| self.get(disk).map(|disk| &disk.failure_domain))?.0.word()
     }
 
     /// Why a span is under-spread: two of its blocks are on one disk, or in one failure domain.

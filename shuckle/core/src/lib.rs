@@ -8,7 +8,7 @@
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
 //! `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
-//! [`repairs`]), [`validate`].
+//! [`repairs`], [`safety`] with `spans`), [`validate`].
 //!
 //! # Invariants
 //! - **RG-1** A cluster is founded once, and its id never changes.
@@ -72,6 +72,8 @@
 //!   as empty only if the janitor with the first share says so, and no other one has spans left on it.
 //! - **RG-30** The map says that one host does not reach another only if heartbeats of both have kept coming while that lasted. So a
 //!   host that dies, hangs or starts again is never part of a cut.
+//! - **RG-28** The cluster survives the loss of as many hosts or disks as it says that it can lose, with the files that were published when
+//!   the shards last counted. It gives no number unless the leader of every shard has reported counts that go by the disks of the map.
 
 mod access;
 mod admit;
@@ -91,10 +93,12 @@ mod mounts;
 mod pins;
 pub mod planner;
 pub mod repairs;
+pub mod safety;
 mod schema;
 mod sessions;
 mod shared_map;
 mod shares;
+mod spans;
 mod stores;
 pub mod summary;
 mod troubles;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::STALE_AFTER;
+use eggs_proto::limits::{LEVEL_PLACEHOLDERS, STALE_AFTER};
 use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 
 use crate::access::{access_counts, access_of};
@@ -55,9 +55,11 @@ impl Health {
             self.block_service_info(id, row, host_seen, now, with_keys)
         });
         let meta = schema::meta(view)?.unwrap_or_default();
+        let block_services: Vec<pb::BlockServiceInfo> = block_services.collect();
         let mut map = pb::ClusterMapReply {
+            spans: (meta.level >= LEVEL_PLACEHOLDERS).then(|| self.spans(&groups, &block_services, now)),
             stores: stores.collect(),
-            block_services: block_services.collect(),
+            block_services,
             groups,
             cuts: self.cuts(now),
             crossdir_transactions: self.transactions,

@@ -8,6 +8,7 @@ use eggs_proto::{Time, flags, pb};
 use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskSpread};
 
 use crate::away::{is_away, place};
+use crate::safety::Spans;
 use crate::summary::{Reason, State};
 use crate::troubles::duration;
 
@@ -168,11 +169,14 @@ pub fn progress(task: &pb::JanitorTask) -> String {
     text
 }
 
-/// The number of spans with two blocks on one disk or in one failure domain, and that of all spans with blocks. `None`
-/// before the first count.
+/// The number of spans with two blocks on one disk or in one failure domain, and that of all spans with blocks. Below level 3 the
+/// janitor counts them; `None` before it has.
 pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
+    if let Some(spans) = Spans::of(map) {
+        return Some((spans.crowded.saturating_add(spans.exposed), spans.all));
+    }
     let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-    let task = tasks.find(|task| task.kind() == JanitorTaskSpread)?;
+    let task = tasks.find(|task| task.kind() == JanitorTaskSpread && !task.state.is_empty())?;
     Some((task.spans_total.saturating_sub(task.spans_done), task.spans_total))
 }
 

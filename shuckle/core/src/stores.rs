@@ -12,6 +12,7 @@ use crate::cuts::Hearing;
 use crate::health::{Health, Step, log, registered};
 use crate::machine::conflict;
 use crate::schema::kind_name;
+use crate::spans::Counted;
 use crate::{level, machine, schema, validate};
 
 /// The last heartbeat of a store.
@@ -44,6 +45,7 @@ pub(crate) struct Lead {
     pub(crate) applied_index: u64,
     pub(crate) log_bytes: u64,
     pub(crate) weight: u64,
+    pub(crate) spans: Option<Counted>,
     membership: pb::Membership,
     pub(crate) progress: Vec<pb::ReplicaProgress>,
 }
@@ -198,7 +200,8 @@ impl Health {
                 self.transactions = op.transactions;
                 self.slow_transactions.clone_from(&op.slow_transactions);
             }
-            self.leads.insert(group, Lead::of(id, led, now));
+            let spans = Counted::of(led, self.leads.get(&group));
+            self.leads.insert(group, Lead { spans, ..Lead::of(id, led, now) });
         }
     }
 
@@ -289,6 +292,7 @@ impl Lead {
             applied_index: led.applied_index,
             log_bytes: led.log_bytes,
             weight: led.weight,
+            spans: None,
             membership: pb::Membership {
                 voters: sorted(&led.voters),
                 learners: sorted(&led.learners),

@@ -11,7 +11,7 @@ use eggs_proto::{GroupId, Time, TransactionId, flags, pb};
 
 use crate::health::Health;
 use crate::troubles::{HostSummary, Picture};
-use crate::{away, repairs, unreachable};
+use crate::{away, repairs, safety, unreachable};
 
 /// A class of disks with less than one part in this many free is nearly full.
 const NEARLY_FULL_PARTS: u64 = 10;
@@ -138,6 +138,7 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     reasons.extend(transaction_reason(map));
     reasons.extend(unreachable::reason(map));
     reasons.extend(crate::cuts::reason(map));
+    reasons.extend(safety::reason(map, &reasons));
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.state));
     Summary {
         state: reasons.first().map_or(State::Healthy, |reason| reason.state),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::limits::{
-    BLOCK_SERVICES_MAX, CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX, MEMBERS_MAX, MOUNT_TEXT_BYTES_MAX,
+    BLOCK_SERVICES_MAX, BLOCKS_PER_SPAN_MAX, CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX, MEMBERS_MAX, MOUNT_TEXT_BYTES_MAX,
     PATH_BYTES_MAX, SHARDS, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX, UNFINISHED_MAX,
 };
 use eggs_proto::{GroupId, InodeId, RegistryError, ServiceError, flags, names, pb};
@@ -194,11 +194,29 @@ pub fn register_store(op: &pb::RegisterStore) -> Check {
             return Err(malformed(format_args!("{id} is there twice")));
         }
         members(&led.voters, &led.learners)?;
+        led.spans.iter().try_for_each(span_counts)?;
         if led.progress.len() > MEMBERS_MAX {
             return Err(malformed(format_args!("more than {MEMBERS_MAX} replicas of one group")));
         }
     }
     Ok(())
+}
+
+fn span_counts(counts: &pb::SpanCounts) -> Check {
+    let fits = |shared: &[u32]| {
+        shared.iter().all(|&blocks| blocks > 1)
+            && shared.is_sorted_by(|a, b| a >= b)
+            && shared.iter().copied().fold(0, u32::saturating_add) <= BLOCKS_PER_SPAN_MAX
+    };
+    let is_valid = |shape: &pb::Shape| {
+        shape.data.saturating_add(shape.parity) <= BLOCKS_PER_SPAN_MAX
+            && fits(&shape.in_domains)
+            && fits(&shape.on_disks)
+    };
+    match counts.shapes.iter().all(|count| count.shape.as_ref().is_some_and(is_valid)) {
+        true => Ok(()),
+        false => Err(malformed("a shape that no span can have")),
+    }
 }
 
 pub fn set_flags(op: &pb::SetFlags) -> Check {

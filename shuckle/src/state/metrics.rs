@@ -10,6 +10,7 @@ impl Known {
     pub fn record(&self) {
         self.record_damage();
         let summary = self.summary();
+        super::safety::record(&eggs_shuckle_core::safety::Safety::of(&self.map));
         let shards = summary.shard_counts;
         for (state, count) in [
             ("alive", shards.alive),

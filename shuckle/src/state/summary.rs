@@ -2,6 +2,7 @@
 
 use eggs_proto::policy::class_name;
 use eggs_proto::{GroupId, TransactionId, pb};
+use eggs_shuckle_core::safety::Safety;
 use eggs_shuckle_core::summary::summarize;
 use eggs_shuckle_core::{Capacity, State};
 use serde::Serialize;
@@ -9,7 +10,7 @@ use serde::Serialize;
 use super::disks::BlockServiceCounts;
 use super::groups::ShardCounts;
 use super::hosts::{KnownHost, host};
-use super::{Known, MILLISECOND};
+use super::{CanLose, Known, MILLISECOND};
 
 #[derive(Debug, Serialize)]
 pub struct Summary {
@@ -22,6 +23,8 @@ pub struct Summary {
     /// The number of replicas that every group should have.
     pub replicas: u32,
     pub health: Health,
+    /// Null while the registry has no leader.
+    pub can_lose: Option<CanLose>,
     pub access: Access,
     pub registry: Leader,
     pub hosts: Vec<KnownHost>,
@@ -161,6 +164,7 @@ impl Known {
                 // Earlier problems say nothing about the present.
                 Some(text) => health(State::Unavailable, vec![unavailable(text.clone())]),
             },
+            can_lose: self.trouble.is_none().then(|| Safety::of(map).into()),
             access: self.access(),
             registry: Leader {
                 here: self.leads,

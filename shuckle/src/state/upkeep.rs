@@ -3,6 +3,7 @@
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{BlockServiceId, pb};
 use eggs_shuckle_core::repairs::{collection, left, task_kind, under_spread};
+use eggs_shuckle_core::safety::Spans;
 use serde::Serialize;
 
 use super::Known;
@@ -58,6 +59,9 @@ pub struct UnderSpread {
     pub spans: u64,
     /// All spans with blocks.
     pub of: u64,
+    /// Of `spans`: those that survive the loss of any failure domain, and those that do not. Null until all hosts are upgraded.
+    pub crowded: Option<u64>,
+    pub exposed: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -123,7 +127,15 @@ impl Known {
             alive: janitor.alive,
             last_seen_ms_ago: self.age(janitor.last_seen),
             jobs: self.map.jobs.iter().map(job).collect(),
-            under_spread: under_spread(&self.map).map(|(spans, of)| UnderSpread { spans, of }),
+            under_spread: under_spread(&self.map).map(|(spans, of)| {
+                let kinds = Spans::of(&self.map);
+                UnderSpread {
+                    spans,
+                    of,
+                    crowded: kinds.map(|kinds| kinds.crowded),
+                    exposed: kinds.map(|kinds| kinds.exposed),
+                }
+            }),
             collection: self.collection(),
         }
     }

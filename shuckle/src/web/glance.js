@@ -45,8 +45,11 @@ export function showTiles(state) {
   tile("space", bytes(space.used), "", spaceWords(space).slice(1).join(", "), shortage(space));
   const domains = state.failure_domains.length;
   const near = state.janitor.under_spread;
-  const spread = near && near.of > 0 ? `; under-spread spans: ${count(near.spans)} of ${count(near.of)}` : "";
-  tile("blocks", count(total.blocks), "", `on ${counted(domains, "failure domain")}${spread}`);
+  // Until all hosts are upgraded, the two kinds are not counted apart.
+  const kinds = near?.exposed == null ? [[near?.spans, "under-spread"]] : [[near.exposed, "exposed"], [near.crowded, "crowded"]];
+  const spread = kinds.filter(([spans]) => spans > 0).map(([spans, word]) => `${count(spans)} ${word}`).join(" and ");
+  tile("blocks", count(total.blocks), "",
+    `on ${counted(domains, "failure domain")}${spread && `; spans: ${spread} of ${count(near.of)}`}`, near?.exposed ? "warn" : "");
 
   const coordinator = state.crossdir;
   tile("transactions", coordinator.address ? count(coordinator.transactions) : "–", "",

@@ -18,6 +18,7 @@ export function showHealth(state) {
   pill.dataset.level = word;
   text(pill, word);
   document.title = word === "healthy" ? "EggsFS" : `${word} – EggsFS`;
+  text($("can-lose"), state.can_lose ? `Can lose: ${state.can_lose.text}` : "");
   text($("cluster-id"), state.cluster_id);
   const registry = state.registry;
   const who = registry.here ? "this host leads the registry" : registry.leader ? `registry led by ${registry.leader}` : "";

@@ -159,6 +159,7 @@ pub fn store(id: u64, kind: StoreKind, host: &str, leads: std::ops::Range<u32>) 
         applied_index: 10,
         log_bytes: 20,
         voters: vec![id],
+        spans: Some(pb::SpanCounts::default()),
         ..pb::LedGroup::default()
     };
     Op::RegisterStore(pb::RegisterStore {

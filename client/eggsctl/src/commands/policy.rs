@@ -1,6 +1,6 @@
 //! `policy`: how the files of a directory are stored and kept.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -391,7 +391,8 @@ pub(crate) fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<
             disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only
         };
         let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
-        let domains: BTreeSet<&str> = usable.iter().map(|disk| disk.failure_domain.as_str()).collect();
+        let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
+        usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
         let needed = (rule.data + rule.parity) as usize;
         let (layout, class) = (policy_text::layout(rule.data, rule.parity), class_name(class));
         if usable.len() < needed {
@@ -400,8 +401,14 @@ pub(crate) fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<
                 usable.len()
             ));
         } else if domains.len() < needed {
+            let shape = eggs_proto::pb::Shape { data: rule.data, parity: rule.parity, ..Default::default() };
+            let what =
+                match rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
+                    true => "crowded, which does no harm",
+                    false => "exposed, and be lost with one domain",
+                };
             warnings.push(format!(
-                "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be under-spread",
+                "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",
                 domains.len()
             ));
         }
@@ -457,7 +464,8 @@ mod tests {
         let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };
         assert!(few.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
         let [near] = &shortages(&policies, &disks(8, 4))[..] else { panic!() };
-        assert!(near.contains("under-spread"), "{near}");
+        assert!(near.contains("will be crowded"), "{near}");
+        assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.contains("will be exposed")));
         let mut broken = disks(6, 6);
         broken[0].flags = flags::NO_WRITE;
         assert_eq!(shortages(&policies, &broken).len(), 1);

@@ -6,6 +6,7 @@ use clap::Args;
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{BlockServiceId, InodeId, Time, pb};
 use eggs_shuckle_core::repairs::{left, task_kind, under_spread};
+use eggs_shuckle_core::safety::Spans;
 use pb::JanitorTaskKind as Kind;
 use serde::Serialize;
 
@@ -51,6 +52,9 @@ struct JsonUnderSpread {
     spans: u64,
     /// All spans with blocks.
     of: u64,
+    /// Of `spans`: those that survive the loss of any failure domain, and those that do not. Null until all hosts are upgraded.
+    crowded: Option<u64>,
+    exposed: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -202,7 +206,8 @@ fn json(map: &pb::ClusterMapReply) -> JsonRepairs {
         last_seen: json_time(Time(janitor.last_seen)),
     });
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks).map(task).collect();
-    let under_spread = under_spread(map).map(|(spans, of)| JsonUnderSpread { spans, of });
+    let (crowded, exposed) = Spans::of(map).map(|spans| (spans.crowded, spans.exposed)).unzip();
+    let under_spread = under_spread(map).map(|(spans, of)| JsonUnderSpread { spans, of, crowded, exposed });
     let member = |member: &pb::JanitorMember| JsonMember {
         host: member.host.clone(),
         address: member.address.clone(),
@@ -314,7 +319,7 @@ mod tests {
         let done = pb::JanitorTask { kind: Kind::JanitorTaskRepair.into(), ..done };
         let spread = pb::JanitorTask {
             kind: Kind::JanitorTaskSpread.into(),
-            state: "3 of 40 spans are under-spread".into(),
+            state: "spans: 1 exposed and 2 crowded of 40".into(),
             spans_done: 37,
             spans_total: 40,
             ..Default::default()
@@ -338,7 +343,7 @@ mod tests {
         let words: Vec<&str> = lines[2].split_whitespace().collect();
         assert_eq!(words.join(" "), "repair /disks/00 100.0 MiB 500.0 MiB 100.0 MiB/s 4s 1 12 of 100 spans");
         assert!(lines[3].ends_with("done: the disk is empty"), "{}", lines[3]);
-        assert!(lines[4].ends_with("3 of 40 spans are under-spread"), "{}", lines[4]);
+        assert!(lines[4].ends_with("spans: 1 exposed and 2 crowded of 40"), "{}", lines[4]);
         let json = json(&map);
         assert_eq!(json.tasks[1].least_redundancy, None);
         assert_eq!((&json.tasks[0].block_service, &json.tasks[0].inode), (&json.tasks[0].about, &None));

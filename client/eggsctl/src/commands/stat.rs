@@ -24,7 +24,7 @@ use crate::times;
 ///
 /// Prints inode, type and modification time; of directories also the parent, the shard and the policies; of files the size, the
 /// CRCs, and the spans with their blocks, each with its disk. A span with two blocks on one disk or in one failure
-/// domain is marked "under-spread". Symbolic links are not followed.
+/// domain is marked "crowded", or "exposed" if it would be lost with that domain. Symbolic links are not followed.
 #[derive(Debug, Args)]
 pub struct Stat {
     #[command(flatten)]
@@ -215,8 +215,8 @@ fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
         blocks.stripes,
         blocks.cell_size
     );
-    if let Some(why) = disks.under_spread(blocks) {
-        first += &format!(" under-spread ({why})");
+    if let Some((word, why)) = disks.word(blocks).zip(disks.under_spread(blocks)) {
+        first += &format!(" {word} ({why})");
     }
     let block = |(index, block): (usize, &eggs_proto::pb::Block)| {
         format!(
@@ -300,6 +300,7 @@ pub fn json_span(span: &Span, disks: &Disks) -> Value {
         let why = disks.under_spread(blocks);
         document["under_spread"] = why.is_some().into();
         document["under_spread_why"] = why.into();
+        document["spread"] = disks.word(blocks).unwrap_or("well").into();
         let block = |block: &Block| {
             let mut document = json!({
                 "id": format!("{:#018x}", block.block),
@@ -482,6 +483,7 @@ mod tests {
                 "cell_size": 4096,
                 "under_spread": false,
                 "under_spread_why": null,
+                "spread": "well",
                 "blocks": [
                     {
                         "id": "0x0000000000000011",

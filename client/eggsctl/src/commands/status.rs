@@ -1,10 +1,12 @@
 //! `status`: the health of the cluster, by the rules of the registry itself.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use eggs_client::Client;
 use eggs_proto::{GroupId, Time, pb};
+use eggs_shuckle_core::safety::{self, Safety};
 use eggs_shuckle_core::{State, Summary, groups_of, summarize};
 use serde::Serialize;
 
@@ -19,7 +21,7 @@ use crate::members::{View, heard_map, is_settled};
 use crate::output::count;
 use crate::progress::Line;
 
-/// Print the health of the cluster: replicas, leaders, hosts, disks
+/// Print the health of the cluster: what it can lose, replicas, leaders, hosts, disks
 ///
 /// For scripts: eggsctl status --check
 #[derive(Debug, Args)]
@@ -27,7 +29,7 @@ pub struct Status {
     #[command(flatten)]
     json: JsonFlag,
     /// Exit with 1 unless the cluster is healthy and every group has a leader and all of its replicas, none of them far
-    /// behind
+    /// behind. In a healthy cluster no file depends on one host, unless the disks allow nothing better
     #[arg(long)]
     check: bool,
     /// Wait until that is so, without end unless --timeout is given
@@ -38,6 +40,8 @@ pub struct Status {
 /// A replica that is at most this many entries behind counts as caught up: a busy group applies as many while
 /// heartbeats travel.
 const BEHIND_MAX: u64 = 1000;
+/// How long `--check` waits for the shards to report the files that were written before it. That takes two heartbeats.
+const COUNTED_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize)]
 struct JsonStatus {
@@ -45,6 +49,7 @@ struct JsonStatus {
     access: JsonAccess,
     health: &'static str,
     problems: Vec<String>,
+    can_lose: JsonCanLose,
     /// The number of replicas that every group should have.
     replicas: u32,
     groups: JsonGroups,
@@ -55,6 +60,33 @@ struct JsonStatus {
     disks: Vec<JsonDisk>,
     /// The removal of deleted files.
     collection: JsonCollection,
+}
+
+/// What may fail now without the loss of a file.
+#[derive(Debug, Serialize)]
+struct JsonCanLose {
+    text: String,
+    /// So many hosts, or else so many disks with blocks. Null if that is not known; `disks` also if no file has blocks.
+    hosts: Option<u32>,
+    disks: Option<u32>,
+    exposed: Vec<JsonExposed>,
+}
+
+/// Files that would be lost with a failure domain.
+#[derive(Debug, Serialize)]
+struct JsonExposed {
+    failure_domain: String,
+    files: u64,
+}
+
+impl JsonCanLose {
+    fn of(safety: Safety) -> JsonCanLose {
+        let (text, spare) = (safety.to_string(), safety.spare.ok());
+        let exposed =
+            safety.needed.into_iter().map(|(failure_domain, files)| JsonExposed { failure_domain, files });
+        let (hosts, disks) = (spare.map(|spare| spare.hosts), spare.and_then(|spare| spare.disks));
+        JsonCanLose { text, hosts, disks, exposed: exposed.collect() }
+    }
 }
 
 /// Who may use the cluster.
@@ -127,9 +159,10 @@ struct JsonService {
 impl Status {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut map = match self.wait {
-            true => wait(context, client).await?,
-            false => heard_map(client).await?,
+        let (mut map, well) = match (self.wait, self.check) {
+            (true, _) => wait(context, client).await?,
+            (false, true) => check(client).await?,
+            (false, false) => (heard_map(client).await?, true),
         };
         in_order(&mut map.block_services);
         let (summary, groups) = (summarize(&map), groups(&map));
@@ -159,8 +192,7 @@ impl Status {
             }
         }
         out.finish()?;
-        let well = is_well(&summary, &groups);
-        if (self.check || self.wait) && !well { Err(Failure::Reported) } else { Ok(()) }
+        if well { Ok(()) } else { Err(Failure::Reported) }
     }
 }
 
@@ -168,12 +200,29 @@ fn is_well(summary: &Summary, groups: &JsonGroups) -> bool {
     summary.state == State::Healthy && groups.caught_up == all()
 }
 
-/// The first map with a healthy and complete cluster, or the last one when the time is over.
-async fn wait(context: &Context, client: &Client) -> Outcome<pb::ClusterMapReply> {
-    let mut line = Line::start();
+/// A map, and whether the cluster is healthy and complete, with the files that were written a moment ago.
+async fn check(client: &Client) -> Outcome<(pb::ClusterMapReply, bool)> {
+    let first = heard_map(client).await?;
+    let judge = |map: &pb::ClusterMapReply| {
+        let well = is_well(&summarize(map), &groups(map));
+        (!well || safety::is_current(map, Time(first.now))).then(|| (map.clone(), well))
+    };
+    if let Some(judged) = judge(&first) {
+        return Ok(judged);
+    }
+    let judged = client.wait_for(COUNTED_WITHIN, judge).await.map_err(|error| failure("", error))?;
+    judged
+        .ok_or_else(|| Failure::refused("status", "not all shards have reported how their files are spread"))
+}
+
+/// As [`check`]: the first map with a healthy and complete cluster, or the last one when the time is over.
+async fn wait(context: &Context, client: &Client) -> Outcome<(pb::ClusterMapReply, bool)> {
+    let (mut line, mut since) = (Line::start(), None);
     let well = client.wait_for(context.global.wait_timeout(), |map| {
         let (summary, groups) = (summarize(map), groups(map));
         let well = !map.listening && is_well(&summary, &groups);
+        // Files that were written until the cluster became well count, too.
+        since = well.then(|| since.unwrap_or(Time(map.now)));
         if !well {
             let first =
                 summary.reasons.first().map(|reason| format!(", {}", reason.text)).unwrap_or_default();
@@ -184,11 +233,11 @@ async fn wait(context: &Context, client: &Client) -> Outcome<pb::ClusterMapReply
                 all()
             ));
         }
-        well.then(|| map.clone())
+        since.filter(|&since| safety::is_current(map, since)).map(|_| map.clone())
     });
     match well.await.map_err(|error| failure("", error))? {
-        Some(map) => Ok(map),
-        None => heard_map(client).await,
+        Some(map) => Ok((map, true)),
+        None => check(client).await,
     }
 }
 
@@ -234,6 +283,7 @@ fn text(summary: &Summary, groups: &JsonGroups, map: &pb::ClusterMapReply, shuck
     lines.extend(map.access_counts.as_ref().map(|counts| format!("             {}", who(counts))));
     lines.push(format!("health       {}", summary.state));
     lines.extend(summary.reasons.iter().map(|reason| format!("             {}", reason.text)));
+    lines.push(format!("can lose     {}", Safety::of(map)));
     lines.push(format!("shards       {} of {} served", summary.shards_alive, summary.shards));
     for host in leads(map) {
         lines.push(format!("             {} at {}: {}", host.host, host.address, host.shards));
@@ -347,6 +397,7 @@ fn json(cluster_id: String, summary: &Summary, map: &pb::ClusterMapReply) -> Jso
         access: JsonAccess::of(map),
         health: summary.state.as_str(),
         problems: summary.reasons.iter().map(|reason| reason.text.clone()).collect(),
+        can_lose: JsonCanLose::of(Safety::of(map)),
         replicas: map.replicas,
         groups: groups(map),
         shards: JsonShards { total: summary.shards, alive: summary.shards_alive, hosts: leads(map) },
@@ -365,7 +416,7 @@ mod tests {
 
     #[test]
     fn golden_text() {
-        let mut map = map();
+        let mut map = pb::ClusterMapReply { spans: Some(pb::ClusterSpans::default()), ..map() };
         for disk in &mut map.block_services {
             (disk.capacity_bytes, disk.available_bytes) = (1000, 500);
         }
@@ -373,6 +424,7 @@ mod tests {
             text(&summarize(&map), &groups(&map), &map, &["b:5000".to_owned()]),
             "access       this cluster is open: everybody who reaches it can read, change and delete files. `eggsctl close --shuckle b:5000` closes it\n\
              health       healthy\n\
+             can lose     any 1 host\n\
              shards       256 of 256 served\n             b at b:5000: 0-255\n\
              coordinator  led by b at b:5000, 0 transactions in flight\n\
              registry     led by b at b:5000\n\

@@ -136,8 +136,8 @@ impl Why {
             blocks.stripes,
             size(u64::from(blocks.cell_size))
         );
-        if let Some(why) = disks.under_spread(blocks) {
-            first += &format!(", under-spread: {why}");
+        if let Some((word, why)) = disks.word(blocks).zip(disks.under_spread(blocks)) {
+            first += &format!(", {word}: {why}");
         }
         let mut lines = vec![first];
         for fetch in of_span(told, span) {

@@ -8,6 +8,7 @@ mod hostile;
 mod level;
 mod maps;
 mod members;
+mod safety;
 mod stores;
 mod summary;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies, StoreInfo, StoreKind};
 use eggs_proto::{BlockServiceId, GroupId, flags};
-use eggs_shuckle_core::{away, cuts, kind_name, repairs, summarize};
+use eggs_shuckle_core::{away, cuts, kind_name, repairs, safety, summarize};
 use serde::Serialize;
 
 use super::probe::Probed;
@@ -274,6 +274,10 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         let advice = "take no other disk away. Once those that are missing are back or given up, \
                       `eggsctl repairs --watch` says how far the repair is";
         problem("disks", what, advice)
+    }));
+    found.extend(safety::exposed(map).map(|what| {
+        let advice = "stop no host. A janitor spreads these files first, and `eggsctl status --wait` ends when it is done";
+        problem("domains", what, advice)
     }));
     let reported: u64 = map.block_services.iter().map(|disk| disk.reported_blocks).sum();
     if reported > 0 {

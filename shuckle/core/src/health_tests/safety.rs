@@ -1,0 +1,132 @@
+//! What the cluster says that it can lose (RG-28).
+
+use eggs_proto::flags::{NO_READ, NO_WRITE};
+use eggs_proto::spread::{disks_hash, domain_id};
+
+use super::*;
+use crate::safety::{Safety, is_current};
+
+/// Spans of RS(4,2), by their blocks in each domain.
+fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
+    let in_domains = in_domains.to_vec();
+    let shape = Some(pb::Shape { storage_class: 3, data: 4, parity: 2, in_domains, on_disks: Vec::new() });
+    let needed = needed.iter().map(|name| pb::DomainFiles { domain: domain_id(name), files: 20 }).collect();
+    pb::SpanCounts { shapes: vec![pb::ShapeCount { shape, spans: 20, files: 20 }], needed }
+}
+
+impl Registry {
+    /// Three hosts of today's version, with three disks each.
+    fn counting() -> Registry {
+        let mut registry = Registry::with_replicas(Duration::ZERO, 3);
+        (registry.level, registry.closed_below) = (LEVEL, LEVEL);
+        for _ in 0..3 {
+            registry.beat_all();
+            registry.plan();
+        }
+        registry
+    }
+
+    fn beat_all(&mut self) {
+        self.beat_three(&["a", "b", "c"]);
+        for (host, first) in [("a", 1), ("b", 4), ("c", 7)] {
+            let disk = |id| pb::BlockServiceReport { failure_domain: host.to_owned(), ..report(id) };
+            self.ok(&disks(&format!("{host}:1"), (first..first + 3).map(disk).collect()));
+        }
+    }
+
+    /// The leader of all shards reports by the disks of now. Only shard 0 has spans.
+    fn count(&mut self, term: u64, counts: Option<pb::SpanCounts>) {
+        let mut beat = Beat::new(11, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), term, &[11, 12, 13]);
+        let hash = disks_hash(&self.map().block_services);
+        for led in &mut beat.0.led {
+            (led.spans, led.disks_hash) = (Some(pb::SpanCounts::default()), hash);
+        }
+        (beat.0.led[0].spans, beat.0.level, beat.0.closed_below) = (counts, LEVEL, LEVEL);
+        self.pass(Duration::from_millis(10));
+        self.ok(&beat.op());
+    }
+
+    fn can_lose(&self) -> String {
+        Safety::of(&self.map()).to_string()
+    }
+
+    fn close_disks(&mut self, block_services: Vec<u64>, set: u32) {
+        self.ok(&Op::SetFlags(pb::SetFlags { block_services, set, clear: 0 }));
+    }
+}
+
+#[test]
+fn exposed_files_are_a_problem_only_if_the_disks_allow_better() {
+    let mut registry = Registry::counting();
+    registry.count(1, Some(counts(&[2, 2, 2], &[])));
+    assert_eq!((&registry.can_lose()[..], registry.texts()), ("any 1 host or 2 disks", vec![]));
+
+    let exposed = || Some(counts(&[3, 3], &["a", "b"]));
+    registry.count(1, exposed());
+    let said = "any 2 disks, but no host; 20 files would be lost with a, 20 with b";
+    assert_eq!(registry.can_lose(), said);
+    assert!(
+        registry.texts()[0].starts_with("exposed: 20 files would be lost with a"),
+        "{:?}",
+        registry.texts()
+    );
+
+    registry.close_disks(vec![8, 9], NO_WRITE);
+    registry.count(1, exposed());
+    assert_eq!((&registry.can_lose()[..], registry.texts()), (said, vec![]));
+}
+
+#[test]
+fn missing_disks_and_replicas_count() {
+    let mut registry = Registry::counting();
+    let six_hosts = || Some(counts(&[], &[]));
+    registry.count(1, six_hosts());
+    assert_eq!(registry.can_lose(), "any 1 host or 2 disks", "the metadata has three replicas");
+    registry.close_disks(vec![1, 2, 3], NO_READ);
+    registry.count(1, six_hosts());
+    assert_eq!(registry.can_lose(), "any 1 host or 1 disk");
+    registry.count(1, Some(counts(&[2, 2, 2], &[])));
+    assert_eq!(registry.can_lose(), "nothing");
+
+    let mut map = Registry::counting().map();
+    map.spans = Some(pb::ClusterSpans::default());
+    assert_eq!(Safety::of(&map).to_string(), "any 1 host");
+    map.stores[0].alive = false;
+    assert_eq!(Safety::of(&map).to_string(), "nothing; the metadata has no replica to spare");
+}
+
+#[test]
+fn nothing_is_promised_on_missing_or_old_counts() {
+    let mut registry = Registry::counting();
+    let safe = || Some(counts(&[2, 2, 2], &[]));
+    let is_unknown =
+        |registry: &Registry| Safety::of(&registry.map()).spare.is_err() && !registry.texts().is_empty();
+    registry.count(1, None);
+    assert!(is_unknown(&registry), "a shard counts again");
+
+    registry.count(1, safe());
+    let written = Time(registry.now + 1);
+    registry.count(1, safe());
+    assert!(!is_unknown(&registry) && !is_current(&registry.map(), written), "it may have been on its way");
+    registry.count(1, safe());
+    assert!(is_current(&registry.map(), written));
+    registry.count(2, safe());
+    assert!(!is_current(&registry.map(), written), "a new leader");
+
+    registry.close_disks(vec![9], NO_WRITE);
+    assert!(is_unknown(&registry), "the leader goes by other disks");
+    registry.count(2, safe());
+    assert!(!is_unknown(&registry));
+    registry.restart(Duration::from_secs(5));
+    assert!(is_unknown(&registry), "a new leader of the registry");
+}
+
+#[test]
+fn shapes_that_no_span_has_are_refused() {
+    let mut registry = Registry::counting();
+    for in_domains in [&[1][..], &[2, 3], &[u32::MAX, u32::MAX]] {
+        let mut beat = Beat::new(11, StoreShard, "a").led(&[0], 1, &[11, 12, 13]);
+        beat.0.led[0].spans = Some(counts(in_domains, &[]));
+        registry.refused(&beat.op(), RegistryError::Malformed, "shape");
+    }
+}

@@ -1,0 +1,249 @@
+//! Answers "what can I lose now?" from the map: how many hosts or disks may fail, whichever they are, so that every file can still be
+//! read (RG-28).
+//!
+//! The shards count spans by their shapes, which do not say on which disks a span is. So a disk that is missing counts against every
+//! span, and the answer may be less than the truth, but not more.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use eggs_proto::limits::DISK_RESERVE_SHARE;
+use eggs_proto::spread::domain_id;
+use eggs_proto::{Time, flags, pb};
+
+use crate::repairs::{Emptying, count, emptying};
+use crate::summary::{Reason, State};
+
+/// Failure domains named one by one; more are counted.
+const NAMED_MAX: usize = 4;
+
+/// What the cluster can lose now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Safety {
+    pub spare: Result<Spare, Unknown>,
+    /// Failure domains that expose files, and how many files would be lost with each; the most first.
+    pub needed: Vec<(String, u64)>,
+    /// `None` below level 3.
+    pub spans: Option<Spans>,
+}
+
+/// So many hosts, or else so many disks, may fail at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Spare {
+    pub hosts: u32,
+    /// Disks with blocks. `None`: no file has blocks.
+    pub disks: Option<u32>,
+    /// The hosts that the metadata alone could lose.
+    pub metadata_hosts: u32,
+}
+
+/// Why there is no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unknown {
+    /// Below level 3 the shards do not count.
+    Upgrade,
+    /// So many shards have no leader, or are still counting.
+    Shards(u32),
+}
+
+/// The spans with blocks of all published files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Spans {
+    pub all: u64,
+    /// Under-spread, but they survive the loss of any failure domain, or have no parity to do that with.
+    pub crowded: u64,
+    /// Under-spread, so that they would be lost with one failure domain.
+    pub exposed: u64,
+    pub without_parity: u64,
+}
+
+impl Spans {
+    /// `None` below level 3.
+    pub fn of(map: &pb::ClusterMapReply) -> Option<Spans> {
+        let sum = |counts: fn(&pb::Shape) -> bool| {
+            shapes(map)
+                .filter(|(shape, _)| counts(shape))
+                .map(|(_, spans)| spans)
+                .fold(0, u64::saturating_add)
+        };
+        map.spans.as_ref().map(|_| Spans {
+            all: sum(|_| true),
+            crowded: sum(|shape| shape.is_under_spread() && !shape.is_exposed()),
+            exposed: sum(pb::Shape::is_exposed),
+            without_parity: sum(|shape| shape.parity == 0),
+        })
+    }
+}
+
+impl Safety {
+    pub fn of(map: &pb::ClusterMapReply) -> Safety {
+        let spare = match &map.spans {
+            None => Err(Unknown::Upgrade),
+            Some(spans) if spans.shards_unknown > 0 => Err(Unknown::Shards(spans.shards_unknown)),
+            Some(_) => Ok(spare(map)),
+        };
+        Safety { spare, needed: needed(map), spans: Spans::of(map) }
+    }
+}
+
+/// What follows "can lose": `any 1 host or 2 disks`.
+impl fmt::Display for Safety {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hosts = |hosts: u32| count(hosts.into(), "host", "hosts");
+        let disks = |disks: u32| count(disks.into(), "disk", "disks");
+        match self.spare.map(|spare| (spare.hosts, spare.disks)) {
+            Err(Unknown::Upgrade) => write!(f, "not known until all hosts are upgraded")?,
+            Err(Unknown::Shards(shards)) => write!(f, "not known yet: {}", uncounted(shards))?,
+            Ok((0, None | Some(0))) => write!(f, "nothing")?,
+            Ok((0, Some(spare))) => write!(f, "any {}, but no host", disks(spare))?,
+            Ok((spare, None)) => write!(f, "any {}", hosts(spare))?,
+            Ok((spare, Some(or))) => write!(f, "any {} or {}", hosts(spare), disks(or))?,
+        }
+        let without = self.spans.map(|spans| spans.without_parity).filter(|&spans| spans > 0);
+        let without = without.map(|spans| format!("{} no parity", count(spans, "span has", "spans have")));
+        let metadata = self.spare.is_ok_and(|spare| spare.metadata_hosts == 0);
+        let metadata = metadata.then(|| "the metadata has no replica to spare".to_owned());
+        [needed_words(&self.needed), without, metadata]
+            .into_iter()
+            .flatten()
+            .try_for_each(|why| write!(f, "; {why}"))
+    }
+}
+
+/// Whether the answer includes all files that were published until a time of the registry's clock, and the shards place new blocks
+/// by this map. With one host nothing depends on that.
+pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
+    !has_choice(map) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)
+}
+
+/// Files are exposed although the disks allow better. A cluster that cannot do better is healthy.
+pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
+    let is_avoidable =
+        |shape: &pb::Shape| shape.is_exposed() && shape.can_be_safe(&room(map, shape.storage_class));
+    let needed = shapes(map).any(|(shape, _)| is_avoidable(shape)).then(|| needed(map))?;
+    Some(format!("exposed: {}", needed_words(&needed)?))
+}
+
+/// Why no host should be stopped. What is only not known is left out beside `others`, which are mostly its cause.
+pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Reason> {
+    let janitor = map.janitor.as_ref().filter(|janitor| janitor.alive);
+    let text = match (exposed(map), &map.spans) {
+        (Some(exposed), _) if janitor.is_some() => {
+            format!("{exposed}. Stop no host until the janitor has spread them: `eggsctl repairs --watch`")
+        }
+        (Some(exposed), _) => format!("{exposed}. Stop no host until a janitor runs and has spread them"),
+        _ if !others.is_empty() || !has_choice(map) => return None,
+        (None, Some(spans)) if spans.shards_unknown > 0 => {
+            format!("files may depend on one host: {}", uncounted(spans.shards_unknown))
+        }
+        (None, None) if janitor?.tasks.iter().any(|task| task.round_owed) => {
+            "files may depend on one host, until the janitor has read all of them".to_owned()
+        }
+        _ => return None,
+    };
+    Some(Reason::new(State::Degraded, text))
+}
+
+/// `20 files would be lost with eggs1, 20 with eggs2`.
+fn needed_words(needed: &[(String, u64)]) -> Option<String> {
+    let ((first, files), others) = needed.split_first()?;
+    let mut text = format!("{} would be lost with {first}", count(*files, "file", "files"));
+    for (domain, files) in others.iter().take(NAMED_MAX - 1) {
+        text.push_str(&format!(", {files} with {domain}"));
+    }
+    if needed.len() > NAMED_MAX {
+        let more = count((needed.len() - NAMED_MAX) as u64, "other domain", "other domains");
+        text.push_str(&format!(", and some with {more}"));
+    }
+    Some(text)
+}
+
+fn uncounted(shards: u32) -> String {
+    format!("{} not reported how files are spread", count(shards.into(), "shard has", "shards have"))
+}
+
+fn shapes(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::Shape, u64)> {
+    let counts = map.spans.iter().flat_map(|spans| &spans.counts).flat_map(|counts| &counts.shapes);
+    counts.filter_map(|count| Some((count.shape.as_ref()?, count.spans)))
+}
+
+fn needed(map: &pb::ClusterMapReply) -> Vec<(String, u64)> {
+    let names: BTreeSet<&str> = map.block_services.iter().map(|disk| &disk.failure_domain[..]).collect();
+    let names: BTreeMap<u64, &str> = names.into_iter().map(|name| (domain_id(name), name)).collect();
+    let name = |domain: u64| (*names.get(&domain).unwrap_or(&"a domain that is gone")).to_owned();
+    let needed = map.spans.iter().flat_map(|spans| &spans.counts).flat_map(|counts| &counts.needed);
+    let mut needed: Vec<(String, u64)> = needed.map(|needed| (name(needed.domain), needed.files)).collect();
+    needed.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+    needed
+}
+
+fn spare(map: &pb::ClusterMapReply) -> Spare {
+    let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
+    let empty: BTreeSet<u64> = empty.map(|(disk, _)| disk.id).collect();
+    let used = || map.block_services.iter().filter(|disk| !empty.contains(&disk.id));
+    let mut domains_of: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for disk in used() {
+        domains_of.entry(host(disk)).or_default().insert(&disk.failure_domain);
+    }
+    // A host takes at most so many failure domains with it.
+    let most = domains_of.values().map(BTreeSet::len).max().unwrap_or(1) as u32;
+    // A reported block may belong to any span, and so may a whole disk.
+    let is_missing = |disk: &&pb::BlockServiceInfo| !flags::readable(disk.flags) || disk.reported_blocks > 0;
+    let missing: Vec<&pb::BlockServiceInfo> = used().filter(is_missing).collect();
+    let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
+    let metadata_hosts = metadata_hosts(map);
+    Spare {
+        hosts: left.iter().map(|shape| shape.spare_domains() / most).fold(metadata_hosts, u32::min),
+        disks: left.iter().map(pb::Shape::spare_disks).min(),
+        metadata_hosts,
+    }
+}
+
+/// A shape with the parity that is left if the `missing` disks have as many of its blocks as they can.
+fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
+    let missing = || missing.iter().filter(|disk| disk.storage_class == shape.storage_class);
+    let domains: BTreeSet<&str> = missing().map(|disk| &disk.failure_domain[..]).collect();
+    let fullest = |shared: &[u32], places: usize| {
+        shared.iter().copied().chain(std::iter::repeat(1)).take(places).fold(0, u32::saturating_add)
+    };
+    let lost = fullest(&shape.in_domains, domains.len()).min(fullest(&shape.on_disks, missing().count()));
+    pb::Shape { parity: shape.parity.saturating_sub(lost), ..shape.clone() }
+}
+
+/// How many hosts can fail so that every group keeps a majority of its voters.
+fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
+    let alive = map.stores.iter().filter(|store| store.alive);
+    let hosts: BTreeMap<u64, &str> = alive.map(|store| (store.id, &store.host[..])).collect();
+    let spare = |place: &pb::GroupPlace| {
+        let mut on_host: BTreeMap<&str, usize> = BTreeMap::new();
+        for host in place.voters.iter().filter_map(|voter| hosts.get(voter)) {
+            *on_host.entry(host).or_default() += 1;
+        }
+        let spare = on_host.values().sum::<usize>().saturating_sub(place.voters.len() / 2 + 1);
+        (spare / on_host.into_values().max().unwrap_or(1)) as u32
+    };
+    map.groups.iter().map(spare).min().unwrap_or(0)
+}
+
+/// For each failure domain, the disks of a class that spreading can use.
+fn room(map: &pb::ClusterMapReply, class: u32) -> Vec<u32> {
+    let takes = |disk: &&pb::BlockServiceInfo| {
+        let has_room = disk.available_bytes > disk.capacity_bytes / DISK_RESERVE_SHARE;
+        disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only && has_room
+    };
+    let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
+    for disk in map.block_services.iter().filter(takes) {
+        *domains.entry(&disk.failure_domain).or_default() += 1;
+    }
+    domains.into_values().collect()
+}
+
+/// Whether the disks are on more than one host.
+fn has_choice(map: &pb::ClusterMapReply) -> bool {
+    map.block_services.windows(2).any(|pair| host(&pair[0]) != host(&pair[1]))
+}
+
+/// Block services of earlier versions do not name their host. As a rule it is their failure domain.
+fn host(disk: &pb::BlockServiceInfo) -> &str {
+    if disk.host.is_empty() { &disk.failure_domain } else { &disk.host }
+}
