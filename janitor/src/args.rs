@@ -75,8 +75,8 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub collect_interval: Duration,
 
-    /// How often to look for spans with several blocks in one failure domain, and spread them where possible. This also
-    /// happens soon after failure domains have changed; 0s: never
+    /// The longest pause before the janitor tries again to spread spans that it could not move. Others are spread as soon as
+    /// the disks allow it; 0s: spread nothing
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     pub spread_interval: Duration,
 

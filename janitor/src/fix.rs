@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Placement;
 use eggs_client::{ClientError, Refusal, Span};
-use eggs_janitor_core::spread::{is_under_spread, step};
+use eggs_janitor_core::spread::step;
 use eggs_janitor_core::{Need, SpanKey};
 use eggs_proto::limits::BLOCKS_PER_SPAN_MAX;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
@@ -61,13 +61,13 @@ pub(crate) async fn relieve(
 }
 
 /// Moves blocks of the span to failure domains that have fewer of them, one after the other, until no move helps
-/// (JA-8). Also returns whether the span is still under-spread.
-pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result<(Fixed, bool), ClientError> {
-    let (mut all, mut under_spread) = (Fixed::default(), false);
+/// (JA-8). Also returns the span as it is then.
+pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result<(Fixed, Span), ClientError> {
+    let (mut all, mut last) = (Fixed::default(), Span::default());
     for _ in 0..=BLOCKS_PER_SPAN_MAX {
         let disks = context.disks();
         let wanted = |span: &Span| {
-            under_spread = is_under_spread(span, &disks);
+            last.clone_from(span);
             let step = step(span, &disks, bad);
             step.map(|step| Wanted { need: step.need, only: step.to.iter().map(|id| id.0).collect() })
                 .unwrap_or_default()
@@ -79,7 +79,7 @@ pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result
         all.block_bytes = fixed.block_bytes;
         all.replaced.extend(fixed.replaced);
     }
-    Ok((all, under_spread))
+    Ok((all, last))
 }
 
 /// What to do with a span.

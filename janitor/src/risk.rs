@@ -19,35 +19,41 @@ use crate::spread::rest;
 const LOOK: Duration = Duration::from_secs(1);
 /// Counting begins when the same disks are missing for this long: those of a host go and come one after the other.
 const SETTLE: Duration = Duration::from_secs(5);
-/// While there are such files, they are counted again after this time, or after as long as the last count took.
+/// While there are such files, they are counted again after this time, or after as long as the last count took, if they may have changed.
 const AGAIN: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: &Context) {
     let (mut seen, mut due) = (BTreeSet::new(), None::<Instant>);
+    // What the shards had counted when the last whole count began.
+    let mut counted = None;
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
         let now = missing(&context.disks(), &context.empty());
         if now != seen {
             due = (!now.is_empty()).then(|| Instant::now() + SETTLE);
-            seen = now;
+            (seen, counted) = (now, None);
         }
+        let spans = context.map.get().spans.as_ref().and_then(|spans| spans.counts.clone());
+        let is_idle = spans.is_some() && spans == counted && !context.is_repairing();
         if seen.is_empty() {
             context.set_at_risk(pb::FilesAtRisk::default());
-        } else if due.is_some_and(|due| due <= Instant::now()) {
+        } else if !is_idle && due.is_some_and(|due| due <= Instant::now()) {
             let began = Instant::now();
-            let again = count(context, &seen).await;
+            let is_whole = count(context, &seen).await;
+            counted = spans.filter(|_| is_whole && !context.is_repairing());
+            let again = !is_whole || context.at_risk().files > 0;
             due = again.then(|| Instant::now() + AGAIN.max(began.elapsed()));
         }
     }
 }
 
-/// Returns whether the number may change while the same disks are missing.
+/// Returns whether all shards were counted.
 async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
     let (before, mut found, mut is_whole) = (context.at_risk(), pb::FilesAtRisk::default(), true);
     for shard in ShardId::all() {
         if missing(&context.disks(), &context.empty()) != *disks {
-            return true;
+            return false;
         }
         if let Err(error) = count_in(context, shard, disks, &mut found).await {
             tracing::debug!(%shard, %error, "files without redundancy are not counted in this shard");
@@ -62,7 +68,7 @@ async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
     if is_whole {
         context.set_at_risk(found);
     }
-    !is_whole || found.files > 0
+    is_whole
 }
 
 async fn count_in(

@@ -1,148 +1,115 @@
-//! Counts spans with several blocks in one failure domain, and spreads them where that is possible (JA-8).
+//! Moves blocks of under-spread spans to other failure domains (JA-8, JA-9).
 //!
-//! A round reads the metadata of all spans in all shards and counts. If something can move, it reads them again and
-//! moves blocks page by page, so it never remembers more than one page. It stores nothing; a janitor that starts begins
-//! a new round. Repairs come first: nothing moves while a disk should be emptied.
+//! The shards count spans by shape, and the map has the sum. A pass lists the files of one shape that the disks can improve, and moves
+//! their blocks page by page. Below level 3 the shards count nothing, so a round reads all files instead. Nothing is stored.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use eggs_client::{ClientError, Span};
+use eggs_client::ClientError;
 use eggs_janitor_core::SpanKey;
+use eggs_janitor_core::passes::{Outcome, Passes};
 use eggs_janitor_core::rounds::Rounds;
 use eggs_janitor_core::spread::{Tally, step};
 use eggs_proto::pb::JanitorTaskKind::JanitorTaskSpread as Spread;
-use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId};
+use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::context::{Context, PAGE};
 use crate::find::{FILES_IN_FLIGHT, Unanswered, present};
 use crate::fix::{self, Bad};
 
-/// How often to check whether a round is due.
+/// How often to check whether a pass or a round is due.
 const LOOK: Duration = Duration::from_secs(1);
-/// The pause after a page is this many times as long as the page took, so that shards are busy with this for a quarter
+/// The pause after a page is this many times as long as it took to read, so that shards are busy with this for a quarter
 /// of the time. …
 const REST: u32 = 3;
 /// … The pause is no longer than this, since a shard that was only silent needs no rest.
 const REST_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(context: &Context) {
-    let interval = context.settings.spread_interval;
-    if interval.is_zero() {
+    if context.settings.spread_interval.is_zero() {
         std::future::pending::<()>().await;
     }
-    let (mut rounds, started) = (Rounds::new(interval), Instant::now());
-    let look = |rounds: &mut Rounds| {
-        let disks = context.disks();
-        rounds.see(&disks, started.elapsed());
-        tracing::trace!(closed = disks.iter().filter(|(_, disk)| !disk.takes_blocks()).count(), "disks seen");
+    rounds(context).await;
+    passes(context).await;
+}
+
+/// Does not end.
+async fn passes(context: &Context) {
+    let (mut passes, started) = (Passes::new(context.settings.spread_interval), Instant::now());
+    let mut next = |ended: Option<(&pb::ShapeCount, Outcome)>| {
+        if let Some((count, outcome)) = ended {
+            passes.end(count, outcome, started.elapsed());
+        }
+        passes.next(&counts(context), &context.disks(), started.elapsed(), context.is_repairing()).cloned()
     };
+    let mut trouble = None;
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
-        look(&mut rounds);
-        if !rounds.begin(started.elapsed(), context.is_repairing()) {
-            continue;
+        while let Some(count) = next(None).filter(|_| context.works()) {
+            let shape = count.shape.clone().unwrap_or_default();
+            let mut walk = Walk::new(context, Some(&shape)).await;
+            let is_exposed = |count: pb::ShapeCount| count.shape.is_some_and(|shape| shape.is_exposed());
+            let mut gives_way =
+                || !shape.is_exposed() && (context.is_repairing() || next(None).is_some_and(is_exposed));
+            while context.works() && !gives_way() && walk.page().await {}
+            next(Some((&count, walk.outcome())));
+            trouble = walk.trouble.result().err();
         }
-        // A host may go and come back within one round.
-        let watch = async {
-            loop {
-                tokio::time::sleep(LOOK).await;
+        let tally = Tally::of(&counts(context), &context.disks());
+        trouble.take_if(|_| tally.movable == 0);
+        tell(context, tally, 0, trouble.as_ref());
+    }
+}
+
+fn counts(context: &Context) -> pb::SpanCounts {
+    context.map.get().spans.as_ref().and_then(|spans| spans.counts.clone()).unwrap_or_default()
+}
+
+/// Ends when the shards count their spans.
+async fn rounds(context: &Context) {
+    let (mut rounds, started) = (Rounds::new(context.settings.spread_interval), Instant::now());
+    let is_needed = || context.map.get().spans.is_none();
+    let look = |rounds: &mut Rounds| {
+        rounds.see(&context.disks(), started.elapsed());
+        context.board.update(Spread, 0, context.now(), |task| task.round_owed = rounds.is_owed());
+    };
+    loop {
+        context.until_it_works().await;
+        if !is_needed() {
+            return context.board.retain(Spread, |_| false);
+        }
+        look(&mut rounds);
+        if rounds.begin(started.elapsed()) {
+            let mut walk = Walk::new(context, None).await;
+            // A host may go and come back within one round.
+            while context.works() && is_needed() && walk.page().await {
                 look(&mut rounds);
             }
-        };
-        let postponed = tokio::select! {
-            postponed = Round::default().go(context) => postponed,
-            never = watch => never,
-        };
-        rounds.end(started.elapsed(), postponed);
+            tell(context, walk.found, 0, walk.trouble.first());
+            rounds.end(started.elapsed(), walk.outcome().is_whole);
+        }
+        tokio::time::sleep(LOOK).await;
     }
 }
 
-#[derive(Debug, Default)]
-struct Round {
-    tally: Tally,
-    /// Spans with blocks that could not be moved, and the reason for the first one.
-    failed: u64,
-    trouble: Option<ClientError>,
-}
-
-impl Round {
-    /// Counts and moves. Returns whether something was left because of repairs.
-    async fn go(mut self, context: &Context) -> bool {
-        let bad = reported(context).await;
-        let (mut walk, mut disks) = (Walk::new(), context.disks());
-        while walk.page(context, |_, span| self.tally.add(span, &disks, &bad)).await {
-            disks = context.disks();
-        }
-        self.tell(context, &walk);
-        metrics::gauge!("eggs_janitor_spans").set(self.tally.spans as f64);
-        metrics::gauge!("eggs_janitor_under_spread_spans").set(self.tally.under_spread as f64);
-        self.tally.movable > 0 && self.move_all(context, &bad).await
+/// `span_bytes`: what has moved of a span on average, to estimate the rest.
+fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&ClientError>) {
+    metrics::gauge!("eggs_janitor_spans").set(tally.spans as f64);
+    metrics::gauge!("eggs_janitor_under_spread_spans").set(tally.under_spread() as f64);
+    // An empty cluster shows no task.
+    if tally.spans == 0 && context.map.get().spans.is_some() {
+        return context.board.retain(Spread, |_| false);
     }
-
-    async fn move_all(&mut self, context: &Context, bad: &Bad) -> bool {
-        let mut walk = Walk::new();
-        loop {
-            if context.is_repairing() || !context.works() {
-                context
-                    .board
-                    .update(Spread, 0, context.now(), |task| task.state.push_str("; repairs come first"));
-                return true;
-            }
-            let (mut keys, disks) = (Vec::new(), context.disks());
-            let found = |key: SpanKey, span: &Span| keys.extend(step(span, &disks, bad).map(|_| key));
-            if !walk.page(context, found).await {
-                return false;
-            }
-            let moves = keys.into_iter().map(|key| async move {
-                // The next round finds the rest.
-                if context.is_repairing() { None } else { Some((key, fix::spread(context, key, bad).await)) }
-            });
-            let mut moves = stream::iter(moves).buffer_unordered(context.settings.repairs_in_flight as usize);
-            while let Some(moved) = moves.next().await {
-                let Some((key, moved)) = moved else { continue };
-                self.tally.movable = self.tally.movable.saturating_sub(1);
-                match moved {
-                    Ok((fixed, under_spread)) => {
-                        let cured = u64::from(!under_spread);
-                        self.tally.under_spread = self.tally.under_spread.saturating_sub(cured);
-                        self.tally.movable_bytes = self.tally.movable_bytes.saturating_sub(fixed.block_bytes);
-                        metrics::counter!("eggs_janitor_spread_blocks_total")
-                            .increment(fixed.replaced.len() as u64);
-                        metrics::gauge!("eggs_janitor_under_spread_spans")
-                            .set(self.tally.under_spread as f64);
-                        context
-                            .board
-                            .update(Spread, 0, context.now(), |task| task.bytes_done += fixed.bytes());
-                    }
-                    // The span has changed meanwhile, or the disk for the block has no room any more.
-                    Err(error) => {
-                        tracing::debug!(file = %key.file, offset = key.offset, %error, "span not spread");
-                        self.failed += 1;
-                        self.trouble.get_or_insert(error);
-                    }
-                }
-                self.tell(context, &walk);
-            }
+    context.board.update(Spread, 0, context.now(), |task| {
+        (task.spans_done, task.spans_total) = (tally.spans.saturating_sub(tally.under_spread()), tally.spans);
+        task.bytes_total = task.bytes_done.saturating_add(tally.movable.saturating_mul(span_bytes));
+        task.state = tally.to_string();
+        if let Some(error) = trouble {
+            task.state.push_str(&format!("; some are tried again later: {error}"));
         }
-    }
-
-    fn tell(&self, context: &Context, walk: &Walk) {
-        let mut state = self.tally.to_string();
-        if let Some(error) = &self.trouble {
-            state.push_str(&format!("; {} wait for the next round: {error}", self.failed));
-        } else if let Some(error) = walk.unanswered.first() {
-            state.push_str(&format!("; not all were looked at: {error}"));
-        }
-        context.board.update(Spread, 0, context.now(), |task| {
-            (task.spans_done, task.spans_total) =
-                (self.tally.spans - self.tally.under_spread, self.tally.spans);
-            task.bytes_total = task.bytes_done + self.tally.movable_bytes;
-            task.state = state;
-        });
-    }
+    });
 }
 
 /// Blocks that readers and scrub have reported. If they are bad, they are repaired first.
@@ -159,55 +126,114 @@ pub(crate) async fn rest(began: Instant) {
     tokio::time::sleep((began.elapsed() * REST).min(REST_MAX)).await;
 }
 
-/// A walk over the spans of all published files.
+/// A walk over published files that spreads their spans.
 #[derive(Debug)]
-struct Walk {
-    shards: VecDeque<ShardId>,
-    /// The last file that was read of the first of these shards.
+struct Walk<'a> {
+    context: &'a Context,
+    /// `None`: all files.
+    shape: Option<&'a pb::Shape>,
+    bad: Bad,
+    /// The shards that are left, the next one last, and the last file that was read of that.
+    shards: Vec<ShardId>,
     after: InodeId,
-    unanswered: Unanswered,
+    /// The spans that were read, as they were left.
+    found: Tally,
+    moved_spans: u64,
+    moved_bytes: u64,
+    /// Shards that were left out, and spans that did not move.
+    trouble: Unanswered,
 }
 
-impl Walk {
-    fn new() -> Walk {
-        Walk { shards: ShardId::all().collect(), after: InodeId::NULL, unanswered: Unanswered::default() }
+impl<'a> Walk<'a> {
+    async fn new(context: &'a Context, shape: Option<&'a pb::Shape>) -> Walk<'a> {
+        let (bad, shards) = (reported(context).await, ShardId::all().collect());
+        let (after, found, trouble) = (InodeId::NULL, Tally::default(), Unanswered::default());
+        Walk { context, shape, bad, shards, after, found, moved_spans: 0, moved_bytes: 0, trouble }
     }
 
-    /// Calls `found` with the spans of one page of files. Returns false if there are no more. Shards that do not answer
-    /// are left out.
-    async fn page(&mut self, context: &Context, found: impl FnMut(SpanKey, &Span)) -> bool {
-        let Some(&shard) = self.shards.front() else { return false };
-        let began = Instant::now();
-        let page = self.page_of_shard(context, shard, found).await;
-        match self.unanswered.note(shard, page).flatten() {
-            Some(last) => self.after = last,
-            None => {
-                self.shards.pop_front();
-                self.after = InodeId::NULL;
-            }
+    fn outcome(&self) -> Outcome {
+        Outcome {
+            has_moved: self.moved_spans > 0,
+            is_whole: self.shards.is_empty() && self.trouble.first().is_none(),
         }
-        rest(began).await;
+    }
+
+    /// Spreads the spans of one page of files. Returns false if there are no more. A shard that does not answer is left out.
+    async fn page(&mut self) -> bool {
+        let Some(&shard) = self.shards.last() else { return false };
+        let page = self.page_of(shard).await;
+        let last = self.trouble.note(shard, page).flatten();
+        self.after = last.unwrap_or(InodeId::NULL);
+        self.shards.pop_if(|_| last.is_none());
         true
     }
 
     /// Returns the last file of the page, if others follow.
-    async fn page_of_shard(
-        &self,
-        context: &Context,
-        shard: ShardId,
-        mut found: impl FnMut(SpanKey, &Span),
-    ) -> Result<Option<InodeId>, ClientError> {
-        let page = context.upkeep.files_of_shard(shard, self.after, PAGE).await?;
-        let last = page.files.last().map(|file| InodeId(file.file));
-        // Empty files have no spans.
-        let files = page.files.into_iter().filter(|file| file.size > 0).map(|file| InodeId(file.file));
+    async fn page_of(&mut self, shard: ShardId) -> Result<Option<InodeId>, ClientError> {
+        let (context, began) = (self.context, Instant::now());
+        let (files, last) = self.files(shard).await?;
         let spans = stream::iter(files).map(|file| async move { (file, context.client.spans(file).await) });
-        let mut spans = spans.buffer_unordered(FILES_IN_FLIGHT);
+        let (mut spans, disks) = (spans.buffer_unordered(FILES_IN_FLIGHT), context.disks());
+        let mut keys = Vec::new();
         while let Some((file, spans)) = spans.next().await {
             for span in present(spans)? {
-                found(SpanKey { file, offset: span.offset }, &span);
+                match step(&span, &disks, &self.bad) {
+                    Some(_) => keys.push(SpanKey { file, offset: span.offset }),
+                    None => self.found.add(&span, &disks),
+                }
             }
         }
-        Ok(last.filter(|_| page.more))
+        if !self.shape.is_some_and(pb::Shape::is_exposed) {
+            rest(began).await;
+        }
+        self.spread(keys).await;
+        Ok(last)
+    }
+
+    async fn files(&self, shard: ShardId) -> Result<(Vec<InodeId>, Option<InodeId>), ClientError> {
+        let upkeep = &self.context.upkeep;
+        let (files, last) = match self.shape {
+            Some(shape) => {
+                let page = upkeep.files_of_shape(shard, shape.clone(), self.after, PAGE).await?;
+                let last = page.files.last().copied().filter(|_| page.more);
+                (page.files, last)
+            }
+            None => {
+                let page = upkeep.files_of_shard(shard, self.after, PAGE).await?;
+                let last = page.files.last().map(|file| file.file).filter(|_| page.more);
+                // Empty files have no spans.
+                (page.files.iter().filter(|file| file.size > 0).map(|file| file.file).collect(), last)
+            }
+        };
+        Ok((files.into_iter().map(InodeId).collect(), last.map(InodeId)))
+    }
+
+    async fn spread(&mut self, keys: Vec<SpanKey>) {
+        let (context, bad) = (self.context, &self.bad);
+        let moves = stream::iter(keys).map(|key| async move { (key, fix::spread(context, key, bad).await) });
+        let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);
+        while let Some((key, moved)) = moves.next().await {
+            // It fails if the span has changed meanwhile, or the disk for the block has no room any more.
+            let moved = moved.inspect_err(
+                |error| tracing::debug!(file = %key.file, key.offset, %error, "span not spread"),
+            );
+            let Some((fixed, span)) = self.trouble.note(key.file.shard(), moved) else { continue };
+            self.moved_spans += u64::from(!fixed.replaced.is_empty());
+            self.moved_bytes += fixed.bytes();
+            metrics::counter!("eggs_janitor_spread_blocks_total").increment(fixed.replaced.len() as u64);
+            context.board.update(Spread, 0, context.now(), |task| task.bytes_done += fixed.bytes());
+            match self.shape {
+                None => self.found.add(&span, &context.disks()),
+                Some(_) => {
+                    let span_bytes = self.moved_bytes / self.moved_spans.max(1);
+                    tell(
+                        context,
+                        Tally::of(&counts(context), &context.disks()),
+                        span_bytes,
+                        self.trouble.first(),
+                    );
+                }
+            }
+        }
     }
 }

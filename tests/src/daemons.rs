@@ -186,15 +186,15 @@ impl Daemons {
     }
 }
 
-/// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` looks all the time how spans are spread, and
-/// `janitor-patient` gives up no disk and logs what it sees of the disks.
+/// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` soon tries again to spread a span, and
+/// `janitor-patient` gives up no disk.
 fn janitor_options(name: &str) -> Vec<OsString> {
     let rate = if name.ends_with("slow") { "1" } else { "0" };
     let spread = if name.ends_with("spread") { "1s" } else { "1h" };
     let lost_after = if name.ends_with("patient") { "0s" } else { "1s" };
     let quick = ["--host", name, "--lost-after", lost_after, "--garbage-interval", "1s"];
-    let log = if name.ends_with("patient") { "info,eggs_janitor::spread=trace" } else { "info" };
-    let options = [&quick[..], &["--repair-rate", rate, "--spread-interval", spread, "--log", log]].concat();
+    let options =
+        [&quick[..], &["--repair-rate", rate, "--spread-interval", spread, "--log", "info"]].concat();
     options.into_iter().map(OsString::from).collect()
 }
 

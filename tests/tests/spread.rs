@@ -29,12 +29,13 @@ fn counted(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
 
 /// What `repairs` and the dashboard say, once they say this.
 fn wait_until_told(daemons: &Daemons, ctl: &Ctl, (spans, of): (u64, u64)) -> Value {
-    let wanted = serde_json::json!({ "spans": spans, "of": of });
+    let is_wanted = |told: &Value| told["under_spread"]["spans"] == spans && told["under_spread"]["of"] == of;
     until("the under-spread spans are counted", LIMIT, || {
         let told = ctl.ok("repairs --json").json();
         let dashboard = json(daemons.shuckle(), "/api/v1/janitor");
         let task = told["tasks"].as_array().unwrap().iter().find(|task| task["kind"] == "spread")?.clone();
-        (told["under_spread"] == wanted && dashboard["under_spread"] == wanted).then_some(task)
+        let is_counted = task["spans_done"] == of - spans && task["spans_total"] == of;
+        (is_wanted(&told) && is_wanted(&dashboard) && is_counted).then_some(task)
     })
 }
 
@@ -60,12 +61,19 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
 
     daemons.launch("janitor-spread");
     let task = wait_until_told(&daemons, &ctl, (near, all));
-    assert_eq!(task["state"], format!("{near} of {all} spans are under-spread"), "{task}");
-    assert!(ctl.ok("repairs").text().contains("are under-spread"));
+    let kinds = ctl.ok("repairs --json").json()["under_spread"].clone();
+    assert_eq!(
+        task["state"],
+        format!("spans: {} exposed and {} crowded of {all}", kinds["exposed"], kinds["crowded"])
+    );
+    assert!(
+        kinds["exposed"] != 0 && kinds["crowded"] != 0,
+        "mirrors survive one of two domains, 4+2 does not: {kinds}"
+    );
     assert_eq!(
         problems(&json(daemons.shuckle(), "/api/v1/status")),
         Vec::<String>::new(),
-        "it is no problem"
+        "the disks allow nothing better"
     );
 
     NEW_HOSTS.into_iter().for_each(|host| daemons.launch(host));
@@ -89,7 +97,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     daemons.stop("janitor-spread");
 }
 
-/// This janitor would look again only after an hour.
+/// The file is only crowded, so that no command waits for it.
 #[test]
 fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
     seed();
@@ -105,17 +113,12 @@ fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
     };
     until("all hosts take blocks", LIMIT, || (put() == 0).then_some(()));
     daemons.launch("janitor-patient");
-    until("the first round is over", LIMIT, || {
-        (ctl.ok("repairs --json").json()["under_spread"]["of"].as_u64() > Some(0)).then_some(())
-    });
 
     daemons.stop(NEW_HOSTS[0]);
     until("the host is missed", LIMIT, || {
         (!problems(&json(daemons.shuckle(), "/api/v1/status")).is_empty()).then_some(())
     });
     assert_eq!(put(), 1, "five failure domains are too few");
-    let has_seen = |line: &str| line.contains("disks seen closed=4").then_some(());
-    daemons.process("janitor-patient").wait_for("the host's four disks", LIMIT, has_seen);
     daemons.launch(NEW_HOSTS[0]);
     until("the file is spread", LIMIT, || (counted(&ctl, &files).0 == 0).then_some(()));
     daemons.stop("janitor-patient");

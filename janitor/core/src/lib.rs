@@ -5,7 +5,7 @@
 //!
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order), [`share`] (by
 //! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
-//! [`spread`] and its [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
+//! [`spread`] with its [`passes`] and [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
 //! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes).
 //!
 //! Invariants, cited in asserts and tests:
@@ -33,6 +33,8 @@
 //!   twice, and nothing else.
 //! - **JA-11** A janitor calls a disk empty only if it has itself listed the disk's files of all shares in all shards, and
 //!   none of them needs the disk.
+//! - **JA-9** From level 3 on, spreading reads only files of shapes that the disks may improve, exposed ones first. It reads them again
+//!   only if the disks certainly can, if another disk takes blocks, or if a pass has left something out.
 //!
 //! Collection removes deleted files and old versions that no policy and no snapshot keeps any more:
 //!
@@ -67,6 +69,7 @@ pub mod disks;
 pub mod effort;
 pub mod lost;
 pub mod need;
+pub mod passes;
 pub mod places;
 pub mod queue;
 pub mod rebalance;

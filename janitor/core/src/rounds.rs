@@ -1,4 +1,4 @@
-//! Decides when the janitor begins a round of [spreading](crate::spread).
+//! Decides when the janitor begins a round of [spreading](crate::spread) below level 3, where the shards list no under-spread spans.
 //!
 //! A round reads every span, so it runs seldom: at the start, after an interval, and when spans can be spread better than before.
 //! Times are those since the janitor started.
@@ -10,6 +10,8 @@ use crate::disks::{Disk, Disks};
 
 /// A round begins when the failure domains have not changed for this long, because the disks of a host come one after the other.
 const SETTLE: Duration = Duration::from_secs(5);
+/// A round that has left something out is repeated after this time.
+const AGAIN: Duration = Duration::from_secs(60);
 
 /// Failure domains, each with a storage class that it has.
 type Domains = BTreeSet<(u32, String)>;
@@ -23,14 +25,27 @@ pub struct Rounds {
     taking: Domains,
     /// The time of the last change that no round has followed yet.
     changed: Option<Duration>,
-    /// The end of the last round, and whether repairs kept it from moving something.
-    last: Option<(Duration, bool)>,
+    /// A round follows a change, and none has ended since that has left nothing out.
+    follows_change: bool,
+    /// A disk is silent, so that a change is to come.
+    is_disk_away: bool,
+    /// The end of the last round.
+    last: Option<Duration>,
 }
 
 impl Rounds {
     /// `interval`: the longest time between two rounds.
     pub fn new(interval: Duration) -> Rounds {
-        Rounds { interval, all: Domains::new(), taking: Domains::new(), changed: None, last: None }
+        let (all, taking) = (Domains::new(), Domains::new());
+        Rounds {
+            interval,
+            all,
+            taking,
+            changed: None,
+            follows_change: false,
+            is_disk_away: false,
+            last: None,
+        }
     }
 
     /// Takes in the disks as they are now. Call it during rounds, too.
@@ -41,20 +56,27 @@ impl Rounds {
             self.changed = Some(now);
         }
         (self.all, self.taking) = (all, taking);
+        self.is_disk_away = disks.iter().any(|(_, disk)| !disk.is_heard_of() && !disk.to_be_emptied());
     }
 
     /// Returns whether a round begins now.
-    pub fn begin(&mut self, now: Duration, is_repairing: bool) -> bool {
-        let Some((ended, postponed)) = self.last else {
-            return self.changed.take().is_some();
-        };
-        let has_settled = self.changed.take_if(|at| now.saturating_sub(*at) >= SETTLE).is_some();
-        has_settled || now.saturating_sub(ended) >= self.interval || (postponed && !is_repairing)
+    pub fn begin(&mut self, now: Duration) -> bool {
+        let is_first = self.last.is_none();
+        let has_settled = self.changed.take_if(|at| is_first || now.saturating_sub(*at) >= SETTLE).is_some();
+        self.follows_change |= has_settled;
+        let pause = if self.follows_change { AGAIN.min(self.interval) } else { self.interval };
+        has_settled || self.last.is_some_and(|ended| now.saturating_sub(ended) >= pause)
     }
 
-    /// `postponed`: the round left something because of repairs.
-    pub fn end(&mut self, now: Duration, postponed: bool) {
-        self.last = Some((now, postponed));
+    /// `is_whole`: the round has left nothing out.
+    pub fn end(&mut self, now: Duration, is_whole: bool) {
+        self.last = Some(now);
+        self.follows_change &= !is_whole;
+    }
+
+    /// Whether files may depend on one failure domain that a round would spread.
+    pub fn is_owed(&self) -> bool {
+        self.is_disk_away || self.changed.is_some() || self.follows_change
     }
 }
 
@@ -75,16 +97,16 @@ mod tests {
 
     /// The seconds at which rounds begin in 200 s. Each takes 20 s, and the interval is 100 s. `hosts` has the flags of each host at a
     /// second.
-    fn begins(hosts: impl Fn(u64) -> Vec<u32>, repairs: Range<u64>) -> Vec<u64> {
+    fn begins(hosts: impl Fn(u64) -> Vec<u32>, fails: Range<u64>) -> Vec<u64> {
         let (mut rounds, mut begun) = (Rounds::new(Duration::from_secs(100)), Vec::new());
         for second in 0..200 {
-            let (now, is_repairing) = (Duration::from_secs(second), repairs.contains(&second));
+            let now = Duration::from_secs(second);
             let host = |(id, flags): (u64, u32)| (BlockServiceId(id), disk(&id.to_string(), flags));
             rounds.see(&(1..).zip(hosts(second)).map(host).collect(), now);
             match begun.last().map(|began| second - began) {
                 Some(..20) => {}
-                Some(20) => rounds.end(now, is_repairing),
-                _ => begun.extend(rounds.begin(now, is_repairing).then_some(second)),
+                Some(20) => rounds.end(now, !fails.contains(&second)),
+                _ => begun.extend(rounds.begin(now).then_some(second)),
             }
         }
         begun
@@ -110,7 +132,23 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_repairs_have_held_up_is_repeated_after_them() {
-        assert_eq!(begins(|_| vec![0], 10..70), [0, 70, 190]);
+    fn a_round_that_has_left_something_out_is_repeated() {
+        assert_eq!(begins(|_| vec![0], 10..70), [0, 80]);
+    }
+
+    #[test]
+    fn a_round_is_owed_from_the_silence_of_a_host_until_it_has_ended() {
+        let (mut rounds, at) = (Rounds::new(Duration::from_secs(100)), Duration::from_secs);
+        let hosts = |flags| [(BlockServiceId(1), disk("a", flags))].into_iter().collect();
+        rounds.see(&hosts(0), at(0));
+        assert!(rounds.is_owed() && rounds.begin(at(0)) && rounds.is_owed());
+        rounds.end(at(1), true);
+        assert!(!rounds.is_owed());
+        rounds.see(&hosts(STALE), at(2));
+        assert!(rounds.is_owed());
+        rounds.see(&hosts(0), at(3));
+        assert!(rounds.is_owed() && rounds.begin(at(8)) && rounds.is_owed());
+        rounds.end(at(9), true);
+        assert!(!rounds.is_owed());
     }
 }

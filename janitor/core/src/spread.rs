@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use eggs_proto::limits::DISK_RESERVE_SHARE;
-use eggs_proto::{BlockId, BlockServiceId, pb};
+use eggs_proto::{BlockId, BlockServiceId, pb, spread};
 
 use crate::disks::{Disk, Disks};
 use crate::need::Need;
+use crate::passes::is_movable;
 use crate::rebalance::fullness;
 
 /// What blocks of a span share that should not.
@@ -39,11 +40,6 @@ pub fn shared<'a>(
     }
     // In the order of places: disks come first.
     places.into_iter().find(|(_, there)| there.len() > 1)
-}
-
-/// Whether a span has blocks, and two of them share a disk or a failure domain.
-pub fn is_under_spread(span: &pb::Span, disks: &Disks) -> bool {
-    span.blocks.as_ref().is_some_and(|blocks| shared(blocks, |disk| domain_of(disks, disk)).is_some())
 }
 
 fn domain_of(disks: &Disks, disk: BlockServiceId) -> Option<&str> {
@@ -99,35 +95,54 @@ fn has_room(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
     disk.takes_blocks() && left.is_some() && (keeps_reserve || fullness(disk) <= fullness(from))
 }
 
-/// What was found of the spans that have blocks.
+/// Numbers of spans that have blocks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     pub spans: u64,
-    pub under_spread: u64,
-    /// Of the under-spread ones: those that can be less so now, …
+    /// The two kinds of under-spread ones: see [`spread`].
+    pub crowded: u64,
+    pub exposed: u64,
+    /// Those among them that can be spread better now.
     pub movable: u64,
-    /// … and the bytes of one block of each.
-    pub movable_bytes: u64,
 }
 
 impl Tally {
-    pub fn add(&mut self, span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) {
-        self.spans += u64::from(span.blocks.is_some());
-        if is_under_spread(span, disks) {
-            self.under_spread += 1;
-            if let Some(step) = step(span, disks, bad) {
-                self.movable += 1;
-                self.movable_bytes = self.movable_bytes.saturating_add(step.need.bytes());
-            }
+    /// From the counts of the shards.
+    pub fn of(counts: &pb::SpanCounts, disks: &Disks) -> Tally {
+        let mut tally = Tally::default();
+        for (shape, spans) in
+            counts.shapes.iter().filter_map(|count| Some((count.shape.as_ref()?, count.spans)))
+        {
+            tally.count(shape, spans, is_movable(shape, disks));
         }
+        tally
+    }
+
+    /// Adds a span that was read, and has moved if it could.
+    pub fn add(&mut self, span: &pb::Span, disks: &Disks) {
+        if let Some((shape, _)) = spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk))) {
+            self.count(&shape, 1, false);
+        }
+    }
+
+    fn count(&mut self, shape: &pb::Shape, spans: u64, is_movable: bool) {
+        let add = |sum: &mut u64, counts: bool| *sum = sum.saturating_add(if counts { spans } else { 0 });
+        add(&mut self.spans, true);
+        add(&mut self.crowded, shape.is_under_spread() && !shape.is_exposed());
+        add(&mut self.exposed, shape.is_exposed());
+        add(&mut self.movable, is_movable);
+    }
+
+    pub fn under_spread(&self) -> u64 {
+        self.crowded.saturating_add(self.exposed)
     }
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if self.under_spread == 1 { "is" } else { "are" };
-        let [under_spread, spans, movable] = [self.under_spread, self.spans, self.movable].map(thousands);
-        write!(f, "{under_spread} of {spans} spans {verb} under-spread")?;
+        let [spans, crowded, exposed, movable] =
+            [self.spans, self.crowded, self.exposed, self.movable].map(thousands);
+        write!(f, "spans: {exposed} exposed and {crowded} crowded of {spans}")?;
         match self.movable {
             0 => Ok(()),
             _ => write!(f, "; {movable} can be spread now"),
@@ -194,7 +209,6 @@ mod tests {
         assert_eq!(shared(&[1, 9, 8]), None, "where nobody knows");
         assert_eq!(shared(&[1, 2, 3]), Some((Place::FailureDomain("b"), vec![1, 2])));
         assert_eq!(shared(&[3, 1, 2, 1]), Some((Place::Disk(BlockServiceId(1)), vec![1, 3])));
-        assert!(!is_under_spread(&pb::Span::default(), &disks));
     }
 
     #[test]
@@ -244,13 +258,18 @@ mod tests {
     fn what_was_found_is_counted() {
         let disks = disks(&[("a", 0), ("a", 0), ("b", 0), ("c", STALE)]);
         let mut tally = Tally::default();
-        for span in [span(&[1, 2]), span(&[1, 3]), span(&[1, 2, 3]), span(&[1, 2, 4]), pb::Span::default()] {
-            tally.add(&span, &disks, &BTreeSet::new());
+        let without_parity = pb::Blocks { data: 2, parity: 0, ..span(&[1, 2]).blocks.unwrap() };
+        let without_parity = pb::Span { blocks: Some(without_parity), ..pb::Span::default() };
+        for span in [span(&[1, 2]), span(&[1, 3]), span(&[1, 2, 3]), without_parity, pb::Span::default()] {
+            tally.add(&span, &disks);
         }
-        assert_eq!(tally, Tally { spans: 4, under_spread: 3, movable: 1, movable_bytes: 1 });
-        assert_eq!(tally.to_string(), "3 of 4 spans are under-spread; 1 can be spread now");
-        let many = Tally { spans: 1_234_567, under_spread: 1, ..Tally::default() };
-        assert_eq!(many.to_string(), "1 of 1,234,567 spans is under-spread");
+        assert_eq!(tally, Tally { spans: 4, crowded: 2, exposed: 1, movable: 0 });
+        let many = Tally { spans: 1_234_567, movable: 1, ..tally };
+        assert_eq!(many.to_string(), "spans: 1 exposed and 2 crowded of 1,234,567; 1 can be spread now");
+    }
+
+    fn shape(span: &pb::Span, disks: &Disks) -> pb::Shape {
+        spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk))).unwrap().0
     }
 
     /// Pairs of blocks on a disk, and in a domain.
@@ -266,6 +285,28 @@ mod tests {
     }
 
     proptest! {
+        /// JA-9: a shape says whether a span can move, and what it survives, as the span itself does.
+        #[test]
+        fn a_shape_says_what_the_span_does(
+            domains in prop::collection::vec((0u8..5, prop::bool::weighted(0.1)), 12),
+            on in prop::sample::subsequence((1u64..=12).collect::<Vec<_>>(), 1..9),
+            parity in 0u32..8,
+        ) {
+            let names = ["a", "b", "c", "d", "e"];
+            let all: Vec<_> = domains.iter().map(|&(n, full)| (names[usize::from(n)], NO_WRITE * u32::from(full))).collect();
+            let (disks, mut span) = (disks(&all), span(&on));
+            let blocks = span.blocks.as_mut().unwrap();
+            blocks.parity = parity.min(blocks.parity);
+            blocks.data = on.len() as u32 - blocks.parity;
+            let (parity, shape) = (blocks.parity as usize, shape(&span, &disks));
+            let (is_movable, moves) = (is_movable(&shape, &disks), step(&span, &disks, &BTreeSet::new()).is_some());
+            prop_assert!(is_movable == moves || moves && domains.iter().any(|&(_, full)| full));
+            // Each bit of `lost` is a domain.
+            let kills = |lost: &u32| on.iter().filter(|&&id| (lost >> domains[id as usize - 1].0) & 1 == 1).count() > parity;
+            let fewest = (0u32..32).filter(kills).map(u32::count_ones).min().unwrap();
+            prop_assert_eq!((shape.spare_domains() + 1, shape.spare_disks() as usize), (fewest, parity));
+        }
+
         /// JA-8: wherever the shard puts the block, fewer share a domain and no more a disk; at rest no domain with room has
         /// two blocks less than another.
         #[test]
@@ -280,7 +321,7 @@ mod tests {
             let (disks, count) = (disks(&all), all.len());
             let mut span = span(&on.iter().map(|n| (n % count) as u64 + 1).collect::<Vec<_>>());
             let mut before = pairs(&span, &disks);
-            prop_assert_eq!(is_under_spread(&span, &disks), before != (0, 0));
+            prop_assert_eq!(shape(&span, &disks).is_under_spread(), before != (0, 0));
             while let Some(Step { need, to }) = step(&span, &disks, &BTreeSet::new()) {
                 let to = to[(choices % to.len() as u64) as usize];
                 choices = choices.rotate_left(7) ^ 0x9e37;

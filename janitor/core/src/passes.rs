@@ -1,0 +1,193 @@
+//! Decides from the shards' counts which under-spread spans are worth listing, without reading a file (JA-9).
+//!
+//! A pass lists the files of one shape. On three hosts nearly every span is crowded for good, so most shapes never get one.
+//! Times are those since the janitor started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_proto::limits::DISK_RESERVE_SHARE;
+use eggs_proto::{BlockServiceId, pb};
+
+use crate::disks::{Disk, Disks, Presence};
+
+/// The pause before a shape is listed again. It doubles while passes move nothing.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// Whether the disks that take blocks have a better place for every span of this shape.
+pub fn is_movable(shape: &pb::Shape, disks: &Disks) -> bool {
+    shape.can_be_evened(&in_domains(shape, disks, has_room))
+}
+
+/// Whether they may have one for some: that depends on which disks have the span's blocks.
+fn may_be_movable(shape: &pb::Shape, disks: &Disks) -> bool {
+    shape.can_be_evened(&in_domains(shape, disks, |disk| disk.presence() == Presence::Here))
+}
+
+fn has_room(disk: &Disk) -> bool {
+    disk.takes_blocks() && disk.available_bytes > disk.capacity_bytes / DISK_RESERVE_SHARE
+}
+
+/// How many such disks of the shape's class each failure domain has.
+fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) -> Vec<u32> {
+    let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
+    for (_, disk) in
+        disks.iter().filter(|(_, disk)| disk.storage_class == shape.storage_class && counts(disk))
+    {
+        *domains.entry(&disk.failure_domain).or_default() += 1;
+    }
+    domains.into_values().collect()
+}
+
+/// What a pass has done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Outcome {
+    pub has_moved: bool,
+    /// Every shard answered, no move failed, and nothing more urgent came between.
+    pub is_whole: bool,
+}
+
+/// The passes since a disk has last begun to take blocks.
+#[derive(Debug)]
+pub struct Passes {
+    pause_max: Duration,
+    takers: BTreeSet<BlockServiceId>,
+    past: Vec<Past>,
+}
+
+#[derive(Debug)]
+struct Past {
+    shape: pb::Shape,
+    /// The fewest spans that the shape has had since the pass began.
+    spans: u64,
+    ended: Duration,
+    pause: Duration,
+    is_whole: bool,
+}
+
+impl Passes {
+    /// `pause_max`: the longest time before spans that could not be moved are tried again.
+    pub fn new(pause_max: Duration) -> Passes {
+        Passes { pause_max, takers: BTreeSet::new(), past: Vec::new() }
+    }
+
+    /// The shape to list now, if any. Exposed ones come first, and only they do not wait for repairs.
+    pub fn next<'a>(
+        &mut self,
+        counts: &'a pb::SpanCounts,
+        disks: &Disks,
+        now: Duration,
+        is_repairing: bool,
+    ) -> Option<&'a pb::ShapeCount> {
+        self.see(counts, disks);
+        let is_due = |shape: &pb::Shape, spans: u64| match self.past.iter().find(|past| past.shape == *shape)
+        {
+            None => may_be_movable(shape, disks) || is_movable(shape, disks),
+            Some(past) => {
+                let waited = now.saturating_sub(past.ended);
+                match is_movable(shape, disks) {
+                    true => waited >= past.pause || spans > past.spans && waited >= AGAIN,
+                    false => waited >= past.pause && !past.is_whole && may_be_movable(shape, disks),
+                }
+            }
+        };
+        let all = counts.shapes.iter().filter_map(|count| Some((count.shape.as_ref()?, count)));
+        let due =
+            all.filter(|(shape, count)| (shape.is_exposed() || !is_repairing) && is_due(shape, count.spans));
+        // Of equals the one that has waited longest, so that none starves.
+        let ended =
+            |shape: &pb::Shape| self.past.iter().find(|past| past.shape == *shape).map(|past| past.ended);
+        due.min_by_key(|(shape, _)| (!shape.is_exposed(), ended(shape))).map(|(_, count)| count)
+    }
+
+    fn see(&mut self, counts: &pb::SpanCounts, disks: &Disks) {
+        let takers: BTreeSet<_> = disks.iter().filter(|(_, disk)| has_room(disk)).map(|(id, _)| id).collect();
+        if !takers.is_subset(&self.takers) {
+            self.past.clear();
+        }
+        self.takers = takers;
+        self.past.retain_mut(|past| {
+            let count = counts.shapes.iter().find(|count| count.shape.as_ref() == Some(&past.shape));
+            count.map(|count| past.spans = past.spans.min(count.spans)).is_some()
+        });
+    }
+
+    /// Notes the end of the pass that [`Passes::next`] has asked for with `count`.
+    pub fn end(&mut self, count: &pb::ShapeCount, outcome: Outcome, now: Duration) {
+        let shape = count.shape.clone().unwrap_or_default();
+        let before =
+            self.past.extract_if(.., |past| past.shape == shape).last().filter(|_| !outcome.has_moved);
+        let pause = before.map_or(AGAIN, |past| past.pause.saturating_mul(2)).min(self.pause_max);
+        self.past.push(Past { shape, spans: count.spans, ended: now, pause, is_whole: outcome.is_whole });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::flags::{NO_WRITE, STALE};
+
+    use super::*;
+    use crate::disks::tests::disk;
+
+    /// Hosts with three disks each, and these flags.
+    fn hosts(flags: &[u32]) -> Disks {
+        let disks = flags
+            .iter()
+            .enumerate()
+            .flat_map(|(host, &flags)| [0; 3].map(|_| disk(&host.to_string(), flags)));
+        (1..).map(BlockServiceId).zip(disks).collect()
+    }
+
+    /// Spans of RS(4,2), by their blocks in each domain.
+    fn counts(shapes: &[(&[u32], u64)]) -> pb::SpanCounts {
+        let count = |&(in_domains, spans): &(&[u32], u64)| {
+            let in_domains = in_domains.to_vec();
+            let shape = pb::Shape { storage_class: 2, data: 4, parity: 2, in_domains, on_disks: Vec::new() };
+            pb::ShapeCount { shape: Some(shape), spans, files: spans }
+        };
+        pb::SpanCounts { shapes: shapes.iter().map(count).collect(), needed: Vec::new() }
+    }
+
+    /// The passes of 100 s, none of which moves anything: the second, and the most blocks in one domain.
+    fn passes(at: impl Fn(u64) -> (pb::SpanCounts, Disks), is_repairing: bool) -> Vec<(u64, u32)> {
+        let (mut passes, mut all) = (Passes::new(Duration::from_secs(40)), Vec::new());
+        for second in 0..100 {
+            let (now, (counts, disks)) = (Duration::from_secs(second), at(second));
+            if let Some(count) = passes.next(&counts, &disks, now, is_repairing) {
+                all.push((second, count.shape.as_ref().unwrap().in_domains[0]));
+                passes.end(count, Outcome { has_moved: false, is_whole: true }, now);
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn what_cannot_be_improved_is_never_listed() {
+        let growing = |second| counts(&[(&[2, 2, 2], 1_000_000 + second), (&[], 5)]);
+        assert_eq!(passes(|second| (growing(second), hosts(&[0, 0, 0])), false), []);
+        let away = |second| (counts(&[(&[2, 2, 2], 9), (&[3, 3], 1 + second)]), hosts(&[0, 0, STALE]));
+        assert_eq!(passes(away, false), []);
+    }
+
+    #[test]
+    fn exposed_spans_are_listed_first_and_as_soon_as_a_host_is_back() {
+        let both = counts(&[(&[2, 2, 2], 9), (&[3, 3], 1)]);
+        let back = |second| (both.clone(), hosts(if second < 10 { &[0, 0, STALE] } else { &[0; 4] }));
+        assert_eq!(passes(back, false)[..2], [(10, 3), (11, 2)]);
+        let while_repairing = passes(back, true);
+        assert_eq!(while_repairing, [10, 12, 16, 24, 40, 72].map(|second| (second, 3)));
+    }
+
+    #[test]
+    fn new_spans_do_not_wait_behind_those_that_cannot_move() {
+        let spans = |second| if second < 50 { 3 } else { 1 + u64::from(second >= 55) };
+        let seconds = passes(|second| (counts(&[(&[3, 3], spans(second))]), hosts(&[0; 3])), false);
+        assert_eq!(seconds.iter().map(|(second, _)| *second).collect::<Vec<_>>(), [0, 2, 6, 14, 30, 55, 95]);
+    }
+
+    #[test]
+    fn what_only_may_be_improved_is_listed_once() {
+        let closed = |second| (counts(&[(&[2, 2, 2], 1 + second)]), hosts(&[0, 0, 0, NO_WRITE]));
+        assert_eq!(passes(closed, false), [(0, 2)]);
+    }
+}
