@@ -162,6 +162,10 @@ bugs! {
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
     FullRefusesAll = "full-refuses-all", seed 5;
+    /// A shard keeps its counts of spans when disks with blocks get another failure domain.
+    CountsStay = "counts-stay", seed 1;
+    /// The leader of a shard that is counting its spans again reports that it has none.
+    UncountedIsSafe = "uncounted-is-safe", seed 1;
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", seed 1;
     /// A shard alone changes directories that a transaction has locked.
@@ -252,7 +256,12 @@ impl Machine for BuggyShard {
         }
         let before = self.bug.map_or(Ok(Vec::new()), |bug| named_dead(bug, tx, &command))?;
         let hidden = self.bug.map_or(Ok(Vec::new()), |bug| local::hide(bug, tx, &command))?;
+        let counted =
+            meta(tx)?.and_then(|meta| meta.counted_until).filter(|_| self.bug == Some(Bug::CountsStay));
         let mut outcome = self.machine.apply(tx, time, &command)?;
+        if let Some(meta) = meta(tx)?.filter(|meta| counted.is_some() && meta.counted_until.is_none()) {
+            tx.put(META_KEY, pb::ShardMetaRow { counted_until: counted, ..meta }.encode_to_vec())?;
+        }
         placeholders::record(tx, meta(tx)?.map_or(0, |meta| meta.level), logged, &outcome.reply)?;
         if let Some(bug) = self.bug {
             local::show(tx, hidden)?;

@@ -14,7 +14,8 @@
 //!
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
-//! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks, [`silence`] at a writer
+//! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
+//! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
 //! with half a network; [`run`] adds the audit of every file and the rebuilding of every state.
@@ -33,6 +34,7 @@ pub(crate) mod registers;
 pub(crate) mod repaired;
 pub(crate) mod replicas;
 pub(crate) mod rest;
+pub(crate) mod safety;
 pub(crate) mod silence;
 pub(crate) mod tree;
 
@@ -86,6 +88,9 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
     repaired::check(world, &facts, &mut wrong);
     if wrong.is_empty() {
         audit(world, &facts, &mut wrong);
+    }
+    if wrong.is_empty() {
+        wrong.extend(safety::check(world, &facts).err());
     }
     if wrong.is_empty() {
         wrong.extend(silence::check(world).err());

@@ -24,7 +24,19 @@ impl World {
         (id, self.kernel.rng.random_range(0..host.disks.len()))
     }
 
+    /// People put the disks of a host into one of two failure domains, so that spans become crowded or exposed.
+    pub(crate) fn move_to_rack(&mut self) {
+        let (id, rack) = (self.random_disk().0, self.kernel.rng.random_range(0..2));
+        self.kernel.note(format_args!("move the disks of {id} to rack {rack}"));
+        if let Node::Blocks(host) = &mut self.nodes[id.0] {
+            host.disks.iter_mut().for_each(|disk| disk.identity.failure_domain = format!("rack{rack}"));
+        }
+    }
+
     pub(super) fn spoil_disk(&mut self) {
+        if self.kernel.chance(300) {
+            self.move_to_rack();
+        }
         let (id, at) = self.random_disk();
         match self.kernel.rng.random_range(0..13) {
             0..2 => {

@@ -433,7 +433,8 @@ impl ShardStore {
             let Some(view) = self.store.view(group) else { continue };
             let raise = eggs_shard_core::level::due(view, &self.services).map_err(storage)?;
             let expire = eggs_shard_core::expiry(view, now).map_err(storage)?;
-            for command in raise.into_iter().chain(expire) {
+            let count = eggs_shard_core::shapes::due(view, &self.services).map_err(storage)?;
+            for command in raise.into_iter().chain(expire).chain(count) {
                 let command = encode(&command);
                 self.store
                     .write(group, SessionId(0), 0, wall, None, |_, _| Ok(command))
@@ -465,6 +466,12 @@ impl ShardStore {
         for group in &mut led {
             let view = ShardId::try_from(group.group).ok().and_then(|shard| self.view(shard));
             group.weight = view.and_then(|view| eggs_shard_core::weight(view).ok()).unwrap_or(0);
+            group.spans =
+                view.and_then(|view| eggs_shard_core::shapes::report(view, &self.services).ok().flatten());
+            if self.cluster.bug == Some(Bug::UncountedIsSafe) {
+                group.spans.get_or_insert_default();
+            }
+            group.disks_hash = self.services.disks_hash;
         }
         let mut register = register(&self.me, self.store.id, kind, offset, led);
         register.unheard = self.store.unheard();

@@ -1,0 +1,92 @@
+//! What the registry says of the spans is true, and the cluster survives what it says that it can lose (RG-28, SH-25).
+//!
+//! The files are at rest. The disks of one host are moved to another failure domain, and the map is looked at until the shards have
+//! counted again: it must be right whenever it gives a number.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_proto::{InodeId, pb};
+use eggs_shard_core::schema::Key;
+use eggs_shuckle_core::safety::Safety;
+use prost::Message;
+
+use super::facts::Facts;
+use crate::kernel::{MILLISECOND, SECOND};
+use crate::nodes::shards::group_of;
+use crate::world::World;
+
+/// After a change, the map is looked at for this long.
+const WATCHED: u64 = 6 * SECOND;
+const LOOK: u64 = 200 * MILLISECOND;
+/// By then it must give a number.
+const KNOWN_AFTER: u64 = 60 * SECOND;
+
+pub(crate) fn check(world: &mut World, facts: &Facts) -> Result<(), String> {
+    let mut spans: Vec<(InodeId, pb::Blocks)> = Vec::new();
+    for shard in world.shards() {
+        let host = world.shard_host(shard).ok_or_else(|| format!("shard {shard} is not led"))?;
+        for (key, value) in host.store.rows(group_of(shard)) {
+            let Some(Key::Span(file, _)) = Key::parse(&key) else { continue };
+            let blocks = pb::Span::decode(value).ok().and_then(|span| span.blocks);
+            spans.extend(blocks.filter(|_| facts.files.contains_key(&file)).map(|blocks| (file, blocks)));
+        }
+    }
+    world.move_to_rack();
+    let begun = world.kernel.now;
+    loop {
+        let is_known = world.map().map_or(Ok(false), |map| is_true(&map, &spans))?;
+        match world.kernel.now - begun {
+            waited if waited >= WATCHED && is_known => return Ok(()),
+            waited if waited >= KNOWN_AFTER => {
+                return Err("what the cluster can lose stays unknown".to_owned());
+            }
+            _ => world.run_for(LOOK)?,
+        }
+    }
+}
+
+/// Returns false if the map gives no number.
+fn is_true(map: &pb::ClusterMapReply, spans: &[(InodeId, pb::Blocks)]) -> Result<bool, String> {
+    let safety = Safety::of(map);
+    let (Ok(spare), Some(said)) = (safety.spare, safety.spans) else { return Ok(false) };
+    let disks: BTreeMap<u64, &pb::BlockServiceInfo> =
+        map.block_services.iter().map(|disk| (disk.id, disk)).collect();
+    let (mut crowded, mut exposed) = (0, 0);
+    let mut needed: BTreeMap<String, BTreeSet<InodeId>> = BTreeMap::new();
+    for (file, span) in spans {
+        let holders = || span.blocks.iter().filter_map(|block| disks.get(&block.block_service));
+        let domains = fullest(holders().map(|disk| &disk.failure_domain[..]));
+        let fatal = domains.iter().filter(|(blocks, _)| span.parity > 0 && *blocks > span.parity);
+        for (_, domain) in fatal.clone() {
+            needed.entry((*domain).to_owned()).or_default().insert(*file);
+        }
+        match fatal.count() {
+            0 => crowded += u64::from(domains.len() < holders().count()),
+            _ => exposed += 1,
+        }
+        let hosts = fullest(
+            holders().map(|disk| if disk.host.is_empty() { &disk.failure_domain[..] } else { &disk.host }),
+        );
+        let with_hosts: u32 = hosts.iter().take(spare.hosts as usize).map(|(blocks, _)| blocks).sum();
+        if with_hosts > span.parity || spare.disks.is_none_or(|disks| disks > span.parity) {
+            return Err(format!("the cluster can lose {safety}, but not a span of {file} on {hosts:?}"));
+        }
+    }
+    let needed: BTreeMap<String, u64> =
+        needed.into_iter().map(|(domain, files)| (domain, files.len() as u64)).collect();
+    let truth = ((spans.len() as u64, crowded, exposed), needed);
+    let said = ((said.all, said.crowded, said.exposed), safety.needed.into_iter().collect());
+    if said != truth {
+        return Err(format!("all, crowded and exposed spans are {truth:?}, and the registry says {said:?}"));
+    }
+    Ok(true)
+}
+
+/// How often each place comes, the most first.
+fn fullest<'a>(places: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
+    let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+    places.for_each(|place| *counts.entry(place).or_default() += 1);
+    let mut counts: Vec<(u32, &str)> = counts.into_iter().map(|(place, count)| (count, place)).collect();
+    counts.sort_unstable_by(|a, b| b.cmp(a));
+    counts
+}
