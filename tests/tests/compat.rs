@@ -42,6 +42,9 @@ fn opens_whole(release: &str, name: &str) {
     let up = Up::start(&data);
     let differences = stored::differences(&expected, &stored::describe(release, &up.ctl()));
     assert!(differences.is_empty(), "{name} of {release} is not as it was:\n{}", differences.join("\n"));
+    eggs_tests::until("the shards have counted the old spans", eggs_tests::TOO_LONG, || {
+        up.ctl().ok("status --json").json()["can_lose"]["disks"].as_u64()
+    });
     stored::change(&up.ctl());
     up.stop();
     // And once more, by the version that has written into it.

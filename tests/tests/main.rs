@@ -48,6 +48,7 @@ mod registry;
 mod repair;
 mod replicas;
 mod resume;
+mod safety;
 mod settings;
 mod sharing;
 mod snapshots;

@@ -1,0 +1,136 @@
+//! What `status` says that a cluster of three hosts can lose, it can lose.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use eggs_tests::{
+    Ctl, Hosts, HostsConfig, PARTS, Process, assert_same_tree, bytes, get, json, program, run, scratch, seed,
+    sized, until,
+};
+
+const LIMIT: Duration = Duration::from_secs(180);
+/// Files of the tree that is stored again and again.
+const TREE: u64 = 200;
+
+fn janitor(hosts: &Hosts) -> Process {
+    let mut command = program("eggs-janitor");
+    command.args([
+        "--listen",
+        "127.0.0.1:0",
+        "--shuckle",
+        &hosts.shuckles().join(","),
+        "--scrub-period",
+        "0s",
+    ]);
+    Process::spawn("janitor", command.arg("--secret-file").arg(hosts.secret()))
+}
+
+fn can_lose(ctl: &Ctl) -> String {
+    ctl.ok("status --json").json()["can_lose"]["text"].as_str().unwrap().to_owned()
+}
+
+fn wait(ctl: &Ctl) {
+    let _ = run(&mut ctl.command(["status", "--wait"]), b"", 10 * LIMIT).code(0);
+}
+
+/// Of `count` files, every tenth has blocks, and every hundredth has six.
+fn store(ctl: &Ctl, folder: &Path, count: u64) {
+    let size = |n: u64| {
+        if n.is_multiple_of(100) {
+            70_000
+        } else if n.is_multiple_of(10) {
+            5000
+        } else {
+            100
+        }
+    };
+    let trees = (count / TREE).clamp(1, 100);
+    for n in 0..trees * TREE {
+        let tree = folder.join(format!("old/{}", n / TREE));
+        fs::create_dir_all(&tree).unwrap();
+        fs::write(tree.join(n.to_string()), bytes(size(n), n)).unwrap();
+    }
+    for copy in 0..count.div_ceil(trees * TREE) {
+        let _ = run(&mut ctl.command(["put", "-r", "old", &format!("/old-{copy}")]), b"", 10 * LIMIT).code(0);
+    }
+}
+
+/// The requests for files or their spans that the shards of these hosts have answered.
+fn asked(hosts: &Hosts, which: &[usize]) -> u64 {
+    let pages = which.iter().map(|&host| get(hosts.address(host, "shard"), "/metrics").body);
+    let counts = |line: &&str| {
+        line.starts_with("eggs_shard_request_seconds_count")
+            && ["\"get_spans\"", "\"list_files\"", "\"list_under_spread\""].iter().any(|op| line.contains(op))
+    };
+    let number = |line: &str| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+    pages.map(|page| page.lines().filter(counts).map(number).sum::<u64>()).sum()
+}
+
+/// Of the processes together, in clock ticks.
+fn cpu(processes: &[u32]) -> u64 {
+    let ticks = |process: &u32| {
+        let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+        let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+        fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>()
+    };
+    processes.iter().map(ticks).sum()
+}
+
+/// `EGGS_TEST_FILES` were stored before, and the cluster is idle for `EGGS_TEST_SECONDS`.
+#[test]
+fn the_next_host_may_stop_when_status_has_waited() {
+    seed();
+    let folder = scratch();
+    let source = folder.path().join("source");
+    fs::create_dir(&source).unwrap();
+    (0..20).for_each(|n| fs::write(source.join(n.to_string()), bytes(200 << 10, n)).unwrap());
+    let mut hosts = Hosts::start(&folder.path().join("cluster"), HostsConfig::new(3));
+    let ctl = hosts.ctl().in_folder(folder.path());
+    let (files, idle) = (sized("EGGS_TEST_FILES", TREE), sized("EGGS_TEST_SECONDS", 3));
+    store(&ctl, folder.path(), files);
+    let mut first = janitor(&hosts);
+    wait(&ctl);
+    assert_eq!(can_lose(&ctl), "any 1 host or 2 disks");
+
+    let all = (0..3).flat_map(|host| PARTS.map(|part| (host, part)));
+    let all: Vec<u32> = all.map(|(host, part)| hosts.process(host, part).id()).chain([first.id()]).collect();
+    let before = cpu(&all);
+    std::thread::sleep(Duration::from_secs(idle));
+    println!("{files} files, idle for {idle} s: {} ms of CPU in all processes", 10 * (cpu(&all) - before));
+    assert_eq!(asked(&hosts, &[0, 1, 2]), 0, "crowded spans that cannot move are not read");
+    first.kill();
+
+    hosts.stop_host(2);
+    until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("nothing").then_some(()));
+    let _ = ctl.run(["put", "-r", "source", "/data"]).code(0);
+    hosts.launch_host(2);
+    let exposed = format!("20 files would be lost with {}, 20 with {}", hosts.name(0), hosts.name(1));
+    until("the exposed files are the only problem", LIMIT, || {
+        let status = ctl.ok("status --json").json();
+        let is_all = status["problems"].as_array().unwrap().iter().all(|text| {
+            ["exposed: ", "the janitor "].iter().any(|start| text.as_str().unwrap().starts_with(start))
+        });
+        (is_all && status["can_lose"]["text"] == format!("any 2 disks, but no host; {exposed}")).then_some(())
+    });
+    assert!(ctl.run(["status", "--check"]).code(1).text().contains(&format!("exposed: {exposed}")));
+    assert!(ctl.run(["doctor"]).code(1).text().contains(&exposed));
+    assert!(ctl.ok("stat /data/0").text().contains(" exposed ("));
+    assert_eq!(json(hosts.address(0, "shuckle"), "/api/v1/status")["can_lose"]["exposed"][0]["files"], 20);
+
+    // With a janitor from the moment that the host is back.
+    hosts.stop_host(2);
+    until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("nothing").then_some(()));
+    let _janitor = janitor(&hosts);
+    let back = Instant::now();
+    hosts.launch_host(2);
+    wait(&ctl);
+    println!("{files} files: safe {:.1?} after the host was started", back.elapsed());
+    assert!(asked(&hosts, &[0, 1, 2]) > 0);
+    assert_eq!(can_lose(&ctl), "any 1 host or 2 disks");
+    assert!(ctl.ok("stat /data/0").text().contains(" crowded ("));
+
+    hosts.stop_host(0);
+    let _ = ctl.run(["get", "-r", "/data", "back"]).code(0);
+    assert_same_tree(&source, &folder.path().join("back"));
+}
