@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use crate::idle::ReadWhileIdle;
 use crate::places::{Joined, Shared};
 use crate::reads::{self, Reading};
+use crate::space::Space;
 use crate::transport::PeerHandler;
 
 /// Why a request got no answer. After `NotLeader` and `Stopped` it is unknown whether a write happened, since
@@ -114,6 +115,7 @@ impl fmt::Debug for Views<'_> {
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
     pub(crate) idle_state: Arc<dyn ReadWhileIdle>,
+    pub(crate) space: Arc<Space>,
     pub(crate) stopped: watch::Receiver<Option<String>>,
 }
 
@@ -208,6 +210,11 @@ impl Handle {
             Ok(()) => answered.await.unwrap_or_default(),
             Err(_) => Vec::new(),
         }
+    }
+
+    /// Whether the store's disk is so full that requests that add data must be refused.
+    pub fn is_almost_full(&self) -> bool {
+        self.space.is_full()
     }
 
     /// Begins a snapshot of a group, whether or not its log has outgrown the last one.

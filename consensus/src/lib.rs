@@ -8,10 +8,11 @@
 //! DIR/state.clean present only after an orderly stop: the state needs no verification
 //! DIR/written.boot present unless a write failed: after a killed process the state needs no verification
 //! DIR/snapshots/  GROUP.snap: the newest snapshot of each group; *.incoming: what was received of another's
+//! DIR/ballast     space that the store owns, and gives up when the disk is full
 //! ```
 //!
 //! [`spawn`] starts the thread, async code writes and reads through a [`Handle`], and [`Runner::stop`] ends
-//! the thread in order. A storage error stops it too. Every request then gets [`ConsensusError::Stopped`],
+//! the thread in order. A storage error stops it too, unless it is a full disk (CS-8). Every request then gets [`ConsensusError::Stopped`],
 //! and the process should exit: [`Handle::stopped`] tells when. [`peer_streams`] is what a port serves to the
 //! other stores.
 //!
@@ -32,6 +33,9 @@
 //!   written can still be read back: same boot, same mount, and no write, sync or read that failed since.
 //! - **CS-7** Files are put aside only if they are damaged or, in the case of the state, cannot be read. They
 //!   stay if the system only refused something (no space, no rights, too many open files).
+//! - **CS-8** A store that meets a full disk, at a start or while it runs, gives up its ballast and opens again. If that leaves no
+//!   room for its log, it also removes its state and rebuilds it. It ends only if that does not help.
+//! - **CS-9** A state is removed to make room only after every byte of the log and of the snapshots was verified.
 
 mod handle;
 mod idle;
@@ -48,6 +52,7 @@ mod recent_rows;
 mod runner;
 mod sled_state;
 mod snapshot_files;
+mod space;
 mod state_files;
 mod survivors;
 mod transport;

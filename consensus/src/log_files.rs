@@ -7,15 +7,15 @@
 //! thread that reads a log must not read another one.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fs, io};
 
 use eggs_consensus_core::eraftpb::{Entry, HardState};
 use eggs_consensus_core::log_loss::{self, End};
 use eggs_consensus_core::{GroupId, LogChange, LogState, LogStore, LogWrite, StorageError};
-use eggs_daemon::space;
 use eggs_proto::StoreId;
 use metrics::Counter;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, MessageExt, ReadableSize, RecoveryMode};
@@ -24,7 +24,8 @@ use crate::handle::ConsensusError;
 use crate::labels::Labels;
 use crate::log_files::disk::LogDisk;
 use crate::log_files::written::{Mark, Written};
-use crate::open::cause::is_refusal;
+use crate::open::catch_panic;
+use crate::open::cause::{is_full, is_refusal};
 use crate::state_files::sync_directory;
 use crate::{last_run, log_check};
 
@@ -33,12 +34,10 @@ mod disk;
 pub(crate) mod records;
 pub(crate) mod written;
 
-/// Old entries of slow groups are moved together when the log is longer than this …
-const LIMIT_BYTES: u64 = 256 << 20;
-/// … or, on a small file system, than `1 / LIMIT_SHARE` of it.
-const LIMIT_SHARE: u64 = 32;
-/// Files in a log of that length. Space is given back in whole files.
-const FILES: u64 = 8;
+/// Space is given back in whole files. The last write to a file may make it longer than this.
+const FILE_BYTES: u64 = 32 << 20;
+/// raft-engine moves the entries of a group once it has named it nine times, and then those of 70 % of the files.
+const PURGES_FOR_ALL: usize = 16;
 /// The keys in a group's region.
 const HARD_STATE: &[u8] = b"hard";
 /// Store ids, 8 bytes each, little-endian.
@@ -74,7 +73,8 @@ pub(crate) struct LogFiles {
     stale: Vec<PathBuf>,
     /// Bytes written since the log was opened.
     written_bytes: AtomicU64,
-    limit: u64,
+    /// Set once a write found no room. raft-engine may have begun a file then, and would go on in the one before it.
+    full: OnceLock<StorageError>,
 }
 
 impl LogFiles {
@@ -111,12 +111,11 @@ impl LogFiles {
         }
         torn.map_or(Ok(()), log_check::Torn::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
-        let capacity = space::free_and_capacity(directory).map_err(|error| failed(&error))?.1;
-        let limit = LIMIT_BYTES.min(capacity / LIMIT_SHARE);
         let config = Config {
             dir: dir.to_owned(),
-            target_file_size: ReadableSize(limit / FILES),
-            purge_threshold: ReadableSize(limit),
+            target_file_size: ReadableSize(FILE_BYTES),
+            // raft-engine counts files, not their bytes. So the caller of `purge` decides.
+            purge_threshold: ReadableSize(FILE_BYTES),
             // A torn last record was never acknowledged.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             recovery_threads: 2,
@@ -149,7 +148,7 @@ impl LogFiles {
             written,
             stale,
             written_bytes: AtomicU64::new(0),
-            limit,
+            full: OnceLock::new(),
         })
     }
 
@@ -176,21 +175,32 @@ impl LogFiles {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// About how long the log may be.
-    pub(crate) fn limit(&self) -> u64 {
-        self.limit
+    /// The length of the files that it appends to, and of all its files.
+    pub(crate) fn bytes(&self) -> (u64, u64) {
+        fs::read_dir(&self.log).into_iter().flatten().flatten().fold((0, 0), |(appended, all), file| {
+            let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+            let is_appended = file.file_name().as_encoded_bytes().ends_with(b".raftlog");
+            (appended + if is_appended { bytes } else { 0 }, all + bytes)
+        })
     }
 
-    /// The length of the log, divided by its limit.
-    pub(crate) fn times_long(&self) -> u64 {
-        self.engine.get_used_size() as u64 / self.limit.max(1)
-    }
-
-    /// Gives back the space of entries that are no longer needed. Slow, so not for the consensus thread.
-    pub(crate) fn purge(&self) -> Result<(), StorageError> {
+    /// Gives back the space of old entries that are no longer needed, or of `all` of them: then the others are moved to a new
+    /// file. Slow, so not for the consensus thread.
+    pub(crate) fn purge(&self, all: bool) -> Result<(), StorageError> {
+        self.has_room()?;
         // This returns the groups that should be cut. Those for which it is worth it were cut already.
-        // raft-engine moves what is left of the others once it has named them nine times.
-        self.engine.purge_expired_files().map_err(|error| self.write_failed(error))?;
+        let purge = || self.engine.purge_expired_files().map(drop).map_err(|error| self.write_failed(error));
+        if all {
+            let manager = self.engine.purge_manager();
+            // Its first step begins a new file. The later ones would miss entries that are being written.
+            self.must(|| manager.must_rewrite_append_queue(None, Some(1)))?;
+            // The number of the last write must stay in a file that is appended to.
+            self.write(Vec::new())?;
+            (0..PURGES_FOR_ALL).try_for_each(|_| purge())?;
+            self.must(|| manager.must_rewrite_rewrite_queue())?;
+        } else {
+            purge()?;
+        }
         // Only this function changes it.
         let before = self.written().mark().end.moved;
         let moved = log_check::moved(&self.log, before).map_err(|error| self.io_failed(&error))?;
@@ -206,6 +216,15 @@ impl LogFiles {
         Ok(())
     }
 
+    /// For functions of raft-engine that panic where others return an error.
+    fn must(&self, work: impl FnOnce()) -> Result<(), StorageError> {
+        catch_panic(AssertUnwindSafe(work)).map_err(|why| self.write_failed(Error::Other(why.into())))
+    }
+
+    fn has_room(&self) -> Result<(), StorageError> {
+        self.full.get().cloned().map_or(Ok(()), Err)
+    }
+
     fn written(&self) -> MutexGuard<'_, Written> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -217,7 +236,8 @@ impl LogFiles {
     /// Makes the next start trust only the disk.
     fn write_failed(&self, error: Error) -> StorageError {
         last_run::write_failed(&self.directory);
-        failed(error)
+        let error = failed(error);
+        if is_full(&error) { self.full.get_or_init(|| error).clone() } else { error }
     }
 
     fn io_failed(&self, error: &io::Error) -> StorageError {
@@ -345,6 +365,7 @@ impl LogStore for LogFiles {
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
         let ahead = self.write_ahead(&mut writes)?;
+        self.has_room()?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
         // For groups that occur more than once.
         let mut hards: BTreeMap<u64, HardState> = BTreeMap::new();
@@ -395,8 +416,13 @@ impl LogStore for LogFiles {
     }
 
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError> {
-        self.engine.compact_to(region(group), first);
-        Ok(())
+        self.has_room()?;
+        // Not `compact_to`, which hides errors.
+        let mut batch = LogBatch::default();
+        if self.engine.first_index(region(group)).is_some() {
+            batch.add_command(region(group), Command::Compact { index: first });
+        }
+        self.engine.write(&mut batch, false).map(drop).map_err(|error| self.write_failed(error))
     }
 }
 

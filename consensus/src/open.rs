@@ -4,14 +4,14 @@ pub(crate) mod cause;
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, UnwindSafe};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use eggs_consensus_core::{GroupId, Now, Replicas, ReplicasOptions, Role, StorageError};
 use eggs_machine::{Machine, Table, group};
 use eggs_proto::StoreId;
 
-use self::cause::{advice, is_refusal};
+use self::cause::{is_full, is_refusal};
 use crate::handle::{ConsensusError, Look};
 use crate::labels::Labels;
 use crate::last_run;
@@ -19,6 +19,7 @@ use crate::log_files::LogFiles;
 use crate::places::{Shared, wall};
 use crate::sled_state::SledState;
 use crate::snapshot_files::SnapshotFiles;
+use crate::space::Space;
 use crate::state_files;
 
 pub(crate) type FileReplicas<M> = Replicas<M, LogFiles, SledState, SnapshotFiles>;
@@ -58,18 +59,23 @@ pub(crate) fn machine<M>(machine_of: &MachineOf<M>, group: GroupId) -> Option<M>
 }
 
 /// Opens every group in the log, and applies what the log has beyond the state. A state that is damaged or
-/// cannot be read is put aside and rebuilt.
+/// cannot be read is put aside and rebuilt. `anew`: the state is removed and rebuilt, to make room.
 pub(crate) fn open<M: Machine + 'static>(
     options: &Options,
     machine_of: &MachineOf<M>,
+    space: &Arc<Space>,
+    anew: bool,
 ) -> Result<Opened<M>, ConsensusError> {
     let directory = &options.directory;
     hook_panics();
-    if let Err(error) = state_files::make_room(directory) {
-        tracing::warn!(%error, "a damaged state that was put aside cannot be removed");
-    }
+    state_files::make_room(space);
     let readable = last_run::can_be_read_back(directory).map_err(failed)?;
-    let mut opened = open_stores(options, machine_of, readable);
+    let mut opened = open_stores(options, machine_of, space, readable, anew);
+    if opened.as_ref().is_err_and(is_full) {
+        space.run_out();
+        last_run::write_failed(directory);
+        opened = open_stores(options, machine_of, space, false, anew || !space.look().has_room(0, true));
+    }
     if let Err(error) = &opened
         && error.is_of_state()
         && !is_refusal(&error.to_string())
@@ -77,7 +83,8 @@ pub(crate) fn open<M: Machine + 'static>(
         tracing::warn!(path = %directory.join("state").display(), %error, "state cannot be used: putting it aside and rebuilding it from snapshots and log");
         last_run::write_failed(directory);
         state_files::put_aside(directory).map_err(failed)?;
-        opened = open_stores(options, machine_of, false);
+        state_files::make_room(space);
+        opened = open_stores(options, machine_of, space, false, false);
     }
     match &opened {
         Ok(_) => last_run::begin(directory),
@@ -92,7 +99,9 @@ pub(crate) fn open<M: Machine + 'static>(
 fn open_stores<M: Machine + 'static>(
     options: &Options,
     machine_of: &MachineOf<M>,
+    space: &Arc<Space>,
     readable: bool,
+    anew: bool,
 ) -> Result<Opened<M>, StorageError> {
     let directory = &options.directory;
     let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
@@ -107,13 +116,25 @@ fn open_stores<M: Machine + 'static>(
     }
     // The truth is opened first, and on its own: a problem with it must never touch the state, which may be
     // all that is left of what the truth has lost.
-    let labels = Labels::new(options.name, options.store);
-    let log = LogFiles::open(directory, labels, readable).map_err(|error| match error {
-        ConsensusError::Damaged(why) => StorageError::damaged(why),
-        ConsensusError::Storage(why) => StorageError::new(why),
-        error => StorageError::new(error.to_string()),
-    })?;
-    let snapshots = SnapshotFiles::open(directory.join("snapshots"))?;
+    let open_log = || {
+        LogFiles::open(directory, Labels::new(options.name, options.store), readable).map_err(|error| {
+            match error {
+                ConsensusError::Damaged(why) => StorageError::damaged(why),
+                ConsensusError::Storage(why) => StorageError::new(why),
+                error => StorageError::new(error.to_string()),
+            }
+        })
+    };
+    let log = match open_log() {
+        // A log is verified before it is written, so one that finds no room is whole too (CS-9).
+        Err(error) if anew && is_full(&error) => None,
+        log => Some(log?),
+    };
+    let snapshots = SnapshotFiles::open(directory.join("snapshots"), Arc::clone(space))?;
+    if anew && let Err(error) = snapshots.verify().and_then(|()| state_files::remove(directory)) {
+        tracing::error!(%error, "the state cannot be rebuilt to make room");
+    }
+    let log = log.map_or_else(open_log, Ok)?;
     let trusted = state_files::take_marker(directory)?.unwrap_or(readable);
     if trusted {
         // The marker is gone. The new mark makes sure that a start that is refused or killed from here on
@@ -122,23 +143,23 @@ fn open_stores<M: Machine + 'static>(
     } else if directory.join("state").exists() {
         tracing::info!(path = %directory.join("state").display(), "the last run ended with the machine or with an error: every row is read and verified");
     }
-    open_replicas(replicas_options, machine_of, log, snapshots, open_state(directory, trusted)?)
+    open_replicas(replicas_options, machine_of, log, snapshots, open_state(space, trusted)?)
 }
 
 pub(crate) fn failed(error: StorageError) -> ConsensusError {
     let mut what = error.to_string();
-    if let Some(advice) = advice(&what) {
-        what = format!("{what}; {advice}");
+    if is_full(&what) {
+        what.push_str("; nothing is lost: free some space there and start again");
     }
     if error.is_damage() { ConsensusError::Damaged(what) } else { ConsensusError::Storage(what) }
 }
 
 /// Opens the state, and verifies it unless it is trusted. sled can panic on damaged files instead of
 /// returning an error.
-fn open_state(directory: &Path, trusted: bool) -> Result<SledState, StorageError> {
-    let opened = catch_panic(AssertUnwindSafe(|| SledState::open(directory, trusted)));
+fn open_state(space: &Arc<Space>, trusted: bool) -> Result<SledState, StorageError> {
+    let opened = catch_panic(AssertUnwindSafe(|| SledState::open(space, trusted)));
     opened.unwrap_or_else(|message| {
-        let state = directory.join("state");
+        let state = space.directory.join("state");
         Err(StorageError::of_state(format!("{}: sled panicked: {message}", state.display())))
     })
 }
@@ -177,7 +198,7 @@ thread_local!(static SILENT: Cell<bool> = const { Cell::new(false) });
 
 /// Runs `f`, and catches its panics without reporting them, because the process's panic hook may end the
 /// process. Panics of other threads are reported as usual. The error is the panic's message, in one line.
-fn catch_panic<R>(f: impl FnOnce() -> R + UnwindSafe) -> Result<R, String> {
+pub(crate) fn catch_panic<R>(f: impl FnOnce() -> R + UnwindSafe) -> Result<R, String> {
     hook_panics();
     SILENT.set(true);
     let result = std::panic::catch_unwind(f);

@@ -1,8 +1,8 @@
 //! Starts and stops the consensus thread.
 
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use eggs_consensus_core::{GroupError, GroupId, Role, StorageError};
@@ -13,9 +13,14 @@ use tokio::sync::watch;
 use crate::handle::{ConsensusError, Handle};
 use crate::idle::IdleState;
 use crate::last_run;
+use crate::open::cause::is_full;
 use crate::open::{MachineOf, Opened, Options, machine, open, raise_clock};
 use crate::places::Shared;
-use crate::turner::Turner;
+use crate::space::Space;
+use crate::turner::{Next, Turner};
+
+/// A store whose disk is full again this soon after it was opened again rebuilds its state. If it has just done that, it ends.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The events of a store's groups, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +65,10 @@ where
     let runtime = tokio::runtime::Handle::current();
     let machine_of: MachineOf<M> = Arc::new(Mutex::new(machine_of));
     let name = options.name;
-    let (replicas, roles) = open_apart(options, &machine_of)?;
+    let (space, options, machines) =
+        (Space::new(&options.directory), options.clone(), Arc::clone(&machine_of));
+    space.measure();
+    let (replicas, roles) = open_apart(&options, &machine_of, &space, false)?;
     if let Err(error) = replicas.log().remove_stale() {
         tracing::warn!(host = name, %error, "files of the log that are not needed cannot be removed: the next start tries again");
     }
@@ -76,15 +84,16 @@ where
     }
     let (stopped_sender, stopped) = watch::channel(None);
     let closing = Arc::clone(&shared);
-    let directory = options.directory.clone();
-    let turner = Box::new(Turner::new(replicas, directory.clone(), Arc::clone(&shared), runtime, on_event));
+    let theirs = Arc::clone(&space);
+    let turner = Box::new(Turner::new(replicas, &space, Arc::clone(&shared), runtime, on_event));
     let idle = Arc::new(IdleState::new());
     let idle_state = Arc::clone(&idle);
     let thread = std::thread::Builder::new()
         .name(format!("{name}-consensus"))
         .spawn(move || {
             let _closed = CloseAtEnd(closing);
-            let result = run(turner, &idle, roles, &directory);
+            let result =
+                run(turner, &idle, roles, &theirs, |anew| open_apart(&options, &machines, &theirs, anew));
             if let Err(error) = &result {
                 tracing::error!(host = name, %error, "consensus stopped: storage failed");
             }
@@ -92,7 +101,10 @@ where
                 stopped_sender.send(Some(result.err().map(|error| error.to_string()).unwrap_or_default()));
         })
         .map_err(no_thread)?;
-    Ok((Handle { shared: Arc::clone(&shared), idle_state, stopped }, Runner { shared, thread: Some(thread) }))
+    Ok((
+        Handle { shared: Arc::clone(&shared), idle_state, space, stopped },
+        Runner { shared, thread: Some(thread) },
+    ))
 }
 
 /// What the consensus thread does.
@@ -100,25 +112,38 @@ fn run<M, F>(
     mut turner: Box<Turner<M, F>>,
     idle: &IdleState<M, F>,
     roles: Vec<(GroupId, Role)>,
-    directory: &Path,
+    space: &Space,
+    open: impl Fn(bool) -> Result<Opened<M>, ConsensusError>,
 ) -> Result<(), GroupError>
 where
     M: Machine + Send + 'static,
     F: FnMut(Event<M::Effect>) + Send,
 {
-    let distrust = |_: &GroupError| last_run::write_failed(directory);
+    let distrust = |_: &GroupError| last_run::write_failed(&space.directory);
+    let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
+    let (mut is_stopping, mut anew, mut soon_until) = (false, false, Instant::now());
     let pulse = Pulse::of_this_thread();
     turner.begin(roles);
     let worked = loop {
-        let Some((awake, news)) = turner.wait(idle, &pulse) else {
-            return Err(GroupError { group: GroupId(0), error: StorageError::new("the state is gone") });
-        };
+        let (awake, news) =
+            turner.wait(idle, &pulse).ok_or_else(|| failed("the state is gone".to_owned()))?;
         turner = awake;
-        match turner.work(news) {
-            Ok(false) => {}
-            Ok(true) => break Ok(()),
+        is_stopping |= news.stop;
+        let is_soon = Instant::now() < soon_until;
+        anew = match turner.work(news) {
+            Ok(Next::GoOn) => continue,
+            Ok(Next::End) => break Ok(()),
+            Ok(Next::RebuildState) => true,
+            Err(error) if is_full(&error) && !is_stopping && !(is_soon && anew) => {
+                tracing::warn!(%error, "the disk is full: opening the store again");
+                space.run_out();
+                is_soon
+            }
             Err(error) => break Err(error),
-        }
+        };
+        last_run::write_failed(&space.directory);
+        turner = pulse.waiting(|| turner.reopen(|| open(anew))).map_err(|error| failed(error.to_string()))?;
+        soon_until = Instant::now() + REOPEN_INTERVAL;
     };
     let worked = worked.inspect_err(distrust);
     // Closing reads and syncs the whole state, which may take long.
@@ -132,11 +157,13 @@ where
 fn open_apart<M: Machine + Send + 'static>(
     options: &Options,
     machine_of: &MachineOf<M>,
+    space: &Arc<Space>,
+    anew: bool,
 ) -> Result<Opened<M>, ConsensusError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
             .name(format!("{}-open", options.name))
-            .spawn_scoped(scope, || open(options, machine_of))
+            .spawn_scoped(scope, || open(options, machine_of, space, anew))
             .map_err(no_thread)?;
         opening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
@@ -153,6 +180,7 @@ struct CloseAtEnd(Arc<Shared>);
 impl Drop for CloseAtEnd {
     fn drop(&mut self) {
         self.0.inbox.close();
+        self.0.stopped.cancel();
     }
 }
 

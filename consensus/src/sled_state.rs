@@ -4,7 +4,7 @@
 //! of it. [`state_files`] knows whether the rows can be trusted after a start.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use eggs_machine::{Batch, Table};
 
 use crate::recent_rows::RecentRows;
 use crate::sled_state::database::StateDb;
+use crate::space::Space;
 use crate::state_files;
 
 mod database;
@@ -53,7 +54,7 @@ const FULL_BYTES_MAX: usize = 256 << 20;
 const WHOLE_ROWS_MAX: usize = 8 * GROUP_ROWS_MAX;
 
 pub(crate) struct SledState {
-    db: StateDb,
+    pub(crate) db: StateDb,
     tables: BTreeMap<GroupId, RecentRows>,
     /// The empty table of groups that were never added.
     nothing: RecentRows,
@@ -73,8 +74,8 @@ pub(crate) struct SledState {
 impl SledState {
     /// Opens `DIR/state`. Unless its rows are trusted, all are read, so that a page that cannot be read is
     /// found here and not in the middle of the work.
-    pub(crate) fn open(directory: &Path, trusted: bool) -> Result<Self, StorageError> {
-        let db = StateDb::open(directory)?;
+    pub(crate) fn open(space: &Arc<Space>, trusted: bool) -> Result<Self, StorageError> {
+        let db = StateDb::open(space)?;
         let failed = |error| StorageError::of_state(format!("state: {error}"));
         let right = match trusted {
             true => None,
@@ -116,6 +117,12 @@ impl SledState {
         Ok(())
     }
 
+    /// Has the file replaced by a copy, however short it is.
+    pub(crate) fn copy_soon(&mut self) {
+        self.after_turn.extend(self.tables.keys());
+        self.db.copy_soon();
+    }
+
     fn write_oldest(&mut self) -> Result<(), StorageError> {
         self.forget_written();
         let oldest = self.changed.front().copied();
@@ -141,7 +148,7 @@ impl SledState {
         Ok(())
     }
 
-    /// Writes a group's changes to sled, unless the disk is full.
+    /// Writes a group's changes to sled, unless the disk is full: sled does not recover from a write that finds no room.
     fn write(&mut self, group: GroupId) -> Result<(), StorageError> {
         self.after_turn.remove(&group);
         let may_wait = self.bytes <= FULL_BYTES_MAX;
@@ -149,7 +156,7 @@ impl SledState {
             return Ok(());
         }
         let Some(table) = self.tables.get_mut(&group) else { return Ok(()) };
-        if may_wait && !self.db.has_room(table.bytes()) {
+        if may_wait && !self.db.space.look().has_room(table.bytes() as u64, false) {
             self.full_until = Some(Instant::now() + FULL_PAUSE);
             return Ok(());
         }
@@ -257,6 +264,8 @@ impl StateStore for SledState {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use eggs_consensus_core::Membership;
     use eggs_machine::hash::StateHash;
     use eggs_machine::table::prefix_end;
@@ -272,7 +281,7 @@ mod tests {
     }
 
     fn open(directory: &Path) -> SledState {
-        let mut state = SledState::open(directory, true).unwrap();
+        let mut state = SledState::open(&Space::new(directory), true).unwrap();
         for group in [GroupId(0), GroupId(257)] {
             state.add(group).unwrap();
         }
@@ -304,7 +313,7 @@ mod tests {
         state.commit(vec![right, wrong]).unwrap();
         state.close().unwrap();
         for (trusted, verified) in [(true, [true, true]), (false, [true, false])] {
-            let state = SledState::open(directory.path(), trusted).unwrap();
+            let state = SledState::open(&Space::new(directory.path()), trusted).unwrap();
             assert_eq!([GroupId(0), GroupId(257)].map(|group| state.is_verified(group)), verified);
         }
     }
@@ -481,7 +490,7 @@ mod tests {
             change(&mut state, page * 100..(page + 1) * 100, None);
         }
         let before = state.db.size_on_disk();
-        state.db.copy_short_files();
+        state.copy_soon();
         let mut now = Instant::now();
         let mut rounds = 0;
         while names() != ["state.1"] {

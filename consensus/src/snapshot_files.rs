@@ -21,32 +21,28 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use eggs_consensus_core::{GroupId, Piece, SnapshotMeta, SnapshotStore, StorageError};
-use eggs_daemon::space;
 use eggs_machine::Row;
 
 use self::sealing::{Sealing, Whole};
 use crate::open::cause::is_refusal;
+use crate::space::Space;
 use crate::state_files::sync_directory;
 
 /// (index, term)
 type At = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
-/// A snapshot up to this size may use half of the bytes that are kept for logs. One that is taken here must also
-/// free more than it takes.
-const SMALL_BYTES: u64 = 1 << 20;
-/// Up to this size, it may use all of them: its group has next to no rows left.
-const TINY_BYTES: u64 = 32 << 10;
 /// Snapshots that are made durable at the same time. Each has a file open.
 const SEALING_MAX: usize = 64;
 
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
+    space: Arc<Space>,
     begun: Option<(GroupId, BufWriter<File>)>,
     /// The bytes of rows that the snapshot that was begun has, and up to which it frees space.
     taken: (u64, u64),
@@ -57,13 +53,14 @@ pub(crate) struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    pub(crate) fn open(directory: PathBuf) -> Result<Self, StorageError> {
+    pub(crate) fn open(directory: PathBuf, space: Arc<Space>) -> Result<Self, StorageError> {
         fs::create_dir_all(&directory).map_err(|error| failed(&directory, &error))?;
         if let Some(parent) = directory.parent() {
             sync_directory(parent)?;
         }
         let files = SnapshotFiles {
             directory,
+            space,
             begun: None,
             taken: (0, 0),
             sealing: Sealing::default(),
@@ -107,12 +104,16 @@ impl SnapshotFiles {
         self.directory.join(format!("{:05}.{term}-{index}.incoming", group.0))
     }
 
-    /// Whether `more` bytes may be written, with which a snapshot has `total`. `frees`: it gives back more space.
-    fn has_room(&self, more: u64, total: u64, frees: bool) -> bool {
-        let may_use_reserve = || {
-            total <= TINY_BYTES || (total <= SMALL_BYTES && space::has_room_to_free(&self.directory, more))
-        };
-        space::has_room(&self.directory, more) || (frees && may_use_reserve())
+    /// Reads every byte of the newest snapshots.
+    pub(crate) fn verify(&self) -> Result<(), StorageError> {
+        let entries = fs::read_dir(&self.directory).map_err(|error| failed(&self.directory, &error))?;
+        let group = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".snap")?.parse().ok();
+        for group in entries.flatten().filter_map(group).map(GroupId) {
+            let path = self.path(group);
+            let (Some(meta), Some(file)) = (self.latest(group)?, open_existing(&path)?) else { continue };
+            whole(group, (meta.index, meta.term), &path, &file)?;
+        }
+        Ok(())
     }
 
     /// Removes what was received of a group's snapshots, except for `but`.
@@ -133,6 +134,14 @@ impl SnapshotFiles {
             self.receiving = None;
         }
         Ok(())
+    }
+}
+
+impl Drop for SnapshotFiles {
+    /// No thread may put a snapshot in place under the next opening.
+    fn drop(&mut self) {
+        self.sealing.join();
+        let _ = self.installing.take().map(|(.., installing)| joined(installing));
     }
 }
 
@@ -185,12 +194,8 @@ impl SnapshotStore for SnapshotFiles {
     }
 
     fn takes_more(&self) -> bool {
-        match self.sealing.count() {
-            0 => true,
-            // On a full disk one at a time, since each makes room for the next.
-            1..SEALING_MAX => space::has_room(&self.directory, SMALL_BYTES),
-            _ => false,
-        }
+        // On a full disk one at a time, since each makes room for the next.
+        self.sealing.count() < if self.space.is_full() { 1 } else { SEALING_MAX }
     }
 
     fn begin(&mut self, group: GroupId, freeing_bytes: u64) -> Result<(), StorageError> {
@@ -215,7 +220,7 @@ impl SnapshotStore for SnapshotFiles {
         let page = format::encode_page(rows);
         self.taken.0 += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
         let (total, freeing) = self.taken;
-        if !self.has_room(page.len() as u64, total, total <= freeing) {
+        if !self.space.look().has_room(page.len() as u64, total <= freeing) {
             self.give_up()?;
             return Err(StorageError::new("no room for a snapshot"));
         }
@@ -290,8 +295,7 @@ impl SnapshotStore for SnapshotFiles {
             self.remove_incoming(group, None)?;
         }
         // Only a snapshot can tell a replica that is behind of what was removed.
-        let more = bytes.len() as u64;
-        if !self.has_room(more, offset.saturating_add(more), true) {
+        if !self.space.look().has_room(bytes.len() as u64, true) {
             return Err(StorageError::new("no room for a snapshot"));
         }
         if self.receiving.as_ref().is_none_or(|(of, _)| *of != path) {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use eggs_consensus_core::{AppliedRow, GroupId, StorageError};
 use eggs_machine::hash::StateHash;
 
 use crate::sled_state::names;
+use crate::space::{Space, bytes_below};
 
 /// Bytes of pages that sled keeps in memory.
 const CACHE_BYTES: u64 = 64 << 20;
@@ -114,21 +115,28 @@ pub(crate) fn put_aside(directory: &Path) -> Result<(), StorageError> {
         fs::remove_dir_all(&former).map_err(|error| io_failed(&former, &error))?;
     }
     fs::rename(&state, directory.join("state.damaged")).map_err(|error| io_failed(&state, &error))?;
-    sync_directory(directory)?;
-    make_room(directory).map_err(|error| io_failed(directory, &error))
+    sync_directory(directory)
 }
 
-/// Removes a state that was put aside if the disk has no room for two more like it: one that is being built,
-/// and one to spare.
-pub(crate) fn make_room(directory: &Path) -> io::Result<()> {
-    for aside in put_aside_before(directory)? {
-        let disk = rustix::fs::statvfs(directory)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < 2 * bytes_on_disk(&aside)? {
-            tracing::warn!(path = %aside.display(), "the disk is almost full: removing the damaged state that was put aside");
-            fs::remove_dir_all(&aside)?;
+/// Removes the state, so that the next opening rebuilds it. The numbers of its rows go first, and its files in one instant.
+pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
+    tracing::warn!(path = %directory.display(), "the disk is full: removing the state, and rebuilding it from snapshots and log");
+    names::settle(directory)?;
+    wait_for_the_last(&directory.join("state/db"));
+    let _ = fs::remove_file(directory.join("state.rows"));
+    names::remove_replaced(directory, 0).map_err(|error| io_failed(directory, &error))
+}
+
+/// Removes a state that was put aside if the disk is tight, or has no room for two more like it: one that is being built, and
+/// one to spare.
+pub(crate) fn make_room(space: &Space) {
+    for aside in put_aside_before(&space.directory).unwrap_or_default() {
+        let disk = space.look();
+        if disk.is_tight() || disk.free < 2 * bytes_below(&aside) {
+            let error = fs::remove_dir_all(&aside).err().map(tracing::field::display);
+            tracing::warn!(path = %aside.display(), error, "the disk is almost full: removing the damaged state that was put aside");
         }
     }
-    Ok(())
 }
 
 /// `state.damaged`, and `state.damaged.2` and so on, which earlier versions left.
@@ -138,15 +146,6 @@ fn put_aside_before(directory: &Path) -> io::Result<Vec<PathBuf>> {
         path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("state.damaged"))
     };
     Ok(paths.into_iter().filter(is_aside).collect())
-}
-
-fn bytes_on_disk(path: &Path) -> io::Result<u64> {
-    let metadata = fs::symlink_metadata(path)?;
-    let own = metadata.blocks() * 512;
-    if !metadata.is_dir() {
-        return Ok(own);
-    }
-    fs::read_dir(path)?.try_fold(own, |sum, entry| Ok(sum + bytes_on_disk(&entry?.path())?))
 }
 
 /// Waits until sled's threads have released the lock of its file. They hold it for a moment after the

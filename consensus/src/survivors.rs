@@ -12,6 +12,7 @@ use crate::last_run;
 use crate::log_files::LogFiles;
 use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
+use crate::space::Space;
 
 /// How to continue the groups whose only remaining copy is on this store.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +43,8 @@ fn read(options: &Options, alone: Option<&Alone<'_>>) -> Result<Vec<Survivor>, C
         last_run::read_from_disk(directory).map_err(failed)?;
     }
     let log = LogFiles::open(directory, Labels::new(options.name, options.store), readable)?;
-    let snapshots = SnapshotFiles::open(directory.join("snapshots")).map_err(failed)?;
+    let snapshots =
+        SnapshotFiles::open(directory.join("snapshots"), Space::new(directory)).map_err(failed)?;
     let mut survivors = Vec::new();
     for group in log.groups().map_err(failed)? {
         survivors.extend(Survivor::read(&log, &snapshots, group).map_err(failed)?);

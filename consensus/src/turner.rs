@@ -1,7 +1,6 @@
 //! The consensus thread: takes in what came, runs a turn, sends and answers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,10 +17,11 @@ use crate::handle::{Applied, Call, ConsensusError, Message, Prepare, Views, Writ
 use crate::idle::IdleState;
 use crate::inbox::{Mail, News};
 use crate::labels::TurnMetrics;
-use crate::open::FileReplicas;
+use crate::open::{FileReplicas, Opened};
 use crate::places::{Shared, wall};
 use crate::reads::{READS_MAX, Reading};
 use crate::runner::Event;
+use crate::space::Space;
 use crate::transport::{COMMAND_BYTES_MAX, Outbox};
 
 mod log_space;
@@ -40,6 +40,13 @@ const SEALING_PAUSE: Duration = Duration::from_millis(1);
 const HAND_OVER_MAX: Duration = Duration::from_millis(1000);
 /// Time between updates of the metrics that are not updated as they change.
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the thread does next.
+pub(crate) enum Next {
+    GoOn,
+    End,
+    RebuildState,
+}
 
 /// A command on its way, and the caller that waits for its answer.
 struct Proposed {
@@ -101,7 +108,7 @@ where
 {
     pub(crate) fn new(
         replicas: FileReplicas<M>,
-        directory: PathBuf,
+        space: &Arc<Space>,
         shared: Arc<Shared>,
         runtime: tokio::runtime::Handle,
         on_event: F,
@@ -122,7 +129,7 @@ where
             led: BTreeSet::new(),
             unsent: BTreeSet::new(),
             on_event,
-            space: log_space::LogSpace::new(directory),
+            space: log_space::LogSpace::new(Arc::clone(space)),
             gauges_at: None,
             stop_at: None,
         }
@@ -151,9 +158,10 @@ where
         Some((turner, news))
     }
 
-    /// Does what there is to do. Returns whether the thread should end.
-    pub(crate) fn work(&mut self, news: News) -> Result<bool, GroupError> {
+    /// Does what there is to do.
+    pub(crate) fn work(&mut self, news: News) -> Result<Next, GroupError> {
         let stop = news.stop;
+        let rebuild = self.space.look(&mut self.replicas, self.name);
         let mut busy = !news.is_empty();
         self.pass_time();
         self.take_news(news)?;
@@ -168,13 +176,32 @@ where
             self.turn()?;
         }
         self.write_state()?;
-        self.space.look(&mut self.replicas, self.name);
         self.gauges();
         if stop && self.stop_at.is_none() {
             self.hand_over();
             self.stop_at = Some(Instant::now() + HAND_OVER_MAX);
         }
-        Ok(self.stop_at.is_some_and(|at| self.may_stop(at)))
+        Ok(match self.stop_at {
+            Some(at) if self.may_stop(at) => Next::End,
+            None if rebuild => Next::RebuildState,
+            _ => Next::GoOn,
+        })
+    }
+
+    /// Drops the replicas as a crash would, and goes on with those that `open` returns (CS-8). Callers that wait ask again.
+    pub(crate) fn reopen<E>(
+        mut self: Box<Self>,
+        open: impl FnOnce() -> Result<Opened<M>, E>,
+    ) -> Result<Box<Self>, E> {
+        self.begin(self.replicas.groups().map(|group| (group, Role::Follower { leader: None })).collect());
+        self.refuse_all(&ConsensusError::NotLeader { leader: None });
+        self.space.finish();
+        self.replicas.state_mut().db.stop_copying();
+        drop(self.replicas);
+        let roles;
+        (self.replicas, roles) = open()?;
+        self.begin(roles);
+        Ok(self)
     }
 
     /// Handles a read on the caller's thread. Returns whether the consensus thread has something to do now.
@@ -526,11 +553,16 @@ where
         self.shared.inbox.close();
         self.shared.stopped.cancel();
         self.requests.clear();
+        self.refuse_all(&ConsensusError::Stopped);
+    }
+
+    fn refuse_all(&mut self, error: &ConsensusError) {
+        self.proposed_bytes = 0;
         for proposed in std::mem::take(&mut self.waiting).into_values() {
-            let _ = proposed.answer.send(Err(ConsensusError::Stopped));
+            let _ = proposed.answer.send(Err(error.clone()));
         }
         for reading in self.reads.take_all() {
-            reading.finish(Err(ConsensusError::Stopped));
+            reading.finish(Err(error.clone()));
         }
     }
 

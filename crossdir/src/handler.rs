@@ -10,7 +10,6 @@ use eggs_crossdir_core::driver::QUEUE_MAX;
 use eggs_crossdir_core::{Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, operation, prepare};
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
-use eggs_daemon::space::Space;
 use eggs_machine::Table;
 use eggs_proto::access::{Caller, Needs};
 use eggs_proto::limits::{SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
@@ -41,8 +40,6 @@ pub(crate) struct Handler {
     pub(crate) secret: Secret,
     /// Set once the cluster is known.
     pub(crate) joined: Arc<OnceLock<(ClusterId, Shards)>>,
-    /// The space of the disk that holds the coordinator's data.
-    pub(crate) space: Arc<Space>,
 }
 
 impl Handler {
@@ -84,7 +81,7 @@ impl Handler {
             op => {
                 let Some((_, shards)) = joined else { return Err(CrossdirError::Busy.bare()) };
                 let shard = shards.place(&op, placing);
-                let room = shards.room(&op, shard, self.space.is_almost_full());
+                let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
                 self.transaction(op, session, sequence, (shards.level(), shard), room).await
             }
         }

@@ -61,7 +61,6 @@ impl Service {
             driving,
             secret: secret.clone(),
             joined: Arc::new(OnceLock::new()),
-            space: Arc::clone(store.space()),
         };
         Ok(Service { handler, events: Mutex::new(Some(events)), store, secret })
     }

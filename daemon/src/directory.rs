@@ -44,6 +44,8 @@ const STATE_ASIDE: &str = "state.damaged";
 /// The format of a new directory, and the oldest one that this build reads: before it, directories had no store id.
 const FORMAT_VERSION_MIN: u32 = 2;
 const FORMAT_BYTES_MAX: u64 = 4096;
+/// A new directory needs a file system of 1 GiB, which reports a little less (DA-10).
+const CAPACITY_BYTES_MIN: u64 = 900 << 20;
 const LOCK_TRIES: u32 = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -73,6 +75,9 @@ impl DataDirectory {
         look(path, kind).map_err(error)?;
         let format = match read_format(path).map_err(error)? {
             Some(format) => format,
+            None if free_and_capacity(path).map_err(io)?.1 < CAPACITY_BYTES_MIN => {
+                return Err(error(Problem::TooSmall));
+            }
             None => {
                 let (version, store) = (FORMAT_VERSION_MIN, new_store().map_err(io)?);
                 let format = Format { version, kind: kind.to_owned(), cluster: None, store };
@@ -236,6 +241,15 @@ impl Lock {
     }
 }
 
+/// The free bytes and the size of the file system that holds `directory`. One that does not tell counts as endless.
+pub fn free_and_capacity(directory: &Path) -> io::Result<(u64, u64)> {
+    let stat = rustix::fs::statvfs(directory)?;
+    if stat.f_blocks == 0 {
+        return Ok((u64::MAX, u64::MAX));
+    }
+    Ok((stat.f_bavail.saturating_mul(stat.f_frsize), stat.f_blocks.saturating_mul(stat.f_frsize)))
+}
+
 /// Whether the directory exists and may be used. Changes nothing.
 fn look(path: &Path, kind: &str) -> Result<bool, Problem> {
     let entries = match std::fs::read_dir(path) {
@@ -390,6 +404,8 @@ pub enum Problem {
     /// Its `FORMAT` has a wrong CRC, or lines that make no sense.
     Damaged,
     NotADirectory,
+    /// It is new, and its file system is too small.
+    TooSmall,
     Io(io::Error),
 }
 
@@ -436,6 +452,9 @@ impl fmt::Display for DirectoryError {
                 write!(f, "data directory {path}: its FORMAT file is damaged, restore it from a backup")
             }
             Problem::NotADirectory => write!(f, "{path} is not a directory: choose another data directory"),
+            Problem::TooSmall => {
+                write!(f, "{path} is on a file system of less than 1 GiB: choose a larger one")
+            }
             Problem::Io(error) => write!(f, "cannot use data directory {path}: {error}"),
         }
     }

@@ -19,6 +19,7 @@
 //!   ([`server`]).
 //! - **DA-8** A web page can make no gRPC call, also in an open cluster, and no other route changes anything ([`server`]).
 //! - **DA-9** systemd's watchdog is fed while the runtime and every consensus thread make progress, and only then ([`watchdog`]).
+//! - **DA-10** A new data directory is made only on a file system of 1 GiB or more. One that exists opens on any ([`directory`]).
 
 pub mod args;
 pub mod audit;
@@ -38,7 +39,6 @@ mod run;
 pub mod secret;
 pub mod server;
 pub mod signal;
-pub mod space;
 pub mod systemd;
 pub mod watchdog;
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId, Views};
-use eggs_daemon::space::Space;
 use eggs_daemon::{Secret, audit};
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Caller;
@@ -33,8 +32,6 @@ pub(crate) struct Handler {
     pub(crate) secret: Secret,
     /// Set once the cluster is known.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
-    /// The space of the disk that holds the shards.
-    pub(crate) space: Arc<Space>,
     /// The block services in the latest map of shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
 }
@@ -77,7 +74,7 @@ impl Handler {
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
-        let room = check_room(shard, &write, authorized, &cluster, self.space.is_almost_full());
+        let room = check_room(shard, &write, authorized, &cluster, self.shell.consensus.is_almost_full());
         let prepare = {
             let cluster = Arc::clone(&cluster);
             move |view: &dyn Table, now: Time| {

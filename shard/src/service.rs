@@ -64,7 +64,6 @@ impl Service {
             shell: store.shell(SHELL),
             secret,
             cluster_id: Arc::clone(store.cluster()),
-            space: Arc::clone(store.space()),
             cluster: receiver,
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })

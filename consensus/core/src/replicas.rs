@@ -17,6 +17,7 @@ use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::replica::Replica;
 use crate::restoring::{Restore, Restoring};
+use crate::space::Needs;
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 use crate::taking::Taking;
 use crate::transfers::Transfers;
@@ -477,6 +478,10 @@ where
         &mut self.state
     }
 
+    pub fn snapshots_mut(&mut self) -> &mut P {
+        &mut self.snapshots
+    }
+
     pub fn log(&self) -> &Arc<L> {
         &self.log
     }
@@ -563,8 +568,22 @@ where
     /// The disk may have room, so snapshots that could not be written for lack of space need not wait any
     /// longer.
     pub fn retry_snapshots(&mut self) {
-        self.replicas.values_mut().for_each(|replica| replica.failed_at = None);
-        self.renew_snapshots();
+        self.request_snapshots(|replica, _| replica.failed_at.is_some());
+    }
+
+    /// What is needed of the store's files.
+    pub fn needs(&self) -> Needs {
+        let all = || self.replicas.values();
+        Needs {
+            snapshot_bytes: all().filter_map(|replica| Some(replica.snapshot.as_ref()?.bytes)).sum(),
+            log_bytes: all().map(|replica| replica.log_bytes).sum(),
+            has_shrunk: all()
+                .any(|replica| !self.transfers.is_sending(replica.id) && replica.may_have_shrunk()),
+            is_taking_snapshots: self.taking.is_some()
+                || !self.sealing.is_empty()
+                || !self.outgrown.is_empty(),
+            truncations: self.truncations,
+        }
     }
 
     /// `of` also gets whether the group's snapshot is being sent.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use eggs_consensus::{Event, GroupId, GroupStatus, Handle, PeerHandler, Runner};
 use eggs_daemon::registry::{JoinError, MapWatch, Registry};
 use eggs_daemon::server::Routes;
-use eggs_daemon::space::Space;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret};
 use eggs_machine::Machine;
 use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL};
@@ -76,7 +75,6 @@ pub struct Store {
     cluster: Arc<OnceLock<ClusterId>>,
     handle: Handle,
     runner: Runner,
-    space: Arc<Space>,
     quorum: Arc<Quorum>,
     /// Distinguishes this run of the process from earlier ones.
     boot: u64,
@@ -147,7 +145,6 @@ impl Store {
             host,
             secret,
             shuckle,
-            space: Arc::new(Space::new(directory.path().to_owned())),
             directory: Mutex::new(directory),
             cluster: Arc::new(known),
             quorum: Arc::new(Quorum::new(handle.clone())),
@@ -161,11 +158,6 @@ impl Store {
 
     pub fn handle(&self) -> &Handle {
         &self.handle
-    }
-
-    /// The free space on the disk with the data.
-    pub fn space(&self) -> &Arc<Space> {
-        &self.space
     }
 
     /// The cluster, as soon as it is known.
@@ -333,7 +325,7 @@ impl Store {
         }
         drop(last);
         let clock_offset = self.handle.clock_offset();
-        let full = self.space.is_almost_full();
+        let full = self.handle.is_almost_full();
         let no_room = || full.then(|| "the disk with its data is almost full".to_owned());
         Op::RegisterStore(pb::RegisterStore {
             id: self.handle.store().0,

@@ -15,6 +15,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use crate::sled_state::SledState;
+use crate::space::Space;
 
 const ROUNDS: u64 = 20;
 /// On a busy machine it takes more rounds until every group was written.
@@ -34,7 +35,7 @@ fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 fn open(directory: &Path, trusted: bool) -> SledState {
-    let mut state = SledState::open(directory, trusted).unwrap();
+    let mut state = SledState::open(&Space::new(directory), trusted).unwrap();
     groups().for_each(|group| state.add(group).unwrap());
     state
 }

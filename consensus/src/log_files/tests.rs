@@ -144,7 +144,7 @@ fn restarts_survive_purging() {
             let restart = LogWrite { entries: vec![entry(100, 7, b"x")], ..restart };
             log.write(vec![restart, change(removed, LogChange::Remove { floor: (3, 9) })]).unwrap();
         }
-        log.purge().unwrap();
+        log.purge(false).unwrap();
         if round >= 1 {
             for log in [log].into_iter().chain(std::iter::once_with(|| open(directory.path()))) {
                 let state = log.load(restarted).unwrap().unwrap();
@@ -435,6 +435,29 @@ fn a_sync_that_fails_is_remembered_for_the_next_start() {
     assert!(log.load(GroupId(1)).unwrap().unwrap().last >= 8);
 }
 
+/// Files are longer than raft-engine takes them to be, and it would keep the newest.
+#[test]
+fn all_that_is_not_needed_can_be_given_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let (slow, busy, data) = (GroupId(1), GroupId(2), noise(16 << 20));
+    open(directory.path()).write(vec![founded(slow, vec![]), founded(busy, vec![])]).unwrap();
+    for round in 0..3 {
+        let log = open(directory.path());
+        let entries = (round * 100 + 1..=round * 100 + 100).map(|index| entry(index, 1, b"slow"));
+        log.write(vec![write(slow, entries.collect()), write(busy, vec![big_entry(round + 1, &data)])])
+            .unwrap();
+        // Once it is moved before it is cut.
+        if round == 1 {
+            log.purge(true).unwrap();
+        }
+        log.truncate(busy, round + 2).unwrap();
+        assert!(log.bytes().1 > 16 << 20);
+        log.purge(true).unwrap();
+        assert!(log.bytes().1 < 5 << 20, "round {round}: {:?}", log.bytes());
+    }
+    assert_eq!(open(directory.path()).entries(slow, 1, 301, u64::MAX).unwrap().len(), 300);
+}
+
 /// A purge moves the entries of a slow group and removes their file while they are read.
 #[test]
 fn entries_are_read_while_they_are_moved() {
@@ -456,7 +479,7 @@ fn entries_are_read_while_they_are_moved() {
         scope.spawn(|| {
             // raft-engine asks nine times to have the group cut before it moves the entries.
             for _ in 0..10 {
-                log.purge().unwrap();
+                log.purge(false).unwrap();
             }
             done.store(true, Ordering::Relaxed);
         });

@@ -15,15 +15,14 @@ pub(crate) fn is_refusal(error: &str) -> bool {
     errno(error).is_some_and(|errno| !BAD_FILE.contains(&errno))
 }
 
-/// What the operator can do about it, if the error does not say so.
-pub(crate) fn advice(error: &str) -> Option<&'static str> {
-    let full = matches!(errno(error)?, Errno::NOSPC | Errno::DQUOT);
-    full.then_some("nothing was changed: free some megabytes there and start again")
+/// Whether the disk, or a quota on it, is full.
+pub(crate) fn is_full(error: &impl ToString) -> bool {
+    matches!(errno(&error.to_string()), Some(Errno::NOSPC | Errno::DQUOT))
 }
 
 fn errno(error: &str) -> Option<Errno> {
     // The wording of raft-engine.
-    if error.contains("kind: StorageFull") {
+    if error.contains("kind: StorageFull") || error.contains(": nospace") {
         return Some(Errno::NOSPC);
     }
     let number = |before: &str, after: char| {
@@ -63,12 +62,12 @@ mod tests {
         ] {
             for text in texts(errno) {
                 assert_eq!(is_refusal(&text), refused, "{text}");
-                assert_eq!(advice(&text).is_some(), errno == Errno::NOSPC, "{text}");
+                assert_eq!(is_full(&text), errno == Errno::NOSPC, "{text}");
             }
         }
         let engine = io::Error::new(io::ErrorKind::StorageFull, "nospace");
         let text = format!("log: {}", raft_engine::Error::Io(engine));
-        assert!(is_refusal(&text) && advice(&text).is_some(), "{text}");
+        assert!(is_refusal(&text) && is_full(&text), "{text}");
         let corrupt = sled::Error::Corruption { at: None, bt: () };
         let short = sled::Error::Io(io::ErrorKind::UnexpectedEof.into());
         for damage in [corrupt, short] {

@@ -6,39 +6,31 @@
 //! when the thread is done, both are the same. The names in [`names`] make this safe in a crash.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use eggs_consensus_core::StorageError;
-use eggs_daemon::space;
+use eggs_consensus_core::space::{COPY_FACTOR, STATE_FACTOR};
 use eggs_machine::on_sled::{Change, to_sled};
 use eggs_machine::table::after;
 
 use crate::sled_state::names;
 use crate::sled_state::row_count::RowCount;
 use crate::sled_state::synced::Synced;
+use crate::space::Space;
 use crate::state_files;
 
-/// A shorter file is left as it is …
+/// A shorter file is left as it is, unless the disk is tight.
 const FILE_BYTES_MIN: u64 = 256 << 20;
-/// … or, on a small file system, one that is shorter than `1 / FILE_SHARE_MIN` of it.
-const FILE_SHARE_MIN: u64 = 16;
-/// A file is copied when it is this many times as long as the keys and values in it.
-const FILE_FACTOR: u64 = 8;
-/// A new file is up to this many times as long as the keys and values in it.
-const COPY_FACTOR: u64 = 4;
 /// Time between looks at the length of the file …
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// … and at a copy that is under way, or while the disk is almost full.
+/// … and at a copy that is under way.
 const SOON: Duration = Duration::from_secs(1);
-/// A copy that failed is tried again after this many times as long as it took, within these limits. It may have come a
-/// moment before the removals that make room for it.
-const RETRY_FACTOR: u32 = 4;
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+/// A copy that failed is tried again after this time, or when the disk is tight and more was removed.
+const RETRY: Duration = Duration::from_secs(60);
 /// Rows copied at once. It takes about two milliseconds, for which the consensus thread may have to wait with a
 /// change. It can read meanwhile.
 const PAGE_ROWS: usize = 128;
@@ -46,13 +38,13 @@ const PAGE_ROWS: usize = 128;
 pub(crate) struct StateDb {
     db: sled::Db,
     synced: Synced,
-    directory: PathBuf,
+    pub(crate) space: Arc<Space>,
     number: u32,
     look_at: Instant,
     /// Whether anything changed since the last look.
     changed: bool,
-    /// A file of up to this length is left as it is.
-    short_bytes: u64,
+    /// Set until the rows were counted for [`StateDb::copy_soon`].
+    is_tight: bool,
     row_count: RowCount,
     copying: Option<Copying>,
     removing: Option<JoinHandle<()>>,
@@ -60,7 +52,6 @@ pub(crate) struct StateDb {
 
 /// A thread that counts the rows in the file, and copies them if they are a small part of it.
 struct Copying {
-    began: Instant,
     shared: Arc<Shared>,
     thread: JoinHandle<Result<Counted, StorageError>>,
 }
@@ -100,32 +91,25 @@ impl Shared {
 }
 
 impl StateDb {
-    /// Opens the database in `directory`, or makes it.
-    pub(crate) fn open(directory: &Path) -> Result<Self, StorageError> {
-        let db = state_files::open(directory)?;
-        let capacity = space::free_and_capacity(directory).map_or(u64::MAX, |(_, capacity)| capacity);
+    /// Opens the database in the store's directory, or makes it.
+    pub(crate) fn open(space: &Arc<Space>) -> Result<Self, StorageError> {
+        let directory = &space.directory;
         Ok(StateDb {
-            db,
+            db: state_files::open(directory)?,
             synced: open_synced(&names::path(directory, 0), directory)?,
-            directory: directory.to_owned(),
+            space: Arc::clone(space),
             number: 0,
             look_at: Instant::now() + LOOK_INTERVAL,
             changed: true,
-            short_bytes: FILE_BYTES_MIN.min(capacity / FILE_SHARE_MIN),
+            is_tight: false,
             row_count: RowCount::load(directory),
             copying: None,
             removing: None,
         })
     }
 
-    #[cfg(test)]
     pub(crate) fn size_on_disk(&self) -> u64 {
         self.db.size_on_disk().unwrap_or(0)
-    }
-
-    /// Whether changes of this many bytes may be written: sled does not recover from a full disk.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        space::has_room(&self.directory, bytes as u64)
     }
 
     pub(crate) fn tree(&self) -> sled::Tree {
@@ -150,10 +134,9 @@ impl StateDb {
         Ok(())
     }
 
-    /// Lets a file be copied as soon as its rows are a small part of it, however short it is.
-    #[cfg(test)]
-    pub(crate) fn copy_short_files(&mut self) {
-        self.short_bytes = 0;
+    /// Has the rows counted now, and copied if they are a small part of the file, however short it is.
+    pub(crate) fn copy_soon(&mut self) {
+        (self.is_tight, self.changed, self.look_at) = (true, true, Instant::now());
     }
 
     /// When [`StateDb::tend`] has something to do.
@@ -165,36 +148,35 @@ impl StateDb {
     /// database, returns the former one. Every holder of its tree must then take the new one, before the
     /// former goes to [`StateDb::remove`].
     pub(crate) fn tend(&mut self, now: Instant) -> Result<Option<sled::Db>, StorageError> {
+        // sled writes in threads of its own. After one has failed, reads fail too.
+        self.db.context.global_error().map_err(failed)?;
         if now < self.look_at {
             return Ok(None);
         }
         if std::mem::take(&mut self.changed) && self.copying.is_none() {
-            self.row_count.store(&self.directory);
+            self.row_count.store(&self.space.directory);
         }
         self.synced.begin().map_err(|error| not_synced(&error))?;
-        let soon = self.copying.is_some() || space::is_almost_full(&self.directory);
-        self.look_at = now + if soon { SOON } else { LOOK_INTERVAL };
+        self.look_at = now + if self.copying.is_some() { SOON } else { LOOK_INTERVAL };
         if self.copying.as_ref().is_some_and(|copying| copying.thread.is_finished()) {
             return Ok(self.take_copy());
         }
-        if self.copying.is_none() && self.row_count.is_outdated() {
-            let length = self.db.size_on_disk().unwrap_or(0);
-            if length > self.short_bytes {
-                self.begin_copy(length);
-                self.look_at = now + SOON;
-            }
+        let is_long = || self.row_count.is_outdated() && self.size_on_disk() > FILE_BYTES_MIN;
+        if self.copying.is_none() && (self.is_tight || is_long()) {
+            self.begin_copy(self.size_on_disk());
+            (self.is_tight, self.look_at) = (false, now + SOON);
         }
         Ok(None)
     }
 
     fn begin_copy(&mut self, length: u64) {
         let shared = Arc::new(Shared::default());
-        let (from, directory, number) = (self.tree(), self.directory.clone(), self.number + 1);
+        let (from, space, number) = (self.tree(), Arc::clone(&self.space), self.number + 1);
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("state-copy".to_owned());
-        match thread.spawn(move || copy_if_worth(&from, length, &directory, number, &theirs)) {
+        match thread.spawn(move || copy_if_worth(&from, length, &space, number, &theirs)) {
             Ok(thread) => {
-                self.copying = Some(Copying { began: Instant::now(), shared, thread });
+                self.copying = Some(Copying { shared, thread });
                 self.row_count.begin();
             }
             Err(error) => tracing::warn!(%error, "no thread to copy the state with"),
@@ -202,7 +184,7 @@ impl StateDb {
     }
 
     fn take_copy(&mut self) -> Option<sled::Db> {
-        let Copying { began, shared, thread } = self.copying.take()?;
+        let Copying { shared, thread } = self.copying.take()?;
         // Look again, even if nothing changes from here on: much may have changed meanwhile.
         self.changed = true;
         let result = thread.join().unwrap_or_else(|_| Err(StorageError::of_state("the thread panicked")));
@@ -212,9 +194,9 @@ impl StateDb {
             (result, broken) => {
                 let error = result.err().or_else(|| broken.map(failed));
                 let error = error.map(|error| error.to_string()).unwrap_or_default();
-                tracing::warn!(path = %self.directory.display(), error, "the state could not be copied to a shorter file");
-                remove_copy(&self.directory, self.number + 1);
-                self.look_at += began.elapsed().saturating_mul(RETRY_FACTOR).clamp(RETRY_MIN, RETRY_MAX);
+                tracing::warn!(path = %self.space.directory.display(), error, "the state could not be copied to a shorter file");
+                remove_copy(&self.space.directory, self.number + 1);
+                self.look_at += if self.is_tight { SOON } else { RETRY };
                 self.row_count.end(None);
                 return None;
             }
@@ -228,7 +210,7 @@ impl StateDb {
 
     /// Removes the database that was replaced. `former` must be the last handle of it.
     pub(crate) fn remove(&mut self, former: sled::Db) {
-        let (directory, number) = (self.directory.clone(), self.number - 1);
+        let (directory, number) = (self.space.directory.clone(), self.number - 1);
         let remove = move || {
             drop(former);
             if let Err(error) = names::remove_replaced(&directory, number) {
@@ -248,8 +230,9 @@ impl StateDb {
         }
     }
 
-    /// Gives up a copy that is under way.
-    fn stop_copying(&mut self) {
+    /// Gives up a copy that is under way, and waits for its threads.
+    pub(crate) fn stop_copying(&mut self) {
+        self.join();
         if let Some(Copying { shared, thread, .. }) = self.copying.take() {
             shared.stop.store(true, Ordering::Relaxed);
             let _ = thread.join();
@@ -261,11 +244,10 @@ impl StateDb {
     /// Makes the state durable. There must be no other handle of it.
     pub(crate) fn close(mut self) -> Result<(), StorageError> {
         self.stop_copying();
-        self.join();
-        self.row_count.store(&self.directory);
-        let StateDb { db, synced, directory, .. } = self;
+        self.row_count.store(&self.space.directory);
+        let StateDb { db, synced, space, .. } = self;
         synced.finish().map_err(|error| not_synced(&error))?;
-        state_files::close(db, &directory)
+        state_files::close(db, &space.directory)
     }
 }
 
@@ -294,7 +276,7 @@ fn remove_copy(directory: &Path, number: u32) {
 fn copy_if_worth(
     from: &sled::Tree,
     length: u64,
-    directory: &Path,
+    space: &Space,
     number: u32,
     shared: &Shared,
 ) -> Result<Counted, StorageError> {
@@ -305,22 +287,21 @@ fn copy_if_worth(
         rows += 1;
         shared.goes_on()?;
     }
-    if length < live.saturating_mul(FILE_FACTOR) {
+    if length < live.saturating_mul(STATE_FACTOR) {
         return Ok(Counted { rows, copy: None });
     }
-    let room = space::free_and_capacity(directory);
-    if room.is_ok_and(|(free, _)| free < live.saturating_mul(COPY_FACTOR)) {
+    if !space.look().has_room(live.saturating_mul(COPY_FACTOR), true) {
         return Err(StorageError::of_state("no room for a copy"));
     }
-    let path = names::path(directory, number);
+    let path = names::path(&space.directory, number);
     // The rest of a copy that failed is not continued.
     names::remove_directory(&path).map_err(|error| StorageError::of_state(error.to_string()))?;
     let copy = state_files::open_sled(&path)?;
-    let synced = open_synced(&path, directory)?;
+    let synced = open_synced(&path, &space.directory)?;
     *shared.copied() = Some(Copied { into: (*copy).clone(), next: Some(Vec::new()), failed: None });
     while copy_page(from, shared)? {
         shared.goes_on()?;
-        if !space::has_room_to_free(directory, 0) {
+        if !space.look().has_room(0, true) {
             return Err(StorageError::of_state("no room for it"));
         }
     }
@@ -363,12 +344,9 @@ mod tests {
     #[test]
     fn rows_that_were_counted_are_not_counted_by_the_next_start() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || {
-            let mut state = StateDb::open(directory.path()).unwrap();
-            state.copy_short_files();
-            state
-        };
+        let open = || StateDb::open(&Space::new(directory.path())).unwrap();
         let mut state = open();
+        state.copy_soon();
         let change = |key: u32| (key.to_be_bytes().to_vec(), Some("value".into()));
         state.apply(&(0..100).map(change).collect::<Vec<_>>()).unwrap();
         state.tend(state.look_at).unwrap();
@@ -379,9 +357,7 @@ mod tests {
             std::thread::yield_now();
         }
         state.close().unwrap();
-        let mut state = open();
-        state.tend(state.look_at).unwrap();
-        assert!(state.due().is_none(), "nothing is left to do");
+        assert!(!open().row_count.is_outdated());
     }
 
     #[test]
@@ -421,7 +397,7 @@ mod tests {
     fn a_state_that_cannot_be_synced_is_not_vouched_for() {
         let directory = tempfile::tempdir().unwrap();
         let open = || {
-            let state = StateDb::open(directory.path()).unwrap();
+            let state = StateDb::open(&Space::new(directory.path())).unwrap();
             last_run::begin(directory.path());
             // Its sync fails.
             StateDb { synced: Synced::open(Path::new("/dev/null"), directory.path()).unwrap(), ..state }

@@ -72,7 +72,7 @@ impl Sealing {
         }
     }
 
-    fn join(&mut self) {
+    pub(super) fn join(&mut self) {
         let Some((groups, helper)) = self.under_way.take() else { return };
         match joined(helper) {
             Ok(sealed) => self.done.extend(sealed),

@@ -8,6 +8,10 @@ use super::*;
 
 const GROUP: GroupId = GroupId(3);
 
+fn open(directory: &Path) -> SnapshotFiles {
+    SnapshotFiles::open(directory.to_owned(), Space::new(directory)).unwrap()
+}
+
 fn rows(n: u32) -> Vec<Row> {
     (0..n).map(|n| (Bytes::from(format!("key{n:05}")), Bytes::from(vec![7; n as usize % 50]))).collect()
 }
@@ -69,7 +73,7 @@ fn install(files: &mut SnapshotFiles, at: At) -> Result<SnapshotMeta, StorageErr
 #[test]
 fn a_sealed_snapshot_reads_back_and_replaces_the_older() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = SnapshotFiles::open(directory.path().join("snapshots")).unwrap();
+    let mut files = open(&directory.path().join("snapshots"));
     assert_eq!(files.latest(GROUP).unwrap(), None);
     for index in [10, 20] {
         let rows = rows(500 + u32::try_from(index).unwrap());
@@ -89,7 +93,7 @@ fn a_sealed_snapshot_reads_back_and_replaces_the_older() {
 #[test]
 fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
+    let mut files = open(directory.path());
     let meta_of = |group: u16| meta(u64::from(group) + 1, &rows(u32::from(group)));
     for group in 0..100 {
         files.begin(GroupId(group), 0).unwrap();
@@ -109,7 +113,7 @@ fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
     assert_eq!(files.latest(GroupId(99)).unwrap(), Some(meta_of(99)));
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 99);
     fs::write(directory.path().join("00007.taking"), b"half").unwrap();
-    SnapshotFiles::open(directory.path().to_owned()).unwrap();
+    open(directory.path());
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 99);
 }
 
@@ -117,7 +121,7 @@ fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
 #[test]
 fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
+    let mut files = open(directory.path());
     files.begin(GROUP, 0).unwrap();
     files.add(&rows(3000)).unwrap();
     let few = rows(5);
@@ -130,7 +134,7 @@ fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
 #[test]
 fn bytes_after_a_whole_snapshot_are_cut_off() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
+    let mut files = open(directory.path());
     for rows in [Vec::new(), rows(5), rows(3000)] {
         let meta = take(&mut files, 10, &rows);
         let path = files.path(GROUP);
@@ -146,7 +150,7 @@ fn bytes_after_a_whole_snapshot_are_cut_off() {
 #[test]
 fn any_flipped_or_missing_byte_is_noticed() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
+    let mut files = open(directory.path());
     let at = (1, 2);
     take(&mut files, 1, &rows(5));
     let (path, incoming) = (files.path(GROUP), files.incoming_path(GROUP, at));
@@ -178,7 +182,7 @@ fn any_flipped_or_missing_byte_is_noticed() {
 #[test]
 fn other_versions_are_refused_in_one_line() {
     let directory = tempfile::tempdir().unwrap();
-    let mut files = SnapshotFiles::open(directory.path().to_owned()).unwrap();
+    let mut files = open(directory.path());
     take(&mut files, 1, &rows(5));
     let path = files.path(GROUP);
     for version in [1, 3] {
@@ -193,8 +197,8 @@ fn other_versions_are_refused_in_one_line() {
 #[test]
 fn pieces_make_the_same_snapshot_elsewhere_also_across_a_restart() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut from = SnapshotFiles::open(here.path().to_owned()).unwrap();
-    let mut to = SnapshotFiles::open(there.path().to_owned()).unwrap();
+    let mut from = open(here.path());
+    let mut to = open(there.path());
     let rows = rows(3000);
     let meta = take(&mut from, 77, &rows);
     let at = (77, 2);
@@ -217,7 +221,7 @@ fn pieces_make_the_same_snapshot_elsewhere_also_across_a_restart() {
         }
         pieces += 1;
         if pieces == 3 {
-            to = SnapshotFiles::open(there.path().to_owned()).unwrap();
+            to = open(there.path());
             assert_eq!(to.received(GROUP, at).unwrap(), 30_000);
             assert_eq!(to.received(GROUP, (5, 1)).unwrap(), 0);
         }

@@ -1,5 +1,5 @@
-//! Keeps the log near its limit, and frees the space of what was removed when the disk is almost full. It has
-//! new snapshots taken and the logs of groups cut, and gives back space in a thread of its own.
+//! Keeps the log near its limit, and does what [`Freeing`] says when the disk is tight. It has new snapshots taken and the logs
+//! of groups cut, and gives back space in a thread of its own.
 //!
 //! A group takes a snapshot, and its log is cut, when the log has outgrown the last snapshot by some
 //! megabytes. Hundreds of groups that write a little each would make a log of gigabytes before that. So when
@@ -7,16 +7,19 @@
 //! raft-engine moves old entries that are still needed out of the way, and for each of them it reads
 //! everything that was written in the same turn.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use eggs_daemon::space;
+use eggs_consensus_core::space::{Freeing, Step};
 use eggs_machine::Machine;
 
 use crate::open::FileReplicas;
+use crate::space::Space;
+use crate::state_files;
 
+/// About how long the log may be.
+const LIMIT_BYTES: u64 = 256 << 20;
 /// Space is given back when `1 / PURGE_EVERY_SHARE` of the log's limit was written since the last time, or
 /// when logs were cut.
 const PURGE_EVERY_SHARE: u64 = 32;
@@ -26,24 +29,17 @@ const WAIT_FOR_CUTS: u64 = 2;
 /// This soon after a start, the logs of all groups are shortened if they are too long, however little was
 /// written: the last run may have ended before it was time.
 const SHORTEN_AFTER: Duration = Duration::from_secs(60);
-/// The free space on the disk is checked this long after something was written, and this often while there is
-/// little.
-const DISK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Snapshots that found no room are tried again this often while the disk is almost full, and at most this often
-/// because it is not any more: one that fills the disk and is dropped makes room itself. A group that may have
-/// shrunk does not wait for that.
-const ROOM_INTERVAL: Duration = Duration::from_secs(60);
+/// The free space and the log are looked at before a turn, but at most this often.
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// The files are added up this long after something was written, and this often while the disk is tight.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct LogSpace {
-    directory: PathBuf,
-    /// When the disk was last checked, and how many bytes had been written by then.
-    disk_looked: (Instant, u64),
-    /// Set while the disk is almost full, and until the snapshots that failed because of it have been tried with
-    /// room: when that began, or when they were last tried.
-    short_since: Option<Instant>,
-    /// When the disk last had room again.
-    emptied: Option<Instant>,
+    space: Arc<Space>,
+    freeing: Freeing,
+    looked: Instant,
+    /// When the files were last added up, and [`changes`] by then; `None` if there is more to do anyway.
+    measured: (Instant, Option<u64>),
     purging: Option<JoinHandle<()>>,
     /// Bytes written, and how many times logs had been cut, when space was last given back.
     purged_at: (u64, u64),
@@ -53,14 +49,18 @@ pub(crate) struct LogSpace {
     shortened_at: Option<(u64, u64)>,
 }
 
+/// A number that grows when the log is written or cut.
+fn changes<M: Machine>(replicas: &FileReplicas<M>) -> u64 {
+    replicas.log().written_bytes() + replicas.truncations()
+}
+
 impl LogSpace {
-    /// For the store in `directory`.
-    pub(crate) fn new(directory: PathBuf) -> Self {
+    pub(crate) fn new(space: Arc<Space>) -> Self {
         LogSpace {
-            directory,
-            disk_looked: (Instant::now(), 0),
-            short_since: None,
-            emptied: None,
+            space,
+            freeing: Freeing::default(),
+            looked: Instant::now(),
+            measured: (Instant::now(), None),
             purging: None,
             purged_at: (0, 0),
             started: Instant::now(),
@@ -70,61 +70,68 @@ impl LogSpace {
 
     /// When [`LogSpace::look`] has something to do without a turn.
     pub(crate) fn due<M: Machine>(&self, replicas: &FileReplicas<M>) -> Option<Instant> {
-        let (looked, written) = self.disk_looked;
-        (self.short_since.is_some() || replicas.log().written_bytes() != written)
-            .then(|| looked + DISK_INTERVAL)
+        (self.measured.1 != Some(changes(replicas))).then(|| self.measured.0 + MEASURE_INTERVAL)
     }
 
-    /// Call this after a turn, and when it is due.
-    pub(crate) fn look<M: Machine>(&mut self, replicas: &mut FileReplicas<M>, name: &str) {
-        let (written, limit) = (replicas.log().written_bytes(), replicas.log().limit());
-        let truncations = replicas.truncations();
-        if self.due(replicas).is_some_and(|at| at <= Instant::now()) {
-            self.disk_looked = (Instant::now(), written);
-            self.look_at_disk(replicas);
+    /// Call this before a turn, and when it is due. Returns whether the state must be rebuilt.
+    pub(crate) fn look<M: Machine>(&mut self, replicas: &mut FileReplicas<M>, name: &str) -> bool {
+        let is_due = self.due(replicas).is_some_and(|at| at <= Instant::now());
+        if !is_due && self.looked.elapsed() < LOOK_INTERVAL {
+            return false;
         }
-        let times = replicas.log().times_long();
+        self.looked = Instant::now();
+        self.purging.take_if(|purging| purging.is_finished());
+        let disk = if is_due { self.space.measure() } else { self.space.look() };
+        if is_due {
+            self.measured = (self.looked, Some(changes(replicas)));
+        }
+        self.measured.1.take_if(|_| disk.is_tight() || self.space.is_full() || self.purging.is_some());
+        let (appended, log) = replicas.log().bytes();
+        if is_due && self.purging.is_none() {
+            state_files::make_room(&self.space);
+            match self.freeing.next(disk, replicas.needs(), log, replicas.state().db.size_on_disk()) {
+                Some(Step::RenewSnapshots) => _ = replicas.renew_snapshots(),
+                Some(Step::RetrySnapshots) => replicas.retry_snapshots(),
+                Some(Step::RewriteLog) => self.purge(replicas, name, true),
+                Some(Step::CopyState) => replicas.state_mut().copy_soon(),
+                Some(Step::RebuildState) => return true,
+                None => {}
+            }
+        }
+        let (written, truncations) = (replicas.log().written_bytes(), replicas.truncations());
         let (since, cut) = self.shortened_at.unwrap_or_default();
-        let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * limit;
+        let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * LIMIT_BYTES;
         let soon = self.shortened_at.is_none() && self.started.elapsed() >= SHORTEN_AFTER;
-        if times > 0 && !cutting && (soon || written - since >= limit / 4) {
-            self.shortened_at = Some((written, truncations + replicas.shorten_logs(times)));
+        if log >= LIMIT_BYTES && !cutting && (soon || written - since >= LIMIT_BYTES / 4) {
+            self.shortened_at = Some((written, truncations + replicas.shorten_logs(log / LIMIT_BYTES)));
         }
         let grown = written - self.purged_at.0;
-        let due = grown >= limit / PURGE_EVERY_SHARE || truncations != self.purged_at.1;
+        let due = grown >= LIMIT_BYTES / PURGE_EVERY_SHARE || truncations != self.purged_at.1;
         let cut = self.shortened_at.map_or(0, |(_, cut)| cut);
-        let early = truncations < cut && grown < WAIT_FOR_CUTS * limit;
-        if !due || early || self.purging.as_ref().is_some_and(|purging| !purging.is_finished()) {
-            return;
+        let early = truncations < cut && grown < WAIT_FOR_CUTS * LIMIT_BYTES;
+        // Entries that were moved count only once most of them are not needed, or else all others would be moved early too.
+        let is_long = || appended >= LIMIT_BYTES || log >= LIMIT_BYTES.max(3 * replicas.needs().log_bytes);
+        // On a full disk there may be no room for what is moved.
+        if due && !early && !self.space.is_full() && self.purging.is_none() && is_long() {
+            self.purge(replicas, name, false);
         }
+        false
+    }
+
+    fn purge<M: Machine>(&mut self, replicas: &FileReplicas<M>, name: &str, all: bool) {
         let log = Arc::clone(replicas.log());
+        self.purged_at = (log.written_bytes(), replicas.truncations());
         let purging = std::thread::Builder::new().name(format!("{name}-log-purge")).spawn(move || {
-            if let Err(error) = log.purge() {
+            if let Err(error) = log.purge(all) {
                 tracing::warn!(%error, "log space could not be given back");
             }
         });
-        if let Ok(purging) = purging {
-            (self.purging, self.purged_at) = (Some(purging), (written, truncations));
-        }
+        self.purging = purging.ok();
     }
 
-    fn look_at_disk<M: Machine>(&mut self, replicas: &mut FileReplicas<M>) {
-        let is_long_ago = |at: Instant| at.elapsed() >= ROOM_INTERVAL;
-        if !space::is_almost_full(&self.directory) {
-            if self.short_since.is_some() && self.emptied.is_none_or(is_long_ago) {
-                (self.short_since, self.emptied) = (None, Some(Instant::now()));
-                replicas.retry_snapshots();
-            }
-        } else if is_long_ago(*self.short_since.get_or_insert_with(Instant::now)) {
-            self.short_since = Some(Instant::now());
-            replicas.retry_snapshots();
-        } else {
-            replicas.renew_snapshots();
-        }
-    }
-
-    /// Waits for the purge that is under way.
+    /// Waits for the purge that is under way, and forgets the counts of this log.
     pub(crate) fn finish(&mut self) {
+        (self.purged_at, self.shortened_at) = ((0, 0), None);
         if let Some(purging) = self.purging.take() {
             let _ = purging.join();
         }

@@ -74,10 +74,13 @@ impl Manifest {
     }
 
     pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
+        let text = TEXT.to_owned() + &toml::to_string(self).map_err(io::Error::other)?;
+        // A start on a full disk has no room for it.
+        if fs::read_to_string(directory.join(FILE)).is_ok_and(|there| there == text) {
+            return Ok(());
+        }
         let aside = directory.join("cluster.toml.new");
         let mut file = File::create(&aside)?;
-        let text = toml::to_string(self).map_err(io::Error::other)?;
-        file.write_all(TEXT.as_bytes())?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&aside, directory.join(FILE))?;

@@ -1,14 +1,19 @@
-//! A refusal by the system is not damage. A start on a full or read-only disk, or with too few descriptors,
-//! ends with an error, and the state stays where it is. A state that cannot be read is rebuilt.
+//! A refusal by the system is not damage. A start on a read-only disk, or with too few descriptors, ends with an
+//! error, and the state stays where it is. On a full disk a store uses its ballast, and then the space of its state.
+//! A state that cannot be read is rebuilt.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use eggs_consensus::{ConsensusError, spawn};
+use bytes::Bytes;
+use eggs_consensus::{ConsensusError, GroupId, spawn};
+use eggs_proto::SessionId;
+use rand::{RngCore, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 
 use super::{crash, machine_of, options, row, start, write};
 
@@ -45,7 +50,7 @@ impl Disk {
 
     /// Fills the disk until at most `bytes` are free.
     fn fill_but(&self, bytes: u64) {
-        let mut filler = File::create(self.filler()).unwrap();
+        let mut filler = File::options().create(true).append(true).open(self.filler()).unwrap();
         let full = loop {
             if let Err(error) = filler.write_all(&[1; 4096]) {
                 break error;
@@ -125,22 +130,78 @@ async fn a_full_disk_is_no_damage() {
     let Some(disk) = Disk::mount(folder.path(), "a_full_disk_is_no_damage") else { return };
     let directory = folder.path().join("store");
     let state = used(&directory).await;
-    let mut refused = 0;
+    let ballast = fs::metadata(directory.join("ballast")).unwrap();
+    assert!(ballast.len() == 0 && ballast.blocks() > 0, "a copy would contain the ballast: {ballast:?}");
+    disk.fill_but(0);
+    assert_as_before(&directory, state).await;
+    assert!(!directory.join("ballast").exists());
+    // Now it has none, like a store of an earlier version.
     for kib in [0, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048] {
         disk.fill_but(kib << 10);
         match spawn(&options(&directory), machine_of, |_| {}) {
             Ok((_, runner)) => runner.stop(),
-            Err(error) => {
-                println!("{kib} KiB free: {error}");
-                assert_refused(&error, &directory, "No space left on device");
-                refused += 1;
-            }
+            Err(error) => assert_refused(&error, &directory, "nothing is lost: free some space"),
         }
-        assert_eq!(inode(&directory), state, "{kib} KiB free: the state was put aside");
         fs::remove_file(disk.filler()).unwrap();
     }
-    assert!(refused > 0);
-    assert_as_before(&directory, state).await;
+    let (handle, runner) = start(&directory).await;
+    for group in GROUPS {
+        assert_eq!(row(&handle, group).await, "a");
+    }
+    runner.stop();
+    assert!(directory.join("ballast").exists() && !directory.join("state.damaged").exists());
+}
+
+/// Another program takes all that is free, and then the space of the ballast too (CS-8, CS-9).
+#[tokio::test]
+async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
+    let folder = tempfile::tempdir().unwrap();
+    let test = "a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state";
+    let Some(disk) = Disk::mount(folder.path(), test) else { return };
+    for is_snapshot_damaged in [false, true] {
+        let directory = folder.path().join(format!("store-{is_snapshot_damaged}"));
+        fs::create_dir(&directory).unwrap();
+        let (handle, runner) = start(&directory).await;
+        write(&handle, GROUPS[0], 1, b"a").await;
+        handle.snapshot(GroupId(GROUPS[0])).unwrap();
+        let snapshot = directory.join("snapshots/00000.snap");
+        while !snapshot.exists() {
+            tokio::task::yield_now().await;
+        }
+        if is_snapshot_damaged {
+            File::options().write(true).open(&snapshot).unwrap().write_all_at(b"?", 30).unwrap();
+        }
+        // It stands for the pages that sled does not need any more.
+        let unneeded = directory.join("state/unneeded");
+        fs::write(&unneeded, vec![1; 20 << 20]).unwrap();
+        disk.fill_but(0);
+        while directory.join("ballast").exists() {
+            handle.status().await;
+        }
+        assert!(handle.is_almost_full());
+        disk.fill_but(0);
+        // More than the log has allocated ahead.
+        let mut command = vec![0; 3 << 20];
+        ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut command);
+        let written = loop {
+            let command = Bytes::from(command.clone());
+            match handle.write(GroupId(GROUPS[1]), SessionId(7), 1, move |_, _| Ok(command)).await {
+                Err(ConsensusError::NotLeader { .. }) => {}
+                written => break written,
+            }
+        };
+        assert_eq!(
+            (written.is_err(), unneeded.exists()),
+            (is_snapshot_damaged, is_snapshot_damaged),
+            "{written:?}"
+        );
+        if !is_snapshot_damaged {
+            assert_eq!(row(&handle, GROUPS[0]).await, "a");
+        }
+        runner.stop();
+        fs::remove_file(disk.filler()).unwrap();
+        fs::remove_dir_all(directory).unwrap();
+    }
 }
 
 /// The damaged state is removed, so that there is room for the one that replaces it.

@@ -1,0 +1,206 @@
+//! Three stores and another program on one disk, as numbers (CO-13).
+
+use eggs_consensus_core::space::{Disk, Freeing, Needs, Step};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+const MIB: u64 = 1 << 20;
+const GROUPS: usize = 32;
+/// Steps after which a store with nothing to write must have come to rest.
+const STEPS_MAX: usize = 30;
+
+#[derive(Default, Clone, Copy)]
+struct Group {
+    rows: u64,
+    snapshot: u64,
+    log: u64,
+    /// The bytes of the log when a snapshot found no room.
+    failed_at: Option<u64>,
+}
+
+impl Group {
+    fn may_have_shrunk(&self) -> bool {
+        self.log - self.failed_at.unwrap_or(0) > self.snapshot / 256
+    }
+}
+
+#[derive(Default)]
+struct Store {
+    groups: [Group; GROUPS],
+    log: u64,
+    state: u64,
+    ballast: u64,
+    is_full: bool,
+    truncations: u64,
+    freeing: Freeing,
+}
+
+impl Store {
+    fn sum(&self, of: impl Fn(&Group) -> u64) -> u64 {
+        self.groups.iter().map(of).sum()
+    }
+
+    fn stored(&self) -> u64 {
+        self.log + self.state + self.sum(|group| group.snapshot)
+    }
+}
+
+#[derive(Default)]
+struct Model {
+    seed: u64,
+    capacity: u64,
+    other: u64,
+    /// The state's file is this many times as long as the most rows it had.
+    factor: u64,
+    stores: [Store; 3],
+    taken: Vec<Step>,
+}
+
+impl Model {
+    fn free(&self) -> u64 {
+        let used = self.other + self.stores.iter().map(|store| store.stored() + store.ballast).sum::<u64>();
+        self.capacity.checked_sub(used).unwrap_or_else(|| panic!("seed {}: a write found no room", self.seed))
+    }
+
+    fn look(&mut self, at: usize) -> Disk {
+        let (free, store) = (self.free(), &mut self.stores[at]);
+        let disk = Disk { capacity: self.capacity, free: free + store.ballast, stored: store.stored() };
+        store.is_full = disk.is_full(store.is_full);
+        store.ballast = if store.is_full { 0 } else { disk.ballast() };
+        disk
+    }
+
+    /// Logs a command that leaves a group with `rows`, and writes the state if there is room.
+    fn write(&mut self, at: usize, group: usize, bytes: u64, rows: u64) {
+        self.look(at);
+        let store = &mut self.stores[at];
+        let removed = store.groups[group].rows.saturating_sub(rows);
+        (store.log, store.groups[group].rows) = (store.log + bytes, rows);
+        store.groups[group].log += bytes;
+        let grown = (self.factor * store.sum(|group| group.rows)).saturating_sub(store.state) + removed / 4;
+        if self.look(at).has_room(grown, false) {
+            self.stores[at].state += grown;
+        }
+    }
+
+    fn add(&mut self, at: usize, group: usize) -> bool {
+        self.look(at);
+        let is_accepted = !self.stores[at].is_full;
+        if is_accepted {
+            self.write(at, group, MIB, self.stores[at].groups[group].rows + MIB);
+        }
+        is_accepted
+    }
+
+    fn purge(&mut self, at: usize, group: usize) {
+        self.write(at, group, self.stores[at].groups[group].rows / 16, 0);
+    }
+
+    fn snapshot(&mut self, at: usize, wanted: impl Fn(&Group) -> bool) {
+        for group in 0..GROUPS {
+            let (disk, store) = (self.look(at), &mut self.stores[at]);
+            let group = &mut store.groups[group];
+            if !wanted(group) {
+                continue;
+            }
+            group.failed_at = Some(group.log);
+            if disk.has_room(group.rows, group.rows <= group.snapshot + group.log / 2) {
+                *group = Group { rows: group.rows, snapshot: group.rows, log: 0, failed_at: None };
+                store.truncations += 1;
+            }
+        }
+    }
+
+    /// Returns whether there was one.
+    fn step(&mut self, at: usize) -> bool {
+        let (disk, store) = (self.look(at), &mut self.stores[at]);
+        let needs = Needs {
+            snapshot_bytes: store.sum(|group| group.snapshot),
+            log_bytes: store.sum(|group| group.log),
+            has_shrunk: store.groups.iter().any(Group::may_have_shrunk),
+            is_taking_snapshots: false,
+            truncations: store.truncations,
+        };
+        let Some(step) = store.freeing.next(disk, needs, store.log, store.state) else { return false };
+        let (seed, new_state) = (self.seed, self.factor.min(4) * store.sum(|group| group.rows));
+        assert!(disk.is_tight() || step == Step::RetrySnapshots, "seed {seed}: {step:?} with room");
+        match step {
+            Step::RenewSnapshots => self.snapshot(at, Group::may_have_shrunk),
+            Step::RetrySnapshots => self.snapshot(at, |group| group.failed_at.is_some()),
+            Step::RewriteLog => {
+                assert!(needs.log_bytes < disk.free, "seed {seed}: no room for the entries that are moved");
+                store.log = needs.log_bytes;
+            }
+            Step::CopyState | Step::RebuildState => {
+                assert!(2 * new_state <= store.state, "seed {seed}: {step:?} frees little");
+                let may = if step == Step::CopyState { new_state < disk.free } else { disk.is_full(true) };
+                assert!(may, "seed {seed}: {step:?} on {disk:?}");
+                store.state = new_state;
+            }
+        }
+        self.taken.push(step);
+        true
+    }
+
+    fn rest(&mut self) {
+        let at_rest = (0..STEPS_MAX).any(|_| [0, 1, 2].map(|at| self.step(at)) == [false; 3]);
+        assert!(at_rest, "seed {}: steps without end, last {:?}", self.seed, self.taken.last());
+    }
+}
+
+fn run(seed: u64) -> Vec<Step> {
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let (capacity, factor) = (random.random_range(1024..4096) * MIB, random.random_range(2..=6));
+    let mut model = Model { seed, capacity, factor, ..Model::default() };
+    for round in 0..3 {
+        model.other = 0;
+        // Mostly the first store grows, as that of the shards does. It ends when any of them refuses.
+        let (mut refusals, mut added) = (0, 0);
+        let other_comes_at = if random.random() { random.random_range(100..200) } else { u64::MAX };
+        while refusals < 2 && added != other_comes_at {
+            let at = if random.random_ratio(1, 20) { random.random_range(1..3) } else { 0 };
+            if model.add(at, random.random_range(0..GROUPS)) {
+                (refusals, added) = (0, added + 1);
+            } else {
+                refusals += 1;
+                model.rest();
+            }
+            if random.random_ratio(1, 30) {
+                model.step(random.random_range(0..3));
+            }
+        }
+        assert!(
+            added * MIB * (factor + 2) > capacity / 2 || added == other_comes_at,
+            "seed {seed}: {added} MiB fit"
+        );
+        if added == other_comes_at {
+            model.other = model.free();
+        }
+        for group in 0..GROUPS {
+            (0..3).for_each(|at| model.purge(at, group));
+            if random.random_ratio(1, 4) {
+                model.rest();
+            }
+            if random.random_ratio(1, 20) {
+                // A start forgets what was tried.
+                model.stores[0].freeing = Freeing::default();
+            }
+        }
+        model.rest();
+        for at in 0..3 {
+            let disk = model.look(at);
+            assert!(!model.stores[at].is_full, "seed {seed}, round {round}: store {at} stays full: {disk:?}");
+        }
+    }
+    model.taken
+}
+
+#[test]
+fn a_full_disk_gets_room_again_when_all_is_purged() {
+    let taken: Vec<Step> = (0..300).flat_map(run).collect();
+    for step in
+        [Step::RenewSnapshots, Step::RetrySnapshots, Step::RewriteLog, Step::CopyState, Step::RebuildState]
+    {
+        assert!(taken.contains(&step), "no run needed {step:?}");
+    }
+}
