@@ -166,6 +166,8 @@ bugs! {
     CountsStay = "counts-stay", seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.
     UncountedIsSafe = "uncounted-is-safe", seed 1;
+    /// A store keeps its ballast when another program has filled its disk.
+    KeepBallast = "keep-ballast", seed 1;
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", seed 1;
     /// A shard alone changes directories that a transaction has locked.

@@ -31,7 +31,7 @@ pub(crate) enum Fault {
     /// An empty disk comes for one that was lost.
     NewDisk(NodeId),
     LogHasRoom(NodeId),
-    /// The disk of a store has more than its reserve again.
+    /// Another program gives back what it took of the disk of a store.
     StoreHasRoom(NodeId),
     /// A machine's clock is what it was.
     ClockBack(usize, i64),

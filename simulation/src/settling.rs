@@ -29,10 +29,10 @@ impl World {
         }
         for at in 0..self.nodes.len() {
             let id = NodeId(at);
+            self.set_almost_full(id, false);
             // Damage that nobody has noticed yet is noticed now.
             let spoiled = with_store!(&mut self.nodes[at], |store, me| {
                 store.set_full(false);
-                store.is_almost_full = false;
                 store.spoiled
             });
             if spoiled == Some(true) {

@@ -3,6 +3,7 @@
 mod check;
 mod crash;
 mod faults;
+mod space;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::nodes::{Cluster, Me, node_at, turn_delay};
 
 pub(crate) use crash::StateAfter;
 use crash::new_stores;
+use space::Space;
 
 type MemoryReplicas<M> = Replicas<M, MemoryLog, MemoryState, MemorySnapshots>;
 type MachineOf<M> = Arc<dyn Fn(GroupId) -> Option<M> + Send + Sync>;
@@ -54,8 +56,9 @@ pub(crate) struct Store<M: Machine> {
     pub recycles_log: bool,
     /// Bits of its log were flipped, or a file of it is lost.
     pub spoiled: bool,
-    /// Its disk has only the reserve left. The log can still be written.
+    /// It has given up its ballast, and refuses what adds data.
     pub is_almost_full: bool,
+    space: Space,
     /// The stores it had before this one: put aside, damaged.
     pub put_aside: Vec<StoreId>,
 }
@@ -130,6 +133,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             bug: cluster.bug,
             replicas: None,
             is_almost_full: false,
+            space: Space::default(),
             stores: Some(new_stores(cluster.bug)),
             earlier: None,
             clock: HybridClock::default(),
@@ -398,6 +402,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn turn(&mut self, kernel: &mut Kernel, me: &Me) -> Result<Halves<M::Effect>, String> {
         (self.turn_due, self.ticked) = (false, false);
         self.rest(me.now(kernel))?;
+        self.look_at_disk();
+        self.free_space(kernel, me)?;
         let Some(replicas) = &mut self.replicas else {
             return Ok((Turned::default(), Ok(Turned::default())));
         };

@@ -45,14 +45,15 @@ impl World {
         self.kernel.at(self.kernel.now + room, Event::Fault(Fault::LogHasRoom(id)));
     }
 
-    pub(super) fn set_almost_full(&mut self, id: NodeId, is_almost_full: bool) {
-        with_store!(&mut self.nodes[id.0], |store, me| store.is_almost_full = is_almost_full);
+    pub(crate) fn set_almost_full(&mut self, id: NodeId, is_almost_full: bool) {
+        let kernel = &mut self.kernel;
+        with_store!(&mut self.nodes[id.0], |store, me| store.take_disk(is_almost_full, kernel, &me));
     }
 
     pub(super) fn almost_full_disk(&mut self) {
         self.counts.fault("almost full disk");
-        let id = self.random_node(|node| matches!(node, Node::Shards(_) | Node::Coordinator(_)));
-        self.kernel.note(format_args!("{id} has only its reserve left"));
+        let id = self.random_node(Node::is_store);
+        self.kernel.note(format_args!("another program takes the rest of the disk of {id}"));
         self.set_almost_full(id, true);
         let room = self.kernel.rng.random_range(200 * MILLISECOND..3 * SECOND);
         self.kernel.at(self.kernel.now + room, Event::Fault(Fault::StoreHasRoom(id)));
