@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use rustix::fs::{FallocateFlags, fallocate};
+
 /// Freezes and thaws for as long as the test lives: a killed test must not leave it frozen.
 const CYCLE: &str = r#"
 while kill -0 "$1" 2>/dev/null; do
@@ -25,7 +27,7 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. `None` where that is not allowed (it takes
+    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. Root has no more of it than others. `None` where that is not allowed (it takes
     /// root and a loop device); says so.
     ///
     /// # Panics
@@ -38,11 +40,30 @@ impl SlowDisk {
         std::fs::File::create(&image).and_then(|file| file.set_len(bytes)).expect("an image");
         std::fs::create_dir_all(at).expect("a folder");
         let disk = SlowDisk { image, at: at.to_owned(), cycle: None };
-        let made = does(Command::new("mkfs.ext4").args(["-q", "-F", "-E", "nodiscard"]).arg(&disk.image))
-            && does(Command::new("mount").args(["-o", "loop"]).arg(&disk.image).arg(at))
-            && does(Command::new("fsfreeze").arg("--freeze").arg(at))
-            && does(Command::new("fsfreeze").arg("--unfreeze").arg(at));
+        let made =
+            does(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-E", "nodiscard"]).arg(&disk.image))
+                && does(Command::new("mount").args(["-o", "loop"]).arg(&disk.image).arg(at))
+                && does(Command::new("fsfreeze").arg("--freeze").arg(at))
+                && does(Command::new("fsfreeze").arg("--unfreeze").arg(at));
         made.then_some(disk)
+    }
+
+    /// The bytes that are free.
+    ///
+    /// # Panics
+    /// When it is not mounted any more.
+    pub fn free(&self) -> u64 {
+        eggs_daemon::directory::free_and_capacity(&self.at).expect("free space").0
+    }
+
+    /// Makes a file in its root that leaves at most `left` bytes free. That takes no time and no memory.
+    ///
+    /// # Panics
+    /// When there can be no such file.
+    pub fn fill(&self, name: &str, left: u64) {
+        let file = std::fs::File::create(self.at.join(name)).expect("a filler");
+        // Others write and free meanwhile, so a failure only ends it.
+        let _ = fallocate(&file, FallocateFlags::empty(), 0, self.free().saturating_sub(left));
     }
 
     /// From now on it stands still for so many seconds, works for so many, and again.

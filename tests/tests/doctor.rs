@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use eggs_daemon::space::free_and_capacity;
+use eggs_daemon::directory::free_and_capacity;
 use eggs_tests::{
     Ctl, Daemons, Process, SlowDisk, TOO_LONG, Up, bytes, program, remove_folder, reserve_port, runtime,
     scratch, stored_blocks, until,

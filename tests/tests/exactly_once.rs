@@ -96,7 +96,7 @@ fn until_full<R>(call: impl Fn(u64) -> R, is_full: impl Fn(&R) -> bool) -> (u64,
 fn what_was_done_is_answered_the_same_from_a_full_disk() {
     let folder = scratch();
     let disk = folder.path().join("disk");
-    let Some(_disk) = SlowDisk::mount(&disk, 256 << 20) else { return };
+    let Some(mounted) = SlowDisk::mount(&disk, 1 << 30) else { return };
     let up = Up::start(&disk.join("data"));
     let cluster = cluster(&up);
     let put = |sequence| {
@@ -105,9 +105,7 @@ fn what_was_done_is_answered_the_same_from_a_full_disk() {
     };
     let mkdir = |sequence| crossdir(&up, &mkdir(&cluster, sequence, &format!("d{sequence}")));
     assert!(matches!(put(1), pb::shard_reply::Result::Write(_)));
-    let room = rustix::fs::statvfs(&disk).unwrap();
-    let filler = usize::try_from(room.f_bavail * room.f_frsize - (1 << 20)).unwrap();
-    std::fs::write(disk.join("filler"), vec![1; filler]).unwrap();
+    mounted.fill("filler", 1 << 20);
     let (sequence, done) = until_full(
         put,
         |answer| matches!(answer, pb::shard_reply::Result::Error(error) if error.code == ShardError::NoSpace.code()),

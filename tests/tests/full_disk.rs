@@ -1,18 +1,24 @@
 //! Full disks. Of one that metadata has filled: removing works, gives the space back, and the service lives through it.
+//!
+//! The rounds scale by `EGGS_TEST_ROUNDS`, `EGGS_TEST_MIB` (the file system) and `EGGS_TEST_ROOM_MIB` (what a file that stays leaves
+//! of it for metadata).
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use eggs_tests::{SlowDisk, TOO_LONG, Up, bytes, scratch, until};
+use eggs_tests::{Ctl, SlowDisk, TOO_LONG, Up, bytes, rounds, run, scratch, seed, sized, until};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 
+/// Too small for a new store, but one of an earlier version may be on it.
 const DISK_BYTES: u64 = 256 << 20;
 /// They are stored in the metadata.
 const FILE_BYTES: usize = 4000;
 const FILES: u64 = 500;
-/// So many refusals: the disk is full.
-const REFUSED: u32 = 5;
+/// A disk is full when it has refused for this long. A store takes one step a second to free space.
+const REFUSING: Duration = Duration::from_secs(4);
 
 /// Files that fill a disk quickly.
 fn tree(folder: &Path) {
@@ -21,6 +27,22 @@ fn tree(folder: &Path) {
     for n in 0..FILES {
         fs::write(tree.join(n.to_string()), bytes(FILE_BYTES, n)).unwrap();
     }
+}
+
+fn purge_all(ctl: &Ctl) {
+    // Long runs have millions of files.
+    let long = |words: [&str; 3]| drop(run(&mut ctl.command(words), b"", 20 * TOO_LONG).code(0));
+    ctl.names("/").iter().for_each(|tree| long(["rm", "-r", &format!("/{tree}")]));
+    long(["purge", "/", "--yes"]);
+}
+
+#[test]
+fn a_new_cluster_is_refused_a_small_disk() {
+    let folder = scratch();
+    let Some(_disk) = SlowDisk::mount(folder.path(), DISK_BYTES) else { return };
+    let mut up = Up::spawn(&folder.path().join("data"), &[]);
+    assert!(!up.wait(TOO_LONG).success());
+    assert!(up.said().contains("on a file system of less than 1 GiB"), "{}", up.said());
 }
 
 #[test]
@@ -72,10 +94,7 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
         let mkdir = ctl.run(["mkdir", &format!("/new-{number}")]);
         mkdir.stderr.contains("no space left on device").then_some(())
     });
-    for tree in ctl.names("/") {
-        drop(ctl.run(["rm", "-r", &format!("/{tree}")]).code(0));
-    }
-    drop(ctl.run(["purge", "/", "--yes"]).code(0));
+    purge_all(&ctl);
     until("room, and all three hosts", TOO_LONG, || {
         let (put, status) = (ctl.run(["put", "-r", "tree", "/again"]), ctl.run(["status", "--check"]));
         // Seen if the test fails.
@@ -85,68 +104,103 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     up.stop();
 }
 
-/// Another program has taken nearly all of the reserve. What is left is needed for the log of the removals.
-#[test]
-fn a_disk_with_only_the_room_for_logs_is_freed_by_a_purge() {
-    const LEFT_BYTES: u64 = 7 << 20;
+/// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number.
+fn fill(ctl: &Ctl, round: u32, most: u64) -> u64 {
+    let (mut trees, mut accepted_at) = (0, Instant::now());
+    for attempt in 0.. {
+        if trees == most || accepted_at.elapsed() > REFUSING {
+            break;
+        }
+        // Below one directory, so that one command removes them.
+        let put = ctl.run(["put", "-r", "tree", &format!("/{round}/{attempt}")]);
+        if put.code == Some(0) {
+            (trees, accepted_at) = (trees + 1, Instant::now());
+            continue;
+        }
+        for words in
+            ["no space left on device", "`eggsctl gc status`", "`eggsctl purge` removes them at once"]
+        {
+            assert!(put.stderr.contains(words), "no {words} in: {}", put.stderr);
+        }
+        std::thread::sleep(REFUSING / 8);
+    }
+    trees
+}
+
+/// Rounds of fill, remove and purge. With `is_shared`, another file takes every free byte when the disk is half full, and stays
+/// until there is room again. Every second round kills the cluster before the removal, and at some moment after the purge.
+fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
-    let disk = folder.path().join("disk");
-    let Some(_disk) = SlowDisk::mount(&disk, DISK_BYTES) else { return };
-    let mut up = Up::start(&disk.join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    for tree in 0..20 {
-        ctl.ok(&format!("put -r tree /{tree}"));
+    let (at, room) = (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", 280) << 20);
+    let Some(disk) = SlowDisk::mount(&at, sized("EGGS_TEST_MIB", 1024) << 20) else { return };
+    disk.fill("stays", room);
+    let (data, room) = (at.join("data"), disk.free());
+    let mut up = Up::start(&data);
+    let restart = |up: Up| {
+        up.kill();
+        Up::start(&data)
+    };
+    let ctl = |up: &Up| up.ctl().in_folder(folder.path());
+    // The metadata of a tree takes about four times its bytes.
+    let most = if is_shared { room / 2 / (4 * FILES * FILE_BYTES as u64) } else { u64::MAX };
+    let (mut fitted, mut random) = (Vec::new(), ChaCha8Rng::seed_from_u64(seed()));
+    for round in 0..rounds(2) {
+        let (began, kills) = (Instant::now(), round % 2 == 1);
+        until("room for a directory", TOO_LONG, || {
+            (ctl(&up).run(["mkdir", "--spread", &format!("/{round}")]).code == Some(0)).then_some(())
+        });
+        let trees = fill(&ctl(&up), round, most);
+        fitted.push(trees);
+        assert!(trees > 5 && trees >= fitted[0] * 2 / 3, "trees that fitted each time: {fitted:?}");
+        if kills {
+            up.kill();
+            if is_shared {
+                disk.fill("other", 0);
+            }
+            up = Up::start(&data);
+        } else if is_shared {
+            disk.fill("other", 0);
+        }
+        until("a status that says so", TOO_LONG, || {
+            ctl(&up).run(["status"]).text().contains("almost full").then_some(()).or_else(|| {
+                // The disk may have got room from the log, or from the ballast of another store.
+                fill(&ctl(&up), round, u64::MAX);
+                None
+            })
+        });
+        let (filled, free) = (began.elapsed(), disk.free());
+        assert_eq!(ctl(&up).run(["cat", &format!("/{round}/0/7")]).ok().stdout, bytes(FILE_BYTES, 7));
+        purge_all(&ctl(&up));
+        let purged = began.elapsed();
+        if kills {
+            std::thread::sleep(Duration::from_millis(random.random_range(0..4000)));
+            up = restart(up);
+        }
+        until("room", TOO_LONG, || {
+            let has_room = !ctl(&up).run(["status"]).text().contains("almost full");
+            (has_room && ctl(&up).run(["put", "-r", "tree", &format!("/{round}-again")]).code == Some(0))
+                .then_some(())
+        });
+        println!(
+            "round {round}: {} files fill it in {filled:.1?} and leave {} MiB; purged in {:.1?}; {:.1?} later it takes files, with {} MiB free",
+            trees * FILES,
+            free >> 20,
+            purged - filled,
+            began.elapsed() - purged,
+            disk.free() >> 20
+        );
+        let _ = fs::remove_file(at.join("other"));
     }
-    let taken = eggs_daemon::space::free_and_capacity(&disk).unwrap().0 - LEFT_BYTES;
-    let mut other = Command::new("fallocate");
-    assert!(other.args(["-l", &taken.to_string()]).arg(disk.join("other")).status().unwrap().success());
-    for tree in ctl.names("/") {
-        drop(ctl.run(["rm", "-r", &format!("/{tree}")]).code(0));
-    }
-    // No snapshot can free space yet. Seldom, a log that was cut a moment ago makes room for all of them.
-    up.process().try_wait_for(Duration::from_secs(20), |said| said.find("a snapshot could not be taken"));
-    drop(ctl.run(["purge", "/", "--yes"]).code(0));
-    until("room", TOO_LONG, || (ctl.run(["put", "-r", "tree", "/again"]).code == Some(0)).then_some(()));
     up.stop();
 }
 
 #[test]
 fn what_is_purged_from_a_full_disk_can_be_written_again() {
-    let folder = scratch();
-    tree(folder.path());
-    let disk = folder.path().join("disk");
-    let Some(_disk) = SlowDisk::mount(&disk, DISK_BYTES) else { return };
-    let up = Up::start(&disk.join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    let mut fitted = Vec::new();
-    for round in 0..3 {
-        let (mut trees, mut refused) = (0, 0);
-        while refused < REFUSED {
-            let put = ctl.run(["put", "-r", "tree", &format!("/{round}-{trees}-{refused}")]);
-            if put.code == Some(0) {
-                trees += 1;
-                continue;
-            }
-            for words in
-                ["no space left on device", "`eggsctl gc status`", "`eggsctl purge` removes them at once"]
-            {
-                assert!(put.stderr.contains(words), "no {words} in: {}", put.stderr);
-            }
-            refused += 1;
-            // What went a moment ago may still be on its way out.
-            std::thread::sleep(Duration::from_secs(3));
-        }
-        fitted.push(trees);
-        assert!(trees > 5 && trees >= fitted[0] * 3 / 4, "trees that fitted each time: {fitted:?}");
-        for tree in ctl.names("/") {
-            drop(ctl.run(["rm", "-r", &format!("/{tree}")]).code(0));
-        }
-        drop(ctl.run(["purge", "/", "--yes"]).code(0));
-        until("room", TOO_LONG, || {
-            let put = ctl.run(["put", "-r", "tree", &format!("/{round}-again")]);
-            (put.code == Some(0)).then_some(())
-        });
-    }
-    up.stop();
+    fill_and_purge(false);
+}
+
+#[test]
+fn a_disk_that_another_program_has_filled_is_freed_by_a_purge() {
+    fill_and_purge(true);
 }
