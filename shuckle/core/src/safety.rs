@@ -219,6 +219,12 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
         for host in place.voters.iter().filter_map(|voter| hosts.get(voter)) {
             *on_host.entry(host).or_default() += 1;
         }
+        // Two hosts that do not reach each other cannot both be counted on for one majority.
+        for cut in &map.cuts {
+            if on_host.contains_key(&cut.from[..]) {
+                on_host.remove(&cut.to[..]);
+            }
+        }
         let spare = on_host.values().sum::<usize>().saturating_sub(place.voters.len() / 2 + 1);
         (spare / on_host.into_values().max().unwrap_or(1)) as u32
     };
