@@ -270,7 +270,7 @@ impl Shared {
         timeout: Duration,
     ) -> Result<(registry_reply::Result, Peer)> {
         let attempt = |peer: Peer, pass_on| {
-            let header = self.authorized(pb::RequestHeader { pass_on, ..self.header_of(ids) }, op.needs());
+            let header = self.authorized(self.header_of(ids, pass_on), op.needs());
             let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
             async move {
                 let outcome = self.registry_try(peer.clone(), request).await;
