@@ -82,7 +82,7 @@ impl Cluster {
 
     /// The blocks that the files have on the disks of a host.
     fn blocks_on(&self, host: &str) -> usize {
-        let files = self.ctl.ok("stat --json /data/*").json();
+        let files = self.ctl.run(["stat", "--json", "/data/*"]).code(0).json();
         blocks(&files).filter(|block| block["failure_domain"] == host).count()
     }
 
@@ -92,7 +92,9 @@ impl Cluster {
             self.disks_of(host).iter().map(|disk| disk["id"].as_str().unwrap().into()).collect();
         self.daemons.kill(host);
         (0..ids.len()).for_each(|n| remove_folder(self.daemons.disk(host, n)));
-        self.ctl.ok(&format!("disk decommission --yes {}", ids.join(" ")));
+        // It warns that fewer failure domains are left than the policies need.
+        let command = ["disk", "decommission", "--yes"].into_iter().chain(ids.iter().map(String::as_str));
+        let _ = self.ctl.run(command).code(0);
     }
 
     /// Waits until the disks of a host are called empty, and checks that they are.
