@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use eggs_client::{Client, CreateOptions, MountReport, Options};
+use eggs_client::{Client, ClusterSecret, CreateOptions, MountReport, Options};
+use eggs_daemon::Secret;
 use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::{GroupId, InodeId, StoreId, Time};
 use eggs_tests::{
@@ -185,7 +186,9 @@ fn only_the_leader_shows_the_metrics_of_the_cluster() {
         page.lines().any(|line| line.starts_with("eggs_shuckle_") && !is_own(line))
     };
     let runtime = runtime();
-    let client = runtime.block_on(hosts.client());
+    let secret = Some(ClusterSecret::new(Secret::load(&hosts.secret()).unwrap().to_bytes()));
+    let options = Options { shuckle: hosts.shuckles(), secret, ..Options::default() };
+    let client = runtime.block_on(Client::connect(options)).unwrap();
     for leader in [1, 2] {
         let stores = runtime.block_on(client.stores()).unwrap();
         let address = hosts.address(leader, "shuckle").to_string();
