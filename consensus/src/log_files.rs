@@ -364,8 +364,8 @@ impl LogStore for LogFiles {
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
-        let ahead = self.write_ahead(&mut writes)?;
         self.has_room()?;
+        let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
         // For groups that occur more than once.
         let mut hards: BTreeMap<u64, HardState> = BTreeMap::new();
