@@ -18,6 +18,7 @@ use eggs_consensus_core::log_loss::{self, End};
 use eggs_consensus_core::{GroupId, LogChange, LogState, LogStore, LogWrite, StorageError};
 use eggs_proto::StoreId;
 use metrics::Counter;
+use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use crate::handle::ConsensusError;
@@ -36,8 +37,6 @@ pub(crate) mod written;
 
 /// Space is given back in whole files. The last write to a file may make it longer than this.
 const FILE_BYTES: u64 = 32 << 20;
-/// raft-engine moves the entries of a group once it has named it nine times, and then those of 70 % of the files.
-const PURGES_FOR_ALL: usize = 16;
 /// The keys in a group's region.
 const HARD_STATE: &[u8] = b"hard";
 /// Store ids, 8 bytes each, little-endian.
@@ -188,18 +187,17 @@ impl LogFiles {
     /// file. Slow, so not for the consensus thread.
     pub(crate) fn purge(&self, all: bool) -> Result<(), StorageError> {
         self.has_room()?;
-        // This returns the groups that should be cut. Those for which it is worth it were cut already.
-        let purge = || self.engine.purge_expired_files().map(drop).map_err(|error| self.write_failed(error));
         if all {
-            let manager = self.engine.purge_manager();
-            // Its first step begins a new file. The later ones would miss entries that are being written.
+            let (manager, (_, last)) = (self.engine.purge_manager(), self.engine.file_span(LogQueue::Append));
+            // The first step begins a new file. A write then waits for one that is under way, whose entries would be missed.
             self.must(|| manager.must_rewrite_append_queue(None, Some(1)))?;
-            // The number of the last write must stay in a file that is appended to.
             self.write(Vec::new())?;
-            (0..PURGES_FOR_ALL).try_for_each(|_| purge())?;
+            self.must(|| manager.must_rewrite_append_queue(Some(last), None))?;
             self.must(|| manager.must_rewrite_rewrite_queue())?;
         } else {
-            purge()?;
+            // This returns the groups that should be cut. Those for which it is worth it were cut already.
+            // raft-engine moves what is left of the others once it has named them nine times.
+            self.engine.purge_expired_files().map_err(|error| self.write_failed(error))?;
         }
         // Only this function changes it.
         let before = self.written().mark().end.moved;
@@ -365,6 +363,8 @@ impl LogStore for LogFiles {
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
         self.has_room()?;
+        // Held for all records, because `purge` relies on waiting for them.
+        let mut written = self.written();
         let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
         // For groups that occur more than once.
@@ -402,7 +402,6 @@ impl LogStore for LogFiles {
                 batch.add_entries::<RaftEntry>(region, &write.entries).map_err(failed)?;
             }
         }
-        let mut written = self.written();
         let mut mark = written.mark();
         mark.end.sequence += 1;
         let sequence = mark.end.sequence.to_le_bytes().to_vec();
