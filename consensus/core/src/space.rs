@@ -119,7 +119,10 @@ impl Freeing {
             None
         } else if disk.has_room(COPY_FACTOR * rows, false) {
             (std::mem::replace(&mut self.copied_at, now) != now).then_some(Step::CopyState)
-        } else if disk.is_full(true) && self.rebuilt_with.is_none_or(|before| rows < before / 2) {
+        } else if disk.free < disk.ballast() + disk.spare() * 3 / 2
+            && self.rebuilt_with.is_none_or(|before| rows < before / 2)
+        {
+            // With so little, this store refuses, or a small one on the same disk does.
             self.rebuilt_with = Some(rows);
             Some(Step::RebuildState)
         } else {

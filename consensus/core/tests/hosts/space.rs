@@ -54,6 +54,8 @@ struct Model {
     factor: u64,
     stores: [Store; 3],
     taken: Vec<Step>,
+    /// Whether a log has found no room.
+    ran_out: bool,
 }
 
 impl Model {
@@ -73,13 +75,19 @@ impl Model {
     /// Logs a command that leaves a group with `rows`, and writes the state if there is room.
     fn write(&mut self, at: usize, group: usize, bytes: u64, rows: u64) {
         self.look(at);
+        if self.free() < bytes {
+            // The store opens again and rebuilds its state, as far as there is room (CS-8).
+            (self.stores[at].state, self.ran_out) = (0, true);
+        }
         let store = &mut self.stores[at];
         let removed = store.groups[group].rows.saturating_sub(rows);
         (store.log, store.groups[group].rows) = (store.log + bytes, rows);
         store.groups[group].log += bytes;
-        let grown = (self.factor * store.sum(|group| group.rows)).saturating_sub(store.state) + removed / 4;
-        if self.look(at).has_room(grown, false) {
-            self.stores[at].state += grown;
+        let mut grown =
+            (self.factor * store.sum(|group| group.rows)).saturating_sub(store.state) + removed / 4;
+        while grown > 0 && self.look(at).has_room(grown.min(MIB), false) {
+            self.stores[at].state += grown.min(MIB);
+            grown -= grown.min(MIB);
         }
     }
 
@@ -133,7 +141,11 @@ impl Model {
             }
             Step::CopyState | Step::RebuildState => {
                 assert!(2 * new_state <= store.state, "seed {seed}: {step:?} frees little");
-                let may = if step == Step::CopyState { new_state < disk.free } else { disk.is_full(true) };
+                let may = if step == Step::CopyState {
+                    new_state < disk.free
+                } else {
+                    !disk.has_room(4 * (needs.snapshot_bytes + needs.log_bytes), false)
+                };
                 assert!(may, "seed {seed}: {step:?} on {disk:?}");
                 store.state = new_state;
             }
@@ -145,10 +157,18 @@ impl Model {
     fn rest(&mut self) {
         let at_rest = (0..STEPS_MAX).any(|_| [0, 1, 2].map(|at| self.step(at)) == [false; 3]);
         assert!(at_rest, "seed {}: steps without end, last {:?}", self.seed, self.taken.last());
+        for at in 0..3 {
+            // A long file is copied on any disk.
+            let (disk, store) = (self.look(at), &mut self.stores[at]);
+            let rows = store.sum(|group| group.rows);
+            if store.state > (8 * rows).max(256 * MIB) && !disk.is_tight() && disk.has_room(4 * rows, true) {
+                store.state = self.factor.min(4) * rows;
+            }
+        }
     }
 }
 
-fn run(seed: u64) -> Vec<Step> {
+fn run(seed: u64) -> Model {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let (capacity, factor) = (random.random_range(1024..4096) * MIB, random.random_range(2..=6));
     let mut model = Model { seed, capacity, factor, ..Model::default() };
@@ -192,15 +212,31 @@ fn run(seed: u64) -> Vec<Step> {
             assert!(!model.stores[at].is_full, "seed {seed}, round {round}: store {at} stays full: {disk:?}");
         }
     }
-    model.taken
+    model
 }
 
 #[test]
 fn a_full_disk_gets_room_again_when_all_is_purged() {
-    let taken: Vec<Step> = (0..300).flat_map(run).collect();
+    let runs: Vec<Model> = (0..300).map(run).collect();
+    let ran_out = runs.iter().filter(|run| run.ran_out).count();
+    assert!(ran_out <= runs.len() / 100, "the ballast was too small in {ran_out} runs");
+    let taken: Vec<Step> = runs.into_iter().flat_map(|run| run.taken).collect();
     for step in
         [Step::RenewSnapshots, Step::RetrySnapshots, Step::RewriteLog, Step::CopyState, Step::RebuildState]
     {
         assert!(taken.contains(&step), "no run needed {step:?}");
     }
+}
+
+#[test]
+fn a_large_store_frees_space_for_a_small_one_that_refuses() {
+    let mut model = Model { capacity: 2048 * MIB, factor: 2, ..Model::default() };
+    assert!((0..100).all(|added| model.add(0, added % GROUPS)) && model.add(1, 0));
+    (0..GROUPS).for_each(|group| model.purge(0, group));
+    model.look(0);
+    model.other = model.free() - 60 * MIB;
+    assert!(!model.add(1, 0));
+    assert!(!model.look(0).is_full(false), "the small one's ballast is enough for the large one");
+    model.rest();
+    assert!(model.add(1, 0));
 }
