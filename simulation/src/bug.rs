@@ -147,7 +147,7 @@ bugs! {
     /// What a replica says of the leader gets lost on its way to the client.
     LostHint = "lost-hint", seed 1;
     /// Replicas that do not lead pass no request on.
-    NoPassingOn = "no-passing-on", seed 1;
+    NoPassingOn = "no-passing-on", seed 3;
     /// Clients give a write the numbers of the one before.
     ReusedSequence = "reused-sequence", seed 1;
     /// The registry says that a user was removed, and has not logged it.

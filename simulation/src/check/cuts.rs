@@ -22,7 +22,7 @@ use crate::kernel::{MILLISECOND, NodeId, SECOND};
 use crate::nodes::shards::group_of;
 use crate::world::{Node, World};
 
-/// The check takes a minute and a half of virtual time, so only one run in so many has it.
+/// The check takes minutes of virtual time, so only one run in so many has it.
 const ONE_IN: u64 = 2;
 const PATIENCE: u64 = 60 * SECOND;
 /// Less than any time-out.
@@ -52,6 +52,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
         groups.choose(&mut world.kernel.rng).copied().unwrap_or(GroupId::SHUCKLE)
     };
     let (first, second) = (group(world), group(world));
+    world.counts.fault("half a network");
     client_is_cut(world, first)?;
     machines_are_cut(world, second)
 }
