@@ -50,7 +50,7 @@ fn uncounted(problem: &str) -> pb::BlockServiceReport {
     pb::BlockServiceReport {
         problem,
         opening,
-        capacity_bytes: 0,
+        capacity_bytes: if opening { 1000 } else { 0 },
         available_bytes: 0,
         used_bytes: 0,
         blocks: 0,

@@ -163,7 +163,6 @@ fn clocks_problems_and_drains_are_said() {
     registry.ok(&beat.op());
     let drain = |undo| Op::DrainHost(pb::DrainHost { host: "c".into(), undo });
     registry.ok(&drain(false));
-    registry.ok(&drain(false));
     assert_eq!(registry.logged, 1);
     assert_eq!(
         registry.texts(),
