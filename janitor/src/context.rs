@@ -105,7 +105,7 @@ impl Context {
         self.is_chosen(&self.map.get())
     }
 
-    fn is_chosen(&self, map: &pb::ClusterMapReply) -> bool {
+    pub fn is_chosen(&self, map: &pb::ClusterMapReply) -> bool {
         map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == self.boot)
     }
 

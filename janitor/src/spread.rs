@@ -1,15 +1,15 @@
 //! Moves blocks of under-spread spans to other failure domains (JA-8, JA-9).
 //!
 //! The shards count spans by shape, and the map has the sum. A pass lists the files of one shape that the disks can improve, and moves
-//! their blocks page by page. Below level 3 the shards count nothing, so a round reads all files instead. Nothing is stored.
+//! their blocks page by page. Below level 3 the shards count nothing, so one janitor reads all files in rounds instead. Nothing is stored.
 
 use std::time::{Duration, Instant};
 
 use eggs_client::ClientError;
-use eggs_janitor_core::SpanKey;
 use eggs_janitor_core::passes::{Outcome, Passes};
 use eggs_janitor_core::rounds::Rounds;
 use eggs_janitor_core::spread::{Tally, step};
+use eggs_janitor_core::{Share, SpanKey};
 use eggs_proto::pb::JanitorTaskKind::JanitorTaskSpread as Spread;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
@@ -31,11 +31,13 @@ pub(crate) async fn run(context: &Context) {
         std::future::pending::<()>().await;
     }
     rounds(context).await;
-    passes(context).await;
+    loop {
+        passes(context, context.until_it_shares().await).await;
+    }
 }
 
-/// Does not end.
-async fn passes(context: &Context) {
+/// Ends when this janitor has another share.
+async fn passes(context: &Context, share: Share) {
     let (mut passes, started) = (Passes::new(context.settings.spread_interval), Instant::now());
     let mut next = |ended: Option<(&pb::ShapeCount, Outcome)>| {
         if let Some((count, outcome)) = ended {
@@ -44,16 +46,15 @@ async fn passes(context: &Context) {
         passes.next(&counts(context), &context.disks(), started.elapsed(), context.is_repairing()).cloned()
     };
     let mut trouble = None;
-    loop {
+    while context.share() == share {
         tokio::time::sleep(LOOK).await;
-        context.until_it_works().await;
-        while let Some(count) = next(None).filter(|_| context.works()) {
+        while let Some(count) = next(None).filter(|_| context.share() == share) {
             let shape = count.shape.clone().unwrap_or_default();
-            let mut walk = Walk::new(context, Some(&shape)).await;
+            let mut walk = Walk::new(context, share, Some(&shape)).await;
             let is_exposed = |count: pb::ShapeCount| count.shape.is_some_and(|shape| shape.is_exposed());
             let mut gives_way =
                 || !shape.is_exposed() && (context.is_repairing() || next(None).is_some_and(is_exposed));
-            while context.works() && !gives_way() && walk.page().await {}
+            while context.share() == share && !gives_way() && walk.page().await {}
             next(Some((&count, walk.outcome())));
             trouble = walk.trouble.result().err();
         }
@@ -76,13 +77,13 @@ async fn rounds(context: &Context) {
         context.board.update(Spread, 0, context.now(), |task| task.round_owed = rounds.is_owed());
     };
     loop {
-        context.until_it_works().await;
+        context.until(|map| map.spans.is_some() || context.is_chosen(map)).await;
         if !is_needed() {
             return context.board.retain(Spread, |_| false);
         }
         look(&mut rounds);
         if rounds.begin(started.elapsed()) {
-            let mut walk = Walk::new(context, None).await;
+            let mut walk = Walk::new(context, Share::ALL, None).await;
             // A host may go and come back within one round.
             while context.works() && is_needed() && walk.page().await {
                 look(&mut rounds);
@@ -96,19 +97,25 @@ async fn rounds(context: &Context) {
 
 /// `span_bytes`: what has moved of a span on average, to estimate the rest.
 fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&ClientError>) {
-    metrics::gauge!("eggs_janitor_spans").set(tally.spans as f64);
-    metrics::gauge!("eggs_janitor_under_spread_spans").set(tally.under_spread() as f64);
+    // The tally is of the whole cluster, and the registry adds up the tasks of all janitors. So only one reports it.
+    let is_chosen = context.works();
+    if is_chosen {
+        metrics::gauge!("eggs_janitor_spans").set(tally.spans as f64);
+        metrics::gauge!("eggs_janitor_under_spread_spans").set(tally.under_spread() as f64);
+    }
     // An empty cluster shows no task.
     if tally.spans == 0 && context.map.get().spans.is_some() {
         return context.board.retain(Spread, |_| false);
     }
+    let tally = if is_chosen { tally } else { Tally::default() };
     context.board.update(Spread, 0, context.now(), |task| {
         (task.spans_done, task.spans_total) = (tally.spans.saturating_sub(tally.under_spread()), tally.spans);
         task.bytes_total = task.bytes_done.saturating_add(tally.movable.saturating_mul(span_bytes));
-        task.state = tally.to_string();
-        if let Some(error) = trouble {
-            task.state.push_str(&format!("; some are tried again later: {error}"));
-        }
+        task.state = match trouble {
+            _ if !is_chosen => String::new(),
+            None => tally.to_string(),
+            Some(error) => format!("{tally}; some are tried again later: {error}"),
+        };
     });
 }
 
@@ -130,6 +137,7 @@ pub(crate) async fn rest(began: Instant) {
 #[derive(Debug)]
 struct Walk<'a> {
     context: &'a Context,
+    share: Share,
     /// `None`: all files.
     shape: Option<&'a pb::Shape>,
     bad: Bad,
@@ -145,10 +153,10 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    async fn new(context: &'a Context, shape: Option<&'a pb::Shape>) -> Walk<'a> {
-        let (bad, shards) = (reported(context).await, ShardId::all().collect());
+    async fn new(context: &'a Context, share: Share, shape: Option<&'a pb::Shape>) -> Walk<'a> {
+        let (bad, shards) = (reported(context).await, share.shards().collect());
         let (after, found, trouble) = (InodeId::NULL, Tally::default(), Unanswered::default());
-        Walk { context, shape, bad, shards, after, found, moved_spans: 0, moved_bytes: 0, trouble }
+        Walk { context, share, shape, bad, shards, after, found, moved_spans: 0, moved_bytes: 0, trouble }
     }
 
     fn outcome(&self) -> Outcome {
@@ -205,7 +213,7 @@ impl<'a> Walk<'a> {
                 (page.files.iter().filter(|file| file.size > 0).map(|file| file.file).collect(), last)
             }
         };
-        Ok((files.into_iter().map(InodeId).collect(), last.map(InodeId)))
+        Ok((files.into_iter().map(InodeId).filter(|&file| self.share.has(file)).collect(), last.map(InodeId)))
     }
 
     async fn spread(&mut self, keys: Vec<SpanKey>) {

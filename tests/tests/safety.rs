@@ -118,10 +118,10 @@ fn the_next_host_may_stop_when_status_has_waited() {
     assert!(ctl.ok("stat /data/0").text().contains(" exposed ("));
     assert_eq!(json(hosts.address(0, "shuckle"), "/api/v1/status")["can_lose"]["exposed"][0]["files"], 20);
 
-    // With a janitor from the moment that the host is back.
+    // With janitors from the moment that the host is back. They share the files.
     hosts.stop_host(2);
     until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("nothing").then_some(()));
-    let _janitor = janitor(&hosts);
+    let _janitors = [janitor(&hosts), janitor(&hosts)];
     let back = Instant::now();
     hosts.launch_host(2);
     wait(&ctl);
