@@ -190,11 +190,10 @@ impl Daemons {
 /// `janitor-patient` gives up no disk.
 fn janitor_options(name: &str) -> Vec<OsString> {
     let rate = if name.ends_with("slow") { "1" } else { "0" };
-    let spread = if name.ends_with("spread") { "1s" } else { "1h" };
+    let spread: &[&str] = if name.ends_with("spread") { &["--spread-interval", "1s"] } else { &[] };
     let lost_after = if name.ends_with("patient") { "0s" } else { "1s" };
     let quick = ["--host", name, "--lost-after", lost_after, "--garbage-interval", "1s"];
-    let options =
-        [&quick[..], &["--repair-rate", rate, "--spread-interval", spread, "--log", "info"]].concat();
+    let options = [&quick[..], &["--repair-rate", rate, "--log", "info"], spread].concat();
     options.into_iter().map(OsString::from).collect()
 }
 

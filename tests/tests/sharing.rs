@@ -33,7 +33,7 @@ impl Cluster {
         let ctl = daemons.ctl().with_secret(daemons.secret()).in_folder(folder.path());
         let disks = || ctl.ok("disk ls --json").json().as_array().unwrap().len();
         until("all disks are there", TOO_LONG, || (disks() == 4 * hosts).then_some(()));
-        // The shards hear of new disks a moment later. Files that were stored before would be spread, and that moves bytes too.
+        // The shards hear of new disks a moment later.
         until("blocks go to all hosts", TOO_LONG, || {
             ctl.ok("put source/0 /trial");
             let domains: BTreeSet<String> = blocks(&ctl.ok("stat --json /trial").json())
@@ -47,10 +47,10 @@ impl Cluster {
         Cluster { daemons, ctl, janitors: &JANITORS[..hosts], folder }
     }
 
-    /// Starts the janitors, and waits until each has a share.
+    /// Starts the janitors, and waits until each has a share. They do not spread, since that moves bytes too.
     fn launch_janitors(&mut self, options: &[&str]) {
         for janitor in self.janitors {
-            self.daemons.launch_with(janitor, options);
+            self.daemons.launch_with(janitor, &[options, &["--spread-interval", "0s"]].concat());
         }
         self.until_shared_by(self.janitors.len());
     }
@@ -84,6 +84,24 @@ impl Cluster {
     fn blocks_on(&self, host: &str) -> usize {
         let files = self.ctl.run(["stat", "--json", "/data/*"]).code(0).json();
         blocks(&files).filter(|block| block["failure_domain"] == host).count()
+    }
+
+    /// Purges the files that would be lost with a host, and returns how many blocks the others have there. On a busy machine, a
+    /// writer may have taken a host for silent and put its blocks elsewhere.
+    fn prepare_to_lose(&self, host: &str) -> u64 {
+        let mut left = 0;
+        for file in self.ctl.ok("stat --json /data/*").json().as_array().unwrap() {
+            let there = blocks(file).filter(|block| block["failure_domain"] == host).count() as u64;
+            if there <= 2 {
+                left += there;
+                continue;
+            }
+            let path = file["path"].as_str().unwrap();
+            self.ctl.ok(&format!("rm {path}"));
+            self.ctl.ok(&format!("purge {path} --yes"));
+            fs::remove_file(self.folder.path().join(path.replace("/data", "source"))).unwrap();
+        }
+        left
     }
 
     /// Kills a host's disks, and gives them up.
@@ -127,8 +145,8 @@ fn assert_shared(what: &str, bytes: &[u64]) {
 fn a_lost_host_is_repaired_by_all(hosts: usize) {
     let files = std::env::var("EGGS_TEST_FILES").map_or(100 * hosts, |files| files.parse().unwrap());
     let mut cluster = Cluster::start(hosts, files, FILE_BYTES);
+    let lost = cluster.prepare_to_lose("blockd-b");
     cluster.launch_janitors(&[]);
-    let lost = cluster.blocks_on("blockd-b") as u64;
     cluster.lose("blockd-b");
     cluster.until_empty("blockd-b", TOO_LONG * (4 + files as u32 / 2000));
     assert_shared("rebuilt", &cluster.counters("eggs_janitor_repaired_bytes_total"));
@@ -166,6 +184,7 @@ fn each_janitor_scrubs_its_share() {
 #[test]
 fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_empty() {
     let mut cluster = Cluster::start(3, 90, 1 << 20);
+    cluster.prepare_to_lose("blockd-b");
     cluster.janitors = &JANITORS[..2];
     cluster.launch_janitors(&[]);
     cluster.daemons.launch("janitor-slow");
