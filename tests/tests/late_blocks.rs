@@ -86,7 +86,6 @@ fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
         assert_eq!(placed_twice(&batcher, &at_once(&batcher, "next-batch").await, &frozen).await, 0);
     });
     PARTS.into_iter().for_each(|part| hosts.process(2, part).signal(Signal::CONT));
-    hosts.wait_until_whole();
     let mut rounds = 0..;
     until("the host gets blocks again", TOO_LONG, || {
         let file = runtime.block_on(at_once(&writer, &format!("after-{}", rounds.next()?)))[0].inode;
