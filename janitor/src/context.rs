@@ -228,7 +228,6 @@ impl Context {
             share: Some(share.into()),
             stuck: self.headway().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
-            ..Default::default()
         })
     }
 }
