@@ -196,11 +196,11 @@ fn writer(kind: &str, up: &Up, folder: &Path) -> Box<dyn Fn() -> u64 + Send> {
         _ => panic!("EGGS_TEST_WRITER is versions, trees, directory or name, not '{kind}'"),
     };
     local_tree(folder, directories, files);
-    long(&ctl, "put -r tree /steady");
+    long(&ctl, "put -r tree /steady/tree");
     match kind {
         "trees" => Box::new(move || {
             long(&ctl, "rm -r /steady/tree");
-            long(&ctl, "put -r tree /steady");
+            long(&ctl, "put -r tree /steady/tree");
             directories * (files + 1) + 1
         }),
         "name" => {
@@ -211,7 +211,7 @@ fn writer(kind: &str, up: &Up, folder: &Path) -> Box<dyn Fn() -> u64 + Send> {
             })
         }
         _ => Box::new(move || {
-            long(&ctl, "put -r tree /steady");
+            long(&ctl, "put -r tree /steady/tree");
             directories * files
         }),
     }
