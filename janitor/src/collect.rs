@@ -69,10 +69,10 @@ pub(crate) async fn run(context: &Context) {
             wait = Duration::ZERO;
         }
         if last.elapsed() >= wait {
-            let due = due(context).await;
+            let (due, is_whole) = due(context).await;
             let more = due.iter().any(|host| host.more);
             last = Instant::now();
-            wait = match (due.is_empty(), more) {
+            wait = match (due.is_empty() && is_whole, more) {
                 (true, _) => (wait * 2).clamp(interval, interval * AT_REST),
                 (false, false) => interval,
                 (false, true) => Duration::ZERO,
@@ -123,26 +123,29 @@ fn first_due(context: &Context) -> pb::ListDue {
     pb::ListDue { until, limit: DIRECTORIES, ..pb::ListDue::default() }
 }
 
-/// The directories that are due, for each host that has some. Notes how long they have waited. The question wakes no sleeping
-/// group.
-async fn due(context: &Context) -> Vec<pb::ListDueReply> {
+/// The directories that are due, for each host that has some, and whether all hosts have answered. Notes how long they have
+/// waited. The question wakes no sleeping group.
+async fn due(context: &Context) -> (Vec<pb::ListDueReply>, bool) {
     let asked = stream::iter(context.upkeep.shard_hosts()).map(|host| async move {
-        context.upkeep.due_directories(host, first_due(context)).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "a host did not say which directories are due");
-            pb::ListDueReply::default()
-        })
+        let reply = context.upkeep.due_directories(host, first_due(context)).await;
+        reply
+            .inspect_err(|error| tracing::debug!(%error, "a host did not say which directories are due"))
+            .ok()
     });
-    let mut replies: Vec<pb::ListDueReply> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
+    let replies: Vec<Option<pb::ListDueReply>> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
+    let is_whole = replies.iter().all(Option::is_some);
+    let mut replies: Vec<pb::ListDueReply> = replies.into_iter().flatten().collect();
     replies.retain(|reply| !reply.directories.is_empty());
     // Shards of 0.2.0 tell only the last visit.
     let first =
         |reply: &pb::ListDueReply| if reply.first_visit == 0 { reply.last_visit } else { reply.first_visit };
     let due_at = replies.iter().map(first).min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
-    // A job that makes no progress stays late.
-    if due_at.is_some() || jobs::open(context, Collect).is_empty() {
-        context.lateness().found(due_at, context.now());
+    // The host that is silent may be the one that is furthest behind. A job that makes no progress stays late, too.
+    match is_whole && (due_at.is_some() || jobs::open(context, Collect).is_empty()) {
+        true => context.lateness().found(due_at, context.now()),
+        false => context.lateness().asked(context.now()),
     }
-    replies
+    (replies, is_whole)
 }
 
 /// Continues a job: looks at every directory with dead entries that is or was below the job's directory. The cursor is

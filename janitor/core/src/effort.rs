@@ -82,7 +82,7 @@ impl Lateness {
         self.waiting = due_at.map(|due_at| Waiting { due_at, busy_since });
     }
 
-    /// People have asked for a look at directories, which are due from now on.
+    /// There is work of unknown age: people have asked for a look at directories, or a host has not said what is due.
     pub fn asked(&mut self, now: Time) {
         self.waiting.get_or_insert(Waiting { due_at: now, busy_since: now });
     }
