@@ -143,12 +143,12 @@ impl<'a> Round<'a> {
                 looks.push(self.look(directory, upcoming, &known, &under_way));
             }
             under_way.store(looks.len(), Ordering::Relaxed);
-            let Some((directory, looked)) = looks.next().await else { return result };
-            let (removed, left) = looked.unwrap_or_else(|error| {
+            let Some((directory, removed, left)) = looks.next().await else { return result };
+            let left = left.unwrap_or_else(|error| {
                 tracing::debug!(%error, %directory, "directory not collected yet");
                 // A refusal is about this directory only.
                 result = if error.refusal().is_some() { result.clone().map(|_| false) } else { Err(error) };
-                Default::default()
+                Left::default()
             });
             gone.entries += removed.entries;
             gone.bytes = gone.bytes.saturating_add(removed.bytes);
@@ -162,15 +162,18 @@ impl<'a> Round<'a> {
         upcoming: Vec<InodeId>,
         known: &Mutex<Known>,
         under_way: &AtomicUsize,
-    ) -> (InodeId, Result<(Sum, Left), ClientError>) {
+    ) -> (InodeId, Sum, Result<Left, ClientError>) {
+        let mut gone = Sum::default();
         let looked = async {
             let rule =
                 self.decide(known.lock().await.of(self, directory, &upcoming).await?, directory).await?;
             let mut look = Look::new(self, directory, rule);
-            look.run(under_way).await?;
-            Ok((look.gone, look.left))
+            let ran = look.run(under_way).await;
+            gone = look.gone;
+            ran.map(|()| look.left)
         };
-        (directory, looked.await)
+        let left = looked.await;
+        (directory, gone, left)
     }
 
     /// Lets the shards forget former parents that keep nothing any more, and returns the rule for a directory whose places are known.
