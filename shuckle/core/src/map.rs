@@ -77,7 +77,6 @@ impl Health {
             version: 0,
             unchanged: false,
             listening: unheard && now.since(self.started_at) < STALE_AFTER,
-            ..Default::default()
         };
         self.add_outlooks(&mut map);
         usage::settle(&mut map);

@@ -280,7 +280,7 @@ impl Calls {
                         None => span.failed(block.index, block.attempt, "nowhere".to_owned()),
                     },
                     WriteStep::Replace { indexes, avoid } => {
-                        replaced(&mut span, replace(indexes, avoid).await?)?
+                        replaced(&mut span, replace(indexes, avoid).await?)?;
                     }
                     WriteStep::Move { indexes, avoid } => match replace(indexes, avoid).await {
                         Err(FileError::Refused(ShardError::NoBlockServices, _)) => span.not_moved(),

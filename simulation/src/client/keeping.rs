@@ -135,7 +135,7 @@ impl Workload {
         match answer {
             // RG-31. No other client removes it.
             Ok(RegistryAnswer::Error(error)) if is_remembered => {
-                self.fail(id, &format!("refused: {error:?}"))
+                self.fail(id, &format!("refused: {error:?}"));
             }
             // Below level 3, an answer that was lost is followed by one that says that it is not there.
             Ok(RegistryAnswer::Pin(_) | RegistryAnswer::Error(_)) => {
