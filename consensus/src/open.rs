@@ -4,10 +4,10 @@ pub(crate) mod cause;
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, UnwindSafe};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
-use eggs_consensus_core::{GroupId, Now, Replicas, ReplicasOptions, Role, StorageError};
+use eggs_consensus_core::{GroupId, LogStore, Now, Replicas, ReplicasOptions, Role, StorageError};
 use eggs_machine::{Machine, Table, group};
 use eggs_proto::StoreId;
 
@@ -59,22 +59,22 @@ pub(crate) fn machine<M>(machine_of: &MachineOf<M>, group: GroupId) -> Option<M>
 }
 
 /// Opens every group in the log, and applies what the log has beyond the state. A state that is damaged or
-/// cannot be read is put aside and rebuilt. `anew`: the state is removed and rebuilt, to make room.
+/// cannot be read is put aside and rebuilt. `rebuild`: the state is removed and rebuilt, to make room.
 pub(crate) fn open<M: Machine + 'static>(
     options: &Options,
     machine_of: &MachineOf<M>,
     space: &Arc<Space>,
-    anew: bool,
+    rebuild: bool,
 ) -> Result<Opened<M>, ConsensusError> {
     let directory = &options.directory;
     hook_panics();
     state_files::make_room(space);
     let readable = last_run::can_be_read_back(directory).map_err(failed)?;
-    let mut opened = open_stores(options, machine_of, space, readable, anew);
+    let mut opened = open_stores(options, machine_of, space, readable, rebuild);
     if opened.as_ref().is_err_and(is_full) {
         space.run_out();
         last_run::write_failed(directory);
-        opened = open_stores(options, machine_of, space, false, anew || !space.look().has_room(0, true));
+        opened = open_stores(options, machine_of, space, false, rebuild || !space.look().has_room(0, true));
     }
     if let Err(error) = &opened
         && error.is_of_state()
@@ -101,7 +101,7 @@ fn open_stores<M: Machine + 'static>(
     machine_of: &MachineOf<M>,
     space: &Arc<Space>,
     readable: bool,
-    anew: bool,
+    rebuild: bool,
 ) -> Result<Opened<M>, StorageError> {
     let directory = &options.directory;
     let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
@@ -116,25 +116,16 @@ fn open_stores<M: Machine + 'static>(
     }
     // The truth is opened first, and on its own: a problem with it must never touch the state, which may be
     // all that is left of what the truth has lost.
-    let open_log = || {
-        LogFiles::open(directory, Labels::new(options.name, options.store), readable).map_err(|error| {
-            match error {
-                ConsensusError::Damaged(why) => StorageError::damaged(why),
-                ConsensusError::Storage(why) => StorageError::new(why),
-                error => StorageError::new(error.to_string()),
-            }
-        })
-    };
-    let log = match open_log() {
-        // A log is verified before it is written, so one that finds no room is whole too (CS-9).
-        Err(error) if anew && is_full(&error) => None,
-        log => Some(log?),
-    };
+    let labels = Labels::new(options.name, options.store);
+    let log = LogFiles::open(directory, labels, readable).map_err(|error| match error {
+        ConsensusError::Damaged(why) => StorageError::damaged(why),
+        ConsensusError::Storage(why) => StorageError::new(why),
+        error => StorageError::new(error.to_string()),
+    })?;
     let snapshots = SnapshotFiles::open(directory.join("snapshots"), Arc::clone(space))?;
-    if anew && let Err(error) = snapshots.verify().and_then(|()| state_files::remove(directory)) {
+    if rebuild && let Err(error) = remove_state(directory, &log, &snapshots) {
         tracing::error!(%error, "the state cannot be rebuilt to make room");
     }
-    let log = log.map_or_else(open_log, Ok)?;
     let trusted = state_files::take_marker(directory)?.unwrap_or(readable);
     if trusted {
         // The marker is gone. The new mark makes sure that a start that is refused or killed from here on
@@ -144,6 +135,18 @@ fn open_stores<M: Machine + 'static>(
         tracing::info!(path = %directory.join("state").display(), "the last run ended with the machine or with an error: every row is read and verified");
     }
     open_replicas(replicas_options, machine_of, log, snapshots, open_state(space, trusted)?)
+}
+
+/// Removes the state, if every group has a whole snapshot that its log continues (CS-9).
+fn remove_state(directory: &Path, log: &LogFiles, snapshots: &SnapshotFiles) -> Result<(), StorageError> {
+    for group in log.groups()? {
+        let Some(log) = log.load(group)?.filter(|log| !log.removed) else { continue };
+        let at = snapshots.verified(group)?.map_or(u64::from(!log.founding.is_empty()), |meta| meta.index);
+        if (log.last >= log.first && log.first > at + 1) || log.hard.commit > log.last.max(at) {
+            return Err(StorageError::damaged(format!("the snapshot of {group} is missing")));
+        }
+    }
+    state_files::remove(directory)
 }
 
 pub(crate) fn failed(error: StorageError) -> ConsensusError {

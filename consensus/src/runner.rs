@@ -92,8 +92,9 @@ where
         .name(format!("{name}-consensus"))
         .spawn(move || {
             let _closed = CloseAtEnd(closing);
-            let result =
-                run(turner, &idle, roles, &theirs, |anew| open_apart(&options, &machines, &theirs, anew));
+            let result = run(turner, &idle, roles, &theirs, |rebuild| {
+                open_apart(&options, &machines, &theirs, rebuild)
+            });
             if let Err(error) = &result {
                 tracing::error!(host = name, %error, "consensus stopped: storage failed");
             }
@@ -121,7 +122,7 @@ where
 {
     let distrust = |_: &GroupError| last_run::write_failed(&space.directory);
     let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
-    let (mut is_stopping, mut anew, mut soon_until) = (false, false, Instant::now());
+    let (mut is_stopping, mut rebuild, mut soon_until) = (false, false, Instant::now());
     let pulse = Pulse::of_this_thread();
     turner.begin(roles);
     let worked = loop {
@@ -130,11 +131,11 @@ where
         turner = awake;
         is_stopping |= news.stop;
         let is_soon = Instant::now() < soon_until;
-        anew = match turner.work(news) {
+        rebuild = match turner.work(news) {
             Ok(Next::GoOn) => continue,
             Ok(Next::End) => break Ok(()),
             Ok(Next::RebuildState) => true,
-            Err(error) if is_full(&error) && !is_stopping && !(is_soon && anew) => {
+            Err(error) if is_full(&error) && !is_stopping && !(is_soon && rebuild) => {
                 tracing::warn!(%error, "the disk is full: opening the store again");
                 space.run_out();
                 is_soon
@@ -142,7 +143,8 @@ where
             Err(error) => break Err(error),
         };
         last_run::write_failed(&space.directory);
-        turner = pulse.waiting(|| turner.reopen(|| open(anew))).map_err(|error| failed(error.to_string()))?;
+        turner =
+            pulse.waiting(|| turner.reopen(|| open(rebuild))).map_err(|error| failed(error.to_string()))?;
         soon_until = Instant::now() + REOPEN_INTERVAL;
     };
     let worked = worked.inspect_err(distrust);
@@ -158,12 +160,12 @@ fn open_apart<M: Machine + Send + 'static>(
     options: &Options,
     machine_of: &MachineOf<M>,
     space: &Arc<Space>,
-    anew: bool,
+    rebuild: bool,
 ) -> Result<Opened<M>, ConsensusError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
             .name(format!("{}-open", options.name))
-            .spawn_scoped(scope, || open(options, machine_of, space, anew))
+            .spawn_scoped(scope, || open(options, machine_of, space, rebuild))
             .map_err(no_thread)?;
         opening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })

@@ -30,13 +30,15 @@ use eggs_machine::Row;
 
 use self::sealing::{Sealing, Whole};
 use crate::open::cause::is_refusal;
-use crate::space::Space;
+use crate::space::{Space, bytes_below};
 use crate::state_files::sync_directory;
 
 /// (index, term)
 type At = (u64, u64);
 type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
+/// Another store's snapshot counts as freeing space up to this size, or that of the one that it replaces.
+const SMALL_BYTES: u64 = 1 << 20;
 /// Snapshots that are made durable at the same time. Each has a file open.
 const SEALING_MAX: usize = 64;
 
@@ -104,16 +106,11 @@ impl SnapshotFiles {
         self.directory.join(format!("{:05}.{term}-{index}.incoming", group.0))
     }
 
-    /// Reads every byte of the newest snapshots.
-    pub(crate) fn verify(&self) -> Result<(), StorageError> {
-        let entries = fs::read_dir(&self.directory).map_err(|error| failed(&self.directory, &error))?;
-        let group = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".snap")?.parse().ok();
-        for group in entries.flatten().filter_map(group).map(GroupId) {
-            let path = self.path(group);
-            let (Some(meta), Some(file)) = (self.latest(group)?, open_existing(&path)?) else { continue };
-            whole(group, (meta.index, meta.term), &path, &file)?;
-        }
-        Ok(())
+    /// The newest snapshot of a group, after every byte of it was read.
+    pub(crate) fn verified(&self, group: GroupId) -> Result<Option<SnapshotMeta>, StorageError> {
+        let path = self.path(group);
+        let (Some(meta), Some(file)) = (self.latest(group)?, open_existing(&path)?) else { return Ok(None) };
+        whole(group, (meta.index, meta.term), &path, &file).map(Some)
     }
 
     /// Removes what was received of a group's snapshots, except for `but`.
@@ -295,7 +292,8 @@ impl SnapshotStore for SnapshotFiles {
             self.remove_incoming(group, None)?;
         }
         // Only a snapshot can tell a replica that is behind of what was removed.
-        if !self.space.look().has_room(bytes.len() as u64, true) {
+        let (more, replaced) = (bytes.len() as u64, bytes_below(&self.path(group)).max(SMALL_BYTES));
+        if !self.space.look().has_room(more, offset.saturating_add(more) <= replaced) {
             return Err(StorageError::new("no room for a snapshot"));
         }
         if self.receiving.as_ref().is_none_or(|(of, _)| *of != path) {

@@ -158,8 +158,9 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
     let folder = tempfile::tempdir().unwrap();
     let test = "a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state";
     let Some(disk) = Disk::mount(folder.path(), test) else { return };
-    for is_snapshot_damaged in [false, true] {
-        let directory = folder.path().join(format!("store-{is_snapshot_damaged}"));
+    for snapshot_is in ["whole", "damaged", "gone"] {
+        let is_snapshot_damaged = snapshot_is != "whole";
+        let directory = folder.path().join(format!("store-{snapshot_is}"));
         fs::create_dir(&directory).unwrap();
         let (handle, runner) = start(&directory).await;
         write(&handle, GROUPS[0], 1, b"a").await;
@@ -168,7 +169,12 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
         while !snapshot.exists() {
             tokio::task::yield_now().await;
         }
-        if is_snapshot_damaged {
+        if snapshot_is == "gone" {
+            // By then the log is cut, and it goes on after the snapshot.
+            while !handle.status().await.iter().any(|status| status.snapshot_index > 0) {}
+            write(&handle, GROUPS[0], 2, b"b").await;
+            fs::remove_file(&snapshot).unwrap();
+        } else if is_snapshot_damaged {
             File::options().write(true).open(&snapshot).unwrap().write_all_at(b"?", 30).unwrap();
         }
         // It stands for the pages that sled does not need any more.
