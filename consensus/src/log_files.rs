@@ -189,8 +189,11 @@ impl LogFiles {
         self.has_room()?;
         if all {
             let (manager, (_, last)) = (self.engine.purge_manager(), self.engine.file_span(LogQueue::Append));
-            // The first step begins a new file. A write then waits for one that is under way, whose entries would be missed.
+            // The first step begins a new file. No write may be under way, because its entries would be missed.
+            let written = self.written();
             self.must(|| manager.must_rewrite_append_queue(None, Some(1)))?;
+            drop(written);
+            // The number of the last write must stay in a file that is appended to.
             self.write(Vec::new())?;
             self.must(|| manager.must_rewrite_append_queue(Some(last), None))?;
             self.must(|| manager.must_rewrite_rewrite_queue())?;
@@ -219,7 +222,8 @@ impl LogFiles {
         catch_panic(AssertUnwindSafe(work)).map_err(|why| self.write_failed(Error::Other(why.into())))
     }
 
-    fn has_room(&self) -> Result<(), StorageError> {
+    /// Fails once a write has found no room: the log must be opened again.
+    pub(crate) fn has_room(&self) -> Result<(), StorageError> {
         self.full.get().cloned().map_or(Ok(()), Err)
     }
 
@@ -362,9 +366,9 @@ impl LogStore for LogFiles {
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
-        self.has_room()?;
         // Held for all records, because `purge` relies on waiting for them.
         let mut written = self.written();
+        self.has_room()?;
         let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
         // For groups that occur more than once.
@@ -415,6 +419,7 @@ impl LogStore for LogFiles {
     }
 
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError> {
+        let _written = self.written();
         self.has_room()?;
         // Not `compact_to`, which hides errors.
         let mut batch = LogBatch::default();

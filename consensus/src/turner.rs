@@ -161,6 +161,7 @@ where
     /// Does what there is to do.
     pub(crate) fn work(&mut self, news: News) -> Result<Next, GroupError> {
         let stop = news.stop;
+        self.replicas.log().has_room().map_err(|error| GroupError { group: GroupId(0), error })?;
         let rebuild = self.space.look(&mut self.replicas, self.name);
         let mut busy = !news.is_empty();
         self.pass_time();

@@ -94,6 +94,11 @@ pub struct Freeing {
 }
 
 impl Freeing {
+    /// The replicas were opened again, and count from 0.
+    pub fn forget_truncations(&mut self) {
+        (self.rewritten_at, self.copied_at) = (None, None);
+    }
+
     /// The next step, once the log is not being rewritten. `log` and `state` are the bytes of their files. Snapshots make the log
     /// unneeded, and both show how much of the state is needed.
     pub fn next(&mut self, disk: Disk, needs: Needs, log: u64, state: u64) -> Option<Step> {
@@ -102,6 +107,7 @@ impl Freeing {
         }
         let (rows, now) = (needs.snapshot_bytes + needs.log_bytes, Some(needs.truncations));
         let least = *self.least_free.insert(self.least_free.unwrap_or(u64::MAX).min(disk.free));
+        let held = if disk.is_full(false) { 0 } else { disk.ballast() };
         self.rebuilt_with.take_if(|_| !disk.is_tight());
         if disk.free - least > least / 4 + disk.last_bytes() {
             self.least_free = None;
@@ -109,7 +115,7 @@ impl Freeing {
         } else if !disk.is_tight() {
             None
         } else if log > 2 * needs.log_bytes + disk.last_bytes()
-            && disk.free > needs.log_bytes + disk.last_bytes() / 8
+            && disk.free > held + needs.log_bytes + disk.last_bytes() / 8
             && std::mem::replace(&mut self.rewritten_at, now) != now
         {
             Some(Step::RewriteLog)

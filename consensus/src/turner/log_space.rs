@@ -4,8 +4,7 @@
 //! A group takes a snapshot, and its log is cut, when the log has outgrown the last snapshot by some
 //! megabytes. Hundreds of groups that write a little each would make a log of gigabytes before that. So when
 //! the log gets too long, their logs are cut earlier, all in a row. Only then is space given back, because
-//! raft-engine moves old entries that are still needed out of the way, and for each of them it reads
-//! everything that was written in the same turn.
+//! raft-engine moves old entries that are still needed out of the way.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -132,6 +131,7 @@ impl LogSpace {
     /// Waits for the purge that is under way, and forgets the counts of this log.
     pub(crate) fn finish(&mut self) {
         (self.purged_at, self.shortened_at) = ((0, 0), None);
+        self.freeing.forget_truncations();
         if let Some(purging) = self.purging.take() {
             let _ = purging.join();
         }
