@@ -37,10 +37,10 @@
 //! - **CO-12** A host whose clock is off by more than the limit takes no proposals that another store could
 //!   take, and does not stand for election. The exception is a group that has long been without a leader: the
 //!   host may have entries that no other log has, so it stands, and hands leadership over once it is elected.
-//! - **CO-14** While a host serves, it deletes and replaces the state of a group in steps: a turn deletes a bounded
-//!   number of rows, and stores at most one page of a snapshot. No start uses a state that a crash left between two steps.
 //! - **CO-13** A store holds its ballast only while its disk has room, and adds data only then. Once enough was removed from a
 //!   full disk, it gets room again: no threshold keeps what is not needed, and no step is repeated in vain ([`space`]).
+//! - **CO-14** While a host serves, it deletes and replaces the state of a group in steps: a turn deletes a bounded
+//!   number of rows, and stores at most one page of a snapshot. No start uses a state that a crash left between two steps.
 
 mod applying;
 mod group_log;

@@ -220,6 +220,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         let snapshot_bytes = self.snapshot.as_ref().map_or(0, |meta| meta.bytes);
         let since = self.log_bytes.saturating_sub(self.failed_at.unwrap_or(0));
         since > REMOVING_LOG_BYTES.max(snapshot_bytes / REMOVING_SHARE)
+            && self.snapshot.as_ref().is_none_or(|meta| meta.index < self.applied.index)
     }
 
     /// A new snapshot of at most this size gives back more space than it takes: that of the last one, and of the log.
