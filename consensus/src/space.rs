@@ -77,9 +77,9 @@ impl Space {
     }
 }
 
-/// Makes a file that has `held` bytes of blocks have `wanted`, or up to twice that.
+/// Makes a file that has `held` bytes of blocks have `wanted`, or a little more.
 fn allocate(path: &Path, held: u64, wanted: u64) -> io::Result<()> {
-    if !(wanted..=2 * wanted).contains(&held) {
+    if !(wanted..=wanted + wanted.min(16 << 20)).contains(&held) {
         let file = File::options().write(true).create(true).truncate(held > wanted).open(path)?;
         fallocate(file, FallocateFlags::KEEP_SIZE, 0, wanted)?;
     }
