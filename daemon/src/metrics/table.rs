@@ -118,7 +118,7 @@ sections! {
         Gauge "eggs_shuckle_health" [] "0, 1 or 2":
             "Health of the cluster: 0 healthy, 1 degraded, 2 unavailable";
         Gauge "eggs_shuckle_can_lose" ["what"] "hosts or disks":
-            "How many hosts, or else disks, may fail now without the loss of a file; NaN while that is not known";
+            "How many hosts, or else disks, may fail now without the loss of a file; absent while that is not known";
         Gauge "eggs_shuckle_spans" ["spread"] "spans":
             "Pieces of files that are spread well, crowded (several blocks in one failure domain, whose loss they survive) or exposed (they do not)";
         Gauge "eggs_shuckle_shards" ["state"] "shards":
