@@ -13,8 +13,9 @@ use std::time::Duration;
 pub const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// With the look that follows, a host has as long as the others give a leader before they elect a new one.
 const SILENT_AFTER: Duration = Duration::from_millis(600);
-/// Between the probes of a silent host.
-const SILENT_PAUSE: Duration = Duration::from_secs(1);
+/// Between the probes of a host that is silent, or has failed more than [`QUICK_RETRIES`] of them.
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+const QUICK_RETRIES: u32 = 5;
 /// A request names at most this many silent disks for each of its spans, so that a batch fits into a message.
 const AVOIDED_MAX: usize = 512;
 
@@ -22,7 +23,7 @@ const AVOIDED_MAX: usize = 512;
 struct Probe {
     /// When the first try was sent.
     since: Duration,
-    has_failed: bool,
+    failures: u32,
     is_silent: bool,
 }
 
@@ -51,8 +52,7 @@ impl<H: Ord + Clone> Silences<H> {
         let mut hosts = Vec::new();
         for host in awaited.iter().cloned().chain(other) {
             if !self.unanswered.contains_key(&host) && !self.answered.contains_key(&host) {
-                self.unanswered
-                    .insert(host.clone(), Probe { since: now, has_failed: false, is_silent: false });
+                self.unanswered.insert(host.clone(), Probe { since: now, failures: 0, is_silent: false });
                 hosts.push(host);
             }
         }
@@ -64,20 +64,20 @@ impl<H: Ord + Clone> Silences<H> {
         let Some(answered) = self.unanswered.remove(host) else { return };
         self.answered.insert(host.clone(), now);
         for other in self.unanswered.values_mut() {
-            if !answered.has_failed {
+            if answered.failures == 0 {
                 other.is_silent |= other.since + SILENT_AFTER <= answered.since;
             } else if !answered.is_silent {
-                // The client's own network may have been down, so the others get their time again.
-                other.since = now;
+                // The client's own network may have been down, so the others get their time again, after their pause.
+                other.since = now + LONG_PAUSE;
             }
         }
     }
 
     /// A probe was not answered. Returns the pause before the next one.
     pub fn failed(&mut self, host: &H) -> Duration {
-        let Some(probe) = self.unanswered.get_mut(host) else { return SILENT_PAUSE };
-        probe.has_failed = true;
-        if probe.is_silent { SILENT_PAUSE } else { LOOK_EVERY }
+        let Some(probe) = self.unanswered.get_mut(host) else { return LONG_PAUSE };
+        probe.failures = probe.failures.saturating_add(1);
+        if probe.is_silent || probe.failures > QUICK_RETRIES { LONG_PAUSE } else { LOOK_EVERY }
     }
 
     /// The host has left the cluster, and is not probed any more.
@@ -162,6 +162,8 @@ mod tests {
             let (silent, _) = watch(10, |_, sent| (sent >= back).then_some(1));
             assert!(silent.is_empty(), "back at {back}: {silent:?}");
         }
+        let (silent, probes) = watch(10, |_, _| None);
+        assert!(silent.is_empty() && probes <= 3 * 15, "it stays down: {silent:?}, {probes} probes");
     }
 
     #[test]

@@ -150,7 +150,7 @@ where
         let index = std::mem::take(&mut replica.applied.index);
         if self.healed.insert(id, index) == Some(index) {
             return Err(StorageError::new(format!(
-                "the state at index {index} is not the leader's, also when made anew from snapshot and log"
+                "the state at index {index} is not the leader's, also when rebuilt from snapshot and log"
             )));
         }
         self.rebuilt.push(id);
