@@ -51,7 +51,7 @@ async fn carry_out(
     while let Some((shard, after)) = choice.next_page() {
         let listed = choose_in_page(context, plan.from, shard, after, &mut choice).await;
         if unanswered.note(shard, listed).is_none() {
-            choice.end_of_shard();
+            choice.skip_shard();
         }
     }
     let Choice { spans, bytes, .. } = choice;

@@ -18,7 +18,7 @@ pub const RELIEVED: u64 = 10;
 const SPANS_MAX: usize = 4096;
 /// The most files of its share that a janitor looks at for one plan, however few of them can move.
 const FILES_MAX: usize = 4 * SPANS_MAX;
-/// A disk on which nothing could move is listed again after this time, or when takers or shares have changed.
+/// A disk on which nothing could move is listed again when takers or shares have changed, or else not before this time.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A disk that gives blocks, and those that may take them.
@@ -102,8 +102,18 @@ pub struct Cursor {
     after: InodeId,
     /// Something was chosen since the cursor was at the beginning.
     has_chosen: bool,
-    /// When, and for which takers and share, a pass over the whole disk has chosen nothing.
-    fruitless: Option<(Time, Vec<BlockServiceId>, Share)>,
+    /// A shard was left out since then.
+    has_gap: bool,
+    fruitless: Option<Fruitless>,
+}
+
+/// A pass over the whole disk that has chosen nothing.
+#[derive(Debug, Clone)]
+struct Fruitless {
+    at: Time,
+    plan: Plan,
+    share: Share,
+    has_gap: bool,
 }
 
 /// Chooses the spans that one janitor moves for one plan.
@@ -122,8 +132,12 @@ pub struct Choice<'a> {
 
 impl<'a> Choice<'a> {
     pub fn new(plan: &'a Plan, share: Share, cursor: &'a mut Cursor, now: Time) -> Choice<'a> {
-        let is_at_end = cursor.fruitless.as_ref().is_some_and(|(at, to, then)| {
-            now.since(*at) < FRUITLESS_PAUSE && *to == plan.to && *then == share
+        let is_at_end = cursor.fruitless.as_ref().is_some_and(|last| {
+            // While the disks stay as full as they are, the plan stays the same, and listing again would find nothing.
+            let is_idle = last.plan == *plan && !last.has_gap;
+            last.plan.to == plan.to
+                && last.share == share
+                && (is_idle || now.since(last.at) < FRUITLESS_PAUSE)
         });
         Choice { plan, share, cursor, now, files: 0, is_at_end, spans: Vec::new(), bytes: 0 }
     }
@@ -167,13 +181,25 @@ impl<'a> Choice<'a> {
         }
     }
 
+    /// Leaves out the rest of a shard that does not answer.
+    pub fn skip_shard(&mut self) {
+        self.cursor.has_gap = true;
+        self.end_of_shard();
+    }
+
     /// Moves on to the next shard. After the last one, the next plan begins with the first.
-    pub fn end_of_shard(&mut self) {
+    fn end_of_shard(&mut self) {
         if let Some(next) = self.cursor.shard.checked_add(1) {
             (self.cursor.shard, self.cursor.after) = (next, InodeId::NULL);
             return;
         }
-        let fruitless = (!self.cursor.has_chosen).then(|| (self.now, self.plan.to.clone(), self.share));
+        let Cursor { has_chosen, has_gap, .. } = *self.cursor;
+        let fruitless = (!has_chosen).then(|| Fruitless {
+            at: self.now,
+            plan: self.plan.clone(),
+            share: self.share,
+            has_gap,
+        });
         *self.cursor = Cursor { fruitless, ..Cursor::default() };
         self.is_at_end = true;
     }
@@ -331,11 +357,24 @@ mod tests {
         let plans = [(); 5].map(|()| listed(&plan, Time(1)));
         assert!(plans.iter().all(|&listed| listed < FILES_MAX + 100) && plans[3..] == [0, 0], "{plans:?}");
         assert!(plans.iter().sum::<usize>() >= files as usize);
-        assert!(listed(&plan, Time(1).saturating_add(FRUITLESS_PAUSE)) > 0);
+        let (fuller, later) = (to_fourth(70_000), Time(1).saturating_add(FRUITLESS_PAUSE));
+        assert_eq!(listed(&plan, later), 0, "the cluster is idle");
+        assert_eq!(listed(&fuller, Time(1)), 0, "too soon");
+        assert!(listed(&fuller, later) > 0);
         assert!(
             listed(&Plan { to: vec![BlockServiceId(3)], ..plan }, Time(1)) > 0,
             "another disk takes blocks"
         );
+    }
+
+    #[test]
+    fn a_disk_is_listed_again_if_a_shard_did_not_answer() {
+        let (plan, mut cursor) = (to_fourth(60_000), Cursor::default());
+        let mut choice = Choice::new(&plan, Share::ALL, &mut cursor, Time(1));
+        choice.skip_shard();
+        choose(choice, 10, 4);
+        let mut listed = |now| choose(Choice::new(&plan, Share::ALL, &mut cursor, now), 10, 4).1;
+        assert_eq!([Time(1), Time(1).saturating_add(FRUITLESS_PAUSE)].map(&mut listed), [0, 10]);
     }
 
     #[test]
