@@ -409,8 +409,18 @@ impl Round {
         while let Some(key) = self.next().await {
             let bad = Arc::clone(&lock(&self.bad));
             let fixed = fix::fix(&self.context, key, &bad).await;
+            let has_failed = fixed.as_ref().is_err_and(|error| error.refusal() != Some(Refusal::NoSpace));
+            if has_failed && !self.misses_disk(key).await {
+                self.context.headway().failed(self.context.now());
+            }
             self.finished(key, fixed);
         }
+    }
+
+    /// Whether the map says that a disk of the span is away. Then another janitor would do no better.
+    async fn misses_disk(&self, key: SpanKey) -> bool {
+        let span = self.context.upkeep.span_of(key.file, key.offset).await.ok().flatten();
+        span.is_some_and(|span| !Need::of(&span, &self.context.disks(), &BTreeSet::new()).away.is_empty())
     }
 
     fn finished(&self, key: SpanKey, fixed: Result<Fixed, ClientError>) {
@@ -449,9 +459,6 @@ impl Round {
                     tracing::debug!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
                 } else {
                     tracing::warn!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
-                }
-                if !no_room {
-                    self.context.headway().failed(self.context.now());
                 }
                 let trouble = error.to_string();
                 let why = if no_room { Left::NoRoom(trouble) } else { Left::Failed(trouble) };

@@ -25,7 +25,7 @@ const FILES_IN_FLIGHT: usize = 16;
 /// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors that list each shard.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(3600);
-/// The longest pause before the first round, since a cluster that starts has other things to do.
+/// The longest pause before the first round of a share, since a cluster that starts or changes has other things to do.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
 /// A file that is being checked.
@@ -55,19 +55,23 @@ pub(crate) async fn run(context: &Context) {
     loop {
         tokio::time::sleep(wait).await;
         let share = context.until_it_shares().await;
-        let (began, mut is_whole) = (context.now(), true);
+        let (began, mut has_failed, mut is_same_share) = (context.now(), false, true);
         for shard in ShardId::all() {
             pace(context, period);
             if let Err(error) = shard_round(context, shard, period, &mut round).await {
                 tracing::debug!(%shard, %error, "shard not scrubbed yet");
-                is_whole = false;
+                has_failed = true;
             }
             // The round goes on with a new share, so that it reaches the last shards however often shares change.
-            is_whole &= context.share() == share;
+            is_same_share &= context.share() == share;
             tell(context, &round, u64::from(shard.0) + 1, last);
         }
-        wait = if is_whole { between(share) } else { ROUND_MIN };
-        if is_whole {
+        wait = match (has_failed, is_same_share) {
+            (true, _) => ROUND_MIN,
+            (false, false) => between(share).min(FIRST_MAX),
+            (false, true) => between(share),
+        };
+        if is_same_share && !has_failed {
             last = Some(began);
         }
         tell(context, &round, 256, last);
