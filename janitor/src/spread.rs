@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use eggs_client::ClientError;
 use eggs_janitor_core::passes::{Outcome, Passes};
 use eggs_janitor_core::rounds::Rounds;
-use eggs_janitor_core::spread::{Tally, step};
+use eggs_janitor_core::spread::{Tally, is_exposed, step};
 use eggs_janitor_core::{Share, SpanKey};
 use eggs_proto::pb::JanitorTaskKind::JanitorTaskSpread as Spread;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
@@ -25,6 +25,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const REST: u32 = 3;
 /// … The pause is no longer than this, since a shard that was only silent needs no rest.
 const REST_MAX: Duration = Duration::from_secs(5);
+/// Ends the task's state while a round is owed, since a registry of 0.2.0 passes on the state but not `round_owed`.
+const OWED: &str = " (must read all files)";
 
 pub(crate) async fn run(context: &Context) {
     if context.settings.spread_interval.is_zero() {
@@ -43,15 +45,18 @@ async fn passes(context: &Context, share: Share) {
         if let Some((count, outcome)) = ended {
             passes.end(count, outcome, started.elapsed());
         }
-        passes.next(&counts(context), &context.disks(), started.elapsed(), context.is_repairing()).cloned()
+        let counts = counts(context);
+        let count = passes.next(&counts, &context.disks(), started.elapsed(), context.is_repairing())?;
+        Some((count.clone(), passes.share(count, share)))
     };
     let mut trouble = None;
     while context.share() == share {
         tokio::time::sleep(LOOK).await;
-        while let Some(count) = next(None).filter(|_| context.share() == share) {
+        while let Some((count, files)) = next(None).filter(|_| context.share() == share) {
             let shape = count.shape.clone().unwrap_or_default();
-            let mut walk = Walk::new(context, share, Some(&shape)).await;
-            let is_exposed = |count: pb::ShapeCount| count.shape.is_some_and(|shape| shape.is_exposed());
+            let mut walk = Walk::new(context, files, Some(&shape)).await;
+            let is_exposed =
+                |(count, _): (pb::ShapeCount, _)| count.shape.is_some_and(|shape| shape.is_exposed());
             let mut gives_way =
                 || !shape.is_exposed() && (context.is_repairing() || next(None).is_some_and(is_exposed));
             while context.share() == share && !gives_way() && walk.page().await {}
@@ -74,7 +79,10 @@ async fn rounds(context: &Context) {
     let is_needed = || context.map.get().spans.is_none();
     let look = |rounds: &mut Rounds| {
         rounds.see(&context.disks(), started.elapsed());
-        context.board.update(Spread, 0, context.now(), |task| task.round_owed = rounds.is_owed());
+        context.board.update(Spread, 0, context.now(), |task| {
+            task.round_owed = rounds.is_owed();
+            task.state = task.state.replace(OWED, "") + if task.round_owed { OWED } else { "" };
+        });
     };
     loop {
         context.until(|map| map.spans.is_some() || context.is_chosen(map)).await;
@@ -82,7 +90,7 @@ async fn rounds(context: &Context) {
             return context.board.retain(Spread, |_| false);
         }
         look(&mut rounds);
-        if rounds.begin(started.elapsed()) {
+        if rounds.begin(started.elapsed()) | rounds.resume(context.is_repairing()) {
             let mut walk = Walk::new(context, Share::ALL, None).await;
             // A host may go and come back within one round.
             while context.works() && is_needed() && walk.page().await {
@@ -90,6 +98,10 @@ async fn rounds(context: &Context) {
             }
             tell(context, walk.found, 0, walk.trouble.first());
             rounds.end(started.elapsed(), walk.outcome().is_whole);
+            if walk.gave_way {
+                rounds.postpone();
+            }
+            look(&mut rounds);
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -150,19 +162,36 @@ struct Walk<'a> {
     moved_bytes: u64,
     /// Shards that were left out, and spans that did not move.
     trouble: Unanswered,
+    /// Some of that must be tried again soon. Crowded spans are not worth another walk over all files.
+    has_failed: bool,
+    /// Crowded spans were left because of repairs.
+    gave_way: bool,
 }
 
 impl<'a> Walk<'a> {
     async fn new(context: &'a Context, share: Share, shape: Option<&'a pb::Shape>) -> Walk<'a> {
         let (bad, shards) = (reported(context).await, share.shards().collect());
         let (after, found, trouble) = (InodeId::NULL, Tally::default(), Unanswered::default());
-        Walk { context, share, shape, bad, shards, after, found, moved_spans: 0, moved_bytes: 0, trouble }
+        Walk {
+            context,
+            share,
+            shape,
+            bad,
+            shards,
+            after,
+            found,
+            moved_spans: 0,
+            moved_bytes: 0,
+            trouble,
+            has_failed: false,
+            gave_way: false,
+        }
     }
 
     fn outcome(&self) -> Outcome {
         Outcome {
             has_moved: self.moved_spans > 0,
-            is_whole: self.shards.is_empty() && self.trouble.first().is_none(),
+            is_whole: self.shards.is_empty() && !self.has_failed && (self.shape.is_none() || !self.gave_way),
         }
     }
 
@@ -170,6 +199,7 @@ impl<'a> Walk<'a> {
     async fn page(&mut self) -> bool {
         let Some(&shard) = self.shards.last() else { return false };
         let page = self.page_of(shard).await;
+        self.has_failed |= page.is_err();
         let last = self.trouble.note(shard, page).flatten();
         self.after = last.unwrap_or(InodeId::NULL);
         self.shards.pop_if(|_| last.is_none());
@@ -182,12 +212,17 @@ impl<'a> Walk<'a> {
         let (files, last) = self.files(shard).await?;
         let spans = stream::iter(files).map(|file| async move { (file, context.client.spans(file).await) });
         let (mut spans, disks) = (spans.buffer_unordered(FILES_IN_FLIGHT), context.disks());
-        let mut keys = Vec::new();
+        let (mut keys, is_repairing) = (Vec::new(), context.is_repairing());
         while let Some((file, spans)) = spans.next().await {
             for span in present(spans)? {
-                match step(&span, &disks, &self.bad) {
-                    Some(_) => keys.push(SpanKey { file, offset: span.offset }),
-                    None => self.found.add(&span, &disks),
+                match step(&span, &disks, &self.bad).map(|_| is_exposed(&span, &disks)) {
+                    Some(is_exposed) if is_exposed || !is_repairing => {
+                        keys.push((SpanKey { file, offset: span.offset }, is_exposed));
+                    }
+                    movable => {
+                        self.gave_way |= movable.is_some();
+                        self.found.add(&span, &disks);
+                    }
                 }
             }
         }
@@ -216,15 +251,18 @@ impl<'a> Walk<'a> {
         Ok((files.into_iter().map(InodeId).filter(|&file| self.share.has(file)).collect(), last.map(InodeId)))
     }
 
-    async fn spread(&mut self, keys: Vec<SpanKey>) {
+    /// `keys`: each with whether the span is exposed.
+    async fn spread(&mut self, keys: Vec<(SpanKey, bool)>) {
         let (context, bad) = (self.context, &self.bad);
-        let moves = stream::iter(keys).map(|key| async move { (key, fix::spread(context, key, bad).await) });
+        let moves = stream::iter(keys)
+            .map(|(key, is_exposed)| async move { (key, is_exposed, fix::spread(context, key, bad).await) });
         let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);
-        while let Some((key, moved)) = moves.next().await {
+        while let Some((key, is_exposed, moved)) = moves.next().await {
             // It fails if the span has changed meanwhile, or the disk for the block has no room any more.
             let moved = moved.inspect_err(
                 |error| tracing::debug!(file = %key.file, key.offset, %error, "span not spread"),
             );
+            self.has_failed |= moved.is_err() && (is_exposed || self.shape.is_some());
             let Some((fixed, span)) = self.trouble.note(key.file.shard(), moved) else { continue };
             self.moved_spans += u64::from(!fixed.replaced.is_empty());
             self.moved_bytes += fixed.bytes();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use eggs_proto::limits::DISK_RESERVE_SHARE;
 use eggs_proto::{BlockServiceId, pb};
 
+use crate::Share;
 use crate::disks::{Disk, Disks, Presence};
 
 /// The pause before a shape is listed again. It doubles while passes move nothing.
@@ -24,7 +25,8 @@ fn may_be_movable(shape: &pb::Shape, disks: &Disks) -> bool {
     shape.can_be_evened(&in_domains(shape, disks, |disk| disk.presence() == Presence::Here))
 }
 
-fn has_room(disk: &Disk) -> bool {
+/// Whether a disk takes blocks and has more than its reserve.
+pub(crate) fn has_room(disk: &Disk) -> bool {
     disk.takes_blocks() && disk.available_bytes > disk.capacity_bytes / DISK_RESERVE_SHARE
 }
 
@@ -43,7 +45,7 @@ fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub has_moved: bool,
-    /// Every shard answered, no move failed, and nothing more urgent came between.
+    /// Every shard answered, no move failed that must be tried again, and nothing more urgent came between.
     pub is_whole: bool,
 }
 
@@ -60,6 +62,8 @@ struct Past {
     shape: pb::Shape,
     /// The fewest spans that the shape has had since the pass began.
     spans: u64,
+    /// The spans that it had then, if the pass has moved none.
+    unmoved: Option<u64>,
     ended: Duration,
     pause: Duration,
     is_whole: bool,
@@ -100,6 +104,14 @@ impl Passes {
         due.min_by_key(|(shape, _)| (!shape.is_exposed(), ended(shape))).map(|(_, count)| count)
     }
 
+    /// The files that a pass takes. If no janitor has moved exposed spans since the last pass began, it takes those of all shares,
+    /// because their janitor may not reach the disks.
+    pub fn share(&self, count: &pb::ShapeCount, own: Share) -> Share {
+        let past = self.past.iter().find(|past| count.shape.as_ref() == Some(&past.shape));
+        let unmoved = past.filter(|past| past.shape.is_exposed()).and_then(|past| past.unmoved);
+        if unmoved.is_some_and(|spans| count.spans >= spans) { Share::ALL } else { own }
+    }
+
     fn see(&mut self, counts: &pb::SpanCounts, disks: &Disks) {
         let takers: BTreeSet<_> = disks.iter().filter(|(_, disk)| has_room(disk)).map(|(id, _)| id).collect();
         if !takers.is_subset(&self.takers) {
@@ -118,7 +130,8 @@ impl Passes {
         let before =
             self.past.extract_if(.., |past| past.shape == shape).last().filter(|_| !outcome.has_moved);
         let pause = before.map_or(AGAIN, |past| past.pause.saturating_mul(2)).min(self.pause_max);
-        self.past.push(Past { shape, spans: count.spans, ended: now, pause, is_whole: outcome.is_whole });
+        let (spans, unmoved) = (count.spans, (!outcome.has_moved).then_some(count.spans));
+        self.past.push(Past { shape, spans, unmoved, ended: now, pause, is_whole: outcome.is_whole });
     }
 }
 
@@ -183,6 +196,22 @@ mod tests {
         let spans = |second| if second < 50 { 3 } else { 1 + u64::from(second >= 55) };
         let seconds = passes(|second| (counts(&[(&[3, 3], spans(second))]), hosts(&[0; 3])), false);
         assert_eq!(seconds.iter().map(|(second, _)| *second).collect::<Vec<_>>(), [0, 2, 6, 14, 30, 55, 95]);
+    }
+
+    #[test]
+    fn exposed_spans_that_no_janitor_moves_are_taken_from_all_shares() {
+        let own = Share::new(1, 3);
+        let after = |in_domains: &[u32], has_moved, left| {
+            let [before, now] = [9, left].map(|spans| counts(&[(in_domains, spans)]).shapes.remove(0));
+            let mut passes = Passes::new(Duration::from_secs(40));
+            assert_eq!(passes.share(&before, own), own);
+            passes.end(&before, Outcome { has_moved, is_whole: true }, Duration::ZERO);
+            passes.share(&now, own)
+        };
+        assert_eq!(after(&[3, 3], false, 9), Share::ALL);
+        assert_eq!(after(&[3, 3], false, 8), own, "another janitor moves them");
+        assert_eq!(after(&[3, 3], true, 9), own, "it has work of its own");
+        assert_eq!(after(&[2, 2, 2], false, 9), own, "they are only crowded");
     }
 
     #[test]

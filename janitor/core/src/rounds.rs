@@ -29,6 +29,8 @@ pub struct Rounds {
     follows_change: bool,
     /// A disk is silent, so that a change is to come.
     is_disk_away: bool,
+    /// A round has left crowded spans until repairs have ended.
+    is_postponed: bool,
     /// The end of the last round.
     last: Option<Duration>,
 }
@@ -44,6 +46,7 @@ impl Rounds {
             changed: None,
             follows_change: false,
             is_disk_away: false,
+            is_postponed: false,
             last: None,
         }
     }
@@ -68,7 +71,17 @@ impl Rounds {
         has_settled || self.last.is_some_and(|ended| now.saturating_sub(ended) >= pause)
     }
 
-    /// `is_whole`: the round has left nothing out.
+    /// Notes that a round has left crowded spans, because they give way to repairs.
+    pub fn postpone(&mut self) {
+        self.is_postponed = true;
+    }
+
+    /// Returns whether a round begins now for the spans that were postponed.
+    pub fn resume(&mut self, is_repairing: bool) -> bool {
+        !is_repairing && std::mem::take(&mut self.is_postponed)
+    }
+
+    /// `is_whole`: the round has left out no shard and no exposed span.
     pub fn end(&mut self, now: Duration, is_whole: bool) {
         self.last = Some(now);
         self.follows_change &= !is_whole;
@@ -134,6 +147,18 @@ mod tests {
     #[test]
     fn a_round_that_has_left_something_out_is_repeated() {
         assert_eq!(begins(|_| vec![0], 10..70), [0, 80]);
+    }
+
+    #[test]
+    fn one_round_follows_the_repairs_that_crowded_spans_gave_way_to() {
+        let mut rounds = Rounds::new(Duration::from_secs(100));
+        assert!(!rounds.resume(false));
+        rounds.postpone();
+        assert!(!rounds.is_owed());
+        assert_eq!(
+            [true, false, false].map(|is_repairing| rounds.resume(is_repairing)),
+            [false, true, false]
+        );
     }
 
     #[test]

@@ -9,12 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use eggs_proto::limits::DISK_RESERVE_SHARE;
 use eggs_proto::{BlockId, BlockServiceId, pb, spread};
 
 use crate::disks::{Disk, Disks};
 use crate::need::Need;
-use crate::passes::is_movable;
+use crate::passes::{has_room, is_movable};
 use crate::rebalance::fullness;
 
 /// What blocks of a span share that should not.
@@ -80,19 +79,24 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
         disk.storage_class == span.storage_class
             && !on_disk.contains_key(&id.0)
             && used(disk) + 2 <= sharing
-            && has_room(disk, from, need.block_bytes)
+            && fits(disk, from, need.block_bytes)
     };
     let to: Vec<BlockServiceId> =
         disks.iter().filter(|&(id, disk)| takes(id, disk)).map(|(id, _)| id).collect();
     (!to.is_empty()).then(|| Step { need: Need { copy: vec![index], ..need }, to })
 }
 
-/// What moves without need leaves the disk its reserve, for new blocks want to go to different domains too; unless the disk
-/// it leaves is as full.
-fn has_room(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
-    let left = disk.available_bytes.checked_sub(block_bytes);
-    let keeps_reserve = left.is_some_and(|left| left >= disk.capacity_bytes / DISK_RESERVE_SHARE);
-    disk.takes_blocks() && left.is_some() && (keeps_reserve || fullness(disk) <= fullness(from))
+/// A disk that is down to its reserve keeps it for new blocks, unless the source is as full. Spreading must not stop short of the
+/// reserve, or the disk would count as having room for good.
+fn fits(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
+    let is_emptier = disk.takes_blocks() && fullness(disk) <= fullness(from);
+    disk.available_bytes >= block_bytes && (has_room(disk) || is_emptier)
+}
+
+/// Whether a span would be lost with one failure domain.
+pub fn is_exposed(span: &pb::Span, disks: &Disks) -> bool {
+    spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk)))
+        .is_some_and(|(shape, _)| shape.is_exposed())
 }
 
 /// Numbers of spans that have blocks.
@@ -252,6 +256,18 @@ mod tests {
             steps(&span(&[1, 2]), &(1u64..).map(BlockServiceId).zip(all).collect())
         };
         assert!(full(990).is_some() && full(991).is_none(), "no fuller than where it is");
+    }
+
+    #[test]
+    fn spans_move_for_as_long_as_their_shape_is_movable() {
+        let mut span = span(&[1, 2]);
+        span.blocks.as_mut().unwrap().cell_size = 10;
+        for available_bytes in 40..70 {
+            let all = [disk("a", 0), disk("a", 0), Disk { available_bytes, ..disk("b", 0) }];
+            let disks = (1u64..).map(BlockServiceId).zip(all).collect();
+            let is_movable = is_movable(&shape(&span, &disks), &disks);
+            assert_eq!(steps(&span, &disks).is_some(), is_movable, "{available_bytes}");
+        }
     }
 
     #[test]
