@@ -138,7 +138,7 @@ where
         let mut replica = Replica::new(id, self.options.store, machine, node, applied);
         replica.snapshot = snapshot;
         replica.floor = floor;
-        replica.log_bytes = log_bytes;
+        (replica.log_bytes, replica.is_log_estimated) = (log_bytes, log_bytes > 0);
         Ok(replica)
     }
 

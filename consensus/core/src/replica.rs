@@ -45,6 +45,8 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) applied: AppliedRow,
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log_bytes: u64,
+    /// Whether `log_bytes` comes from the samples of a start, which may have missed the large entries.
+    pub(crate) is_log_estimated: bool,
     /// The bytes of the log when the last snapshot failed. The next try waits for more.
     pub(crate) failed_at: Option<u64>,
     /// (index, term, proposal), in rising order.
@@ -114,6 +116,7 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             applied,
             snapshot: None,
             log_bytes: 0,
+            is_log_estimated: false,
             failed_at: None,
             waiting: VecDeque::new(),
             lost: Vec::new(),
@@ -219,7 +222,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     pub(crate) fn may_have_shrunk(&self) -> bool {
         let snapshot_bytes = self.snapshot.as_ref().map_or(0, |meta| meta.bytes);
         let since = self.log_bytes.saturating_sub(self.failed_at.unwrap_or(0));
-        since > REMOVING_LOG_BYTES.max(snapshot_bytes / REMOVING_SHARE)
+        let is_unknown = self.is_log_estimated && self.failed_at.is_none();
+        (is_unknown || since > REMOVING_LOG_BYTES.max(snapshot_bytes / REMOVING_SHARE))
             && self.snapshot.as_ref().is_none_or(|meta| meta.index < self.applied.index)
     }
 

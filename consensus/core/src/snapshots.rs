@@ -152,7 +152,7 @@ where
         let share = last.saturating_sub(meta.index);
         let whole = last.saturating_sub(replica.node.store().before()).max(1);
         replica.log_bytes = replica.log_bytes / whole * share;
-        replica.failed_at = None;
+        (replica.failed_at, replica.is_log_estimated) = (None, false);
         replica.node.mut_store().truncated(meta.index, meta.term);
         replica.node.mut_store().set_snapshot(meta.clone());
         replica.snapshot = Some(meta);

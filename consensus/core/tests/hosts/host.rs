@@ -283,6 +283,22 @@ fn a_snapshot_that_found_no_room_is_tried_again_when_rows_may_have_been_removed(
     assert_eq!(renewed(format!("a={}", "x".repeat(5000)), 3), (1, 5));
 }
 
+/// A start only samples the log, so it may miss the one entry that removed everything.
+#[test]
+fn after_a_start_every_log_may_have_removed_rows() {
+    let mut host = new();
+    propose(&mut host, 0, "a=1".into(), 1);
+    turn(&mut host);
+    assert!(!host.needs().has_shrunk);
+    let (log, state, snapshots) = host.into_stores();
+    let mut host = open(log.crashed(), state.closed(), snapshots);
+    assert!(host.renew_snapshots() > 0);
+    while host.has_work() {
+        turn(&mut host);
+    }
+    assert!(!host.needs().has_shrunk);
+}
+
 #[test]
 fn a_busy_group_is_snapshotted_once_per_growth() {
     let mut host = new();
