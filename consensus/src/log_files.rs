@@ -16,6 +16,7 @@ use std::{fs, io};
 use eggs_consensus_core::eraftpb::{Entry, HardState};
 use eggs_consensus_core::log_loss::{self, End};
 use eggs_consensus_core::{GroupId, LogChange, LogState, LogStore, LogWrite, StorageError};
+use eggs_daemon::directory::free_and_capacity;
 use eggs_proto::StoreId;
 use metrics::Counter;
 use raft_engine::internals::LogQueue;
@@ -35,8 +36,11 @@ mod disk;
 pub(crate) mod records;
 pub(crate) mod written;
 
-/// Space is given back in whole files. The last write to a file may make it longer than this.
-const FILE_BYTES: u64 = 32 << 20;
+/// About how long the log may be: this, or `1 / LIMIT_SHARE` of a small file system.
+const LIMIT_BYTES: u64 = 256 << 20;
+const LIMIT_SHARE: u64 = 32;
+/// Files in a log of that length, unless their last writes make them longer. Space is given back in whole files.
+const FILES: u64 = 8;
 /// The keys in a group's region.
 const HARD_STATE: &[u8] = b"hard";
 /// Store ids, 8 bytes each, little-endian.
@@ -72,6 +76,7 @@ pub(crate) struct LogFiles {
     stale: Vec<PathBuf>,
     /// Bytes written since the log was opened.
     written_bytes: AtomicU64,
+    pub(crate) limit: u64,
     /// Set once a write found no room. raft-engine may have begun a file then, and would go on in the one before it.
     full: OnceLock<StorageError>,
 }
@@ -110,11 +115,13 @@ impl LogFiles {
         }
         torn.map_or(Ok(()), log_check::Torn::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
+        let limit =
+            LIMIT_BYTES.min(free_and_capacity(directory).map_err(|error| failed(&error))?.1 / LIMIT_SHARE);
         let config = Config {
             dir: dir.to_owned(),
-            target_file_size: ReadableSize(FILE_BYTES),
+            target_file_size: ReadableSize(limit / FILES),
             // raft-engine counts files, not their bytes. So the caller of `purge` decides.
-            purge_threshold: ReadableSize(FILE_BYTES),
+            purge_threshold: ReadableSize(limit / FILES),
             // A torn last record was never acknowledged.
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             recovery_threads: 2,
@@ -147,6 +154,7 @@ impl LogFiles {
             written,
             stale,
             written_bytes: AtomicU64::new(0),
+            limit,
             full: OnceLock::new(),
         })
     }

@@ -17,8 +17,6 @@ use crate::open::FileReplicas;
 use crate::space::Space;
 use crate::state_files;
 
-/// About how long the log may be.
-const LIMIT_BYTES: u64 = 256 << 20;
 /// Space is given back when `1 / PURGE_EVERY_SHARE` of the log's limit was written since the last time, or
 /// when logs were cut.
 const PURGE_EVERY_SHARE: u64 = 32;
@@ -98,18 +96,19 @@ impl LogSpace {
             }
         }
         let (written, truncations) = (replicas.log().written_bytes(), replicas.truncations());
+        let limit = replicas.log().limit.max(1);
         let (since, cut) = self.shortened_at.unwrap_or_default();
-        let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * LIMIT_BYTES;
+        let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * limit;
         let soon = self.shortened_at.is_none() && self.started.elapsed() >= SHORTEN_AFTER;
-        if log >= LIMIT_BYTES && !cutting && (soon || written - since >= LIMIT_BYTES / 4) {
-            self.shortened_at = Some((written, truncations + replicas.shorten_logs(log / LIMIT_BYTES)));
+        if log >= limit && !cutting && (soon || written - since >= limit / 4) {
+            self.shortened_at = Some((written, truncations + replicas.shorten_logs(log / limit)));
         }
         let grown = written - self.purged_at.0;
-        let due = grown >= LIMIT_BYTES / PURGE_EVERY_SHARE || truncations != self.purged_at.1;
+        let due = grown >= limit / PURGE_EVERY_SHARE || truncations != self.purged_at.1;
         let cut = self.shortened_at.map_or(0, |(_, cut)| cut);
-        let early = truncations < cut && grown < WAIT_FOR_CUTS * LIMIT_BYTES;
+        let early = truncations < cut && grown < WAIT_FOR_CUTS * limit;
         // Entries that were moved count only once most of them are not needed, or else all others would be moved early too.
-        let is_long = || appended >= LIMIT_BYTES || log >= LIMIT_BYTES.max(3 * replicas.needs().log_bytes);
+        let is_long = || appended >= limit || log >= limit.max(3 * replicas.needs().log_bytes);
         // On a full disk there may be no room for what is moved.
         if due && !early && !self.space.is_full() && self.purging.is_none() && is_long() {
             self.purge(replicas, name, false);
