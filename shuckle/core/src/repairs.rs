@@ -176,7 +176,9 @@ pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
         return Some((spans.crowded.saturating_add(spans.exposed), spans.all));
     }
     let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-    let task = tasks.find(|task| task.kind() == JanitorTaskSpread && !task.state.is_empty())?;
+    let has_counted =
+        |task: &pb::JanitorTask| !task.state.is_empty() && (task.spans_total > 0 || !task.round_owed);
+    let task = tasks.find(|task| task.kind() == JanitorTaskSpread && has_counted(task))?;
     Some((task.spans_total.saturating_sub(task.spans_done), task.spans_total))
 }
 
