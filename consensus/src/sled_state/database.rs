@@ -121,7 +121,14 @@ impl StateDb {
         self.changed = true;
         self.row_count.changed(changes.len());
         let mut copied = self.copying.as_ref().map(|copying| copying.shared.copied());
-        self.db.apply_batch(to_sled(changes)).map_err(failed)?;
+        if let Err(error) = self.db.apply_batch(to_sled(changes)) {
+            if self.db.context.global_error().is_ok() {
+                // A large page could not be written to a file of its own. sled would wait for it for ever when it is dropped. So it
+                // stays open, the store cannot open it again, and the process ends.
+                std::mem::forget(self.db.clone());
+            }
+            return Err(failed(error));
+        }
         // One call may write many batches, as when a start rebuilds a large group.
         eggs_daemon::watchdog::progress();
         if let Some(copied) = copied.as_mut().and_then(|copied| copied.as_mut()) {
