@@ -125,6 +125,7 @@ impl StateDb {
             if self.db.context.global_error().is_ok() {
                 // A large page could not be written to a file of its own. sled would wait for it for ever when it is dropped. So it
                 // stays open, the store cannot open it again, and the process ends.
+                #[expect(clippy::mem_forget, reason = "its drop would never return")]
                 std::mem::forget(self.db.clone());
             }
             return Err(failed(error));
