@@ -382,7 +382,7 @@ impl Hosts {
     fn is_whole(&self, last: &mut String) -> bool {
         let outcome = self.on_client(|| self.ctl().run(["status", "--check", "--timeout", "5s"]));
         *last = format!("{}{}", outcome.text(), outcome.stderr);
-        if outcome.code != Some(0) {
+        if outcome.code != Some(0) && !self.only_lacks_a_janitor() {
             return false;
         }
         // The registry believes for a while in what was heard of before a fault: its stores must be those of now.
@@ -393,6 +393,14 @@ impl Hosts {
             }
             None => true,
         }
+    }
+
+    /// These hosts have no janitor, so files that were written while one of them was away stay exposed.
+    fn only_lacks_a_janitor(&self) -> bool {
+        let status = self.on_client(|| self.ctl().run(["status", "--json", "--timeout", "5s"]));
+        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+        let problems = status["problems"].as_array().map(Vec::as_slice);
+        matches!(problems, Some([only]) if only.as_str().is_some_and(|text| text.contains("until a janitor runs")))
     }
 
     /// What the cluster's map says that is not so any more, or not yet.
