@@ -203,16 +203,27 @@ fn is_well(summary: &Summary, groups: &JsonGroups) -> bool {
 /// A map, and whether the cluster is healthy and complete, with the files that were written a moment ago.
 async fn check(client: &Client) -> Outcome<(pb::ClusterMapReply, bool)> {
     let first = heard_map(client).await?;
+    let is_good = |map: &pb::ClusterMapReply| is_well(&summarize(map), &groups(map));
     let judge = |map: &pb::ClusterMapReply| {
-        let well = is_well(&summarize(map), &groups(map));
-        (!well || safety::is_current(map, Time(first.now))).then(|| (map.clone(), well))
+        if is_good(map) {
+            return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
+        }
+        // A new leader reports its counts a moment later, so missing counts alone are a reason to wait.
+        let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
+        (!is_good(&pb::ClusterMapReply { spans, ..map.clone() })).then(|| (map.clone(), false))
     };
     if let Some(judged) = judge(&first) {
         return Ok(judged);
     }
-    let judged = client.wait_for(COUNTED_WITHIN, judge).await.map_err(|error| failure("", error))?;
-    judged
-        .ok_or_else(|| Failure::refused("status", "not all shards have reported how their files are spread"))
+    if let Some(judged) = client.wait_for(COUNTED_WITHIN, judge).await.map_err(|error| failure("", error))? {
+        return Ok(judged);
+    }
+    match heard_map(client).await? {
+        map if is_good(&map) => {
+            Err(Failure::refused("status", "not all shards have reported how their files are spread"))
+        }
+        map => Ok((map, false)),
+    }
 }
 
 /// As [`check`]: the first map with a healthy and complete cluster, or the last one when the time is over.
