@@ -478,7 +478,7 @@ impl Sight<'_> {
             Claim::Gone(directory) => self.gone(*directory),
             Claim::NotEmpty(directory) => {
                 let mut edges = self.changes.keys().filter(|edge| edge.directory == *directory);
-                edges.any(|edge| self.meanwhile(edge, Expect::Present))
+                edges.any(|edge| self.meanwhile(edge, Expect::Present) && !self.has_just_gone(edge))
             }
             Claim::AnyOf(claims) => claims.iter().any(|claim| self.holds(claim)),
         }
@@ -493,6 +493,17 @@ impl Sight<'_> {
         let all = self.changes.get(edge).map_or(&[][..], Vec::as_slice);
         let (first, last) = window(self.history, all, self.operation);
         (first..=last).any(|position| expect.holds(state(all, position)))
+    }
+
+    /// Whether a name had one life, and its end was answered at the very instant at which the operation began, as in `mv d/f e/ && rmdir d`.
+    /// [`window`] takes such operations for concurrent.
+    fn has_just_gone(&self, edge: &Edge) -> bool {
+        let Some([_, Change { after: None, by: Some(by), .. }]) = self.changes.get(edge).map(Vec::as_slice)
+        else {
+            return false;
+        };
+        let by = &self.history.operations[*by];
+        by.outcome == Outcome::Acknowledged && by.returned == Some(self.operation.invoked)
     }
 
     /// Whether the mode can have been so: set by somebody (or made so), and not certainly set anew since.
