@@ -55,7 +55,7 @@ bugs! {
     /// Shards do not remember the last reply of a session (C rows).
     NoSessionCheck = "no-session-check", seed 1;
     /// Whoever thinks that it leads answers reads without asking the others.
-    StaleReads = "stale-reads", seed 5;
+    StaleReads = "stale-reads", seed 8;
     /// Stores do not write down whom they voted for.
     ForgetVote = "forget-vote", seed 1;
     /// Stores that start again apply their last entries once more.
@@ -83,7 +83,7 @@ bugs! {
     /// A shard's clock now and then goes back.
     ClockGoesBack = "clock-goes-back", seed 1;
     /// A death still owns what was undeleted from it.
-    UndeleteKeepsDeath = "undelete-keeps-death", seed 1;
+    UndeleteKeepsDeath = "undelete-keeps-death", seed 2;
     /// A file is purged, and nobody knows its blocks any more.
     PurgeForgetsBlocks = "purge-forgets-blocks", seed 1;
     /// A purged name stays in the dead map.
@@ -101,9 +101,9 @@ bugs! {
     /// A client forgets after each span which hosts are silent.
     ForgetSilence = "forget-silence", seed 1;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", seed 4;
+    IgnoreCellCrc = "ignore-cell-crc", seed 6;
     /// Copies are swapped in whatever the span has by now.
-    SwapBlindly = "swap-blindly", seed 1;
+    SwapBlindly = "swap-blindly", seed 12;
     /// Copies are swapped in that nobody has written.
     SwapUnproven = "swap-unproven", seed 1;
     /// What copies took the place of is not listed to be erased.
@@ -111,7 +111,7 @@ bugs! {
     /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the copies.
     ForgetMoved = "forget-moved", seed 1;
     /// A janitor calls a disk empty when it has no file of its own share.
-    ShareIsDisk = "share-is-disk", seed 1;
+    ShareIsDisk = "share-is-disk", seed 2;
     /// A client does not tell the shards that it is still writing.
     SilentWriters = "silent-writers", seed 1;
     /// A block of a living file is listed to be erased now and then.
@@ -131,11 +131,11 @@ bugs! {
     /// The collector takes the names through which the directory of a snapshot was reached.
     ForgetWay = "forget-way", seed 1;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", seed 9;
+    OwnerFirst = "owner-first", seed 1;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 3;
+    OnlyTodaysPlace = "only-todays-place", seed 21;
     /// A name that has lost old versions says that it was not there.
-    ThinnedIsAbsent = "thinned-is-absent", seed 2;
+    ThinnedIsAbsent = "thinned-is-absent", seed 13;
     /// An order to collect says that the snapshots were read later than they were.
     LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
@@ -143,7 +143,7 @@ bugs! {
     /// A shard alone collects a removed directory that still has dead entries.
     CollectFilled = "collect-filled", seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
-    BlocksFirst = "blocks-first", seed 1;
+    BlocksFirst = "blocks-first", seed 2;
     /// What a replica says of the leader gets lost on its way to the client.
     LostHint = "lost-hint", seed 1;
     /// Replicas that do not lead pass no request on.
@@ -161,7 +161,7 @@ bugs! {
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all", seed 5;
+    FullRefusesAll = "full-refuses-all", seed 4;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
     CountsStay = "counts-stay", seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.
@@ -169,23 +169,23 @@ bugs! {
     /// A store keeps its ballast when another program has filled its disk.
     KeepBallast = "keep-ballast", seed 1;
     /// A shard alone removes a directory whose name a transaction has locked.
-    RemoveLockedName = "remove-locked-name", seed 1;
+    RemoveLockedName = "remove-locked-name", seed 4;
     /// A shard alone changes directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
     LockedIsNotEmpty = "locked-is-not-empty", seed 1;
     /// A shard alone removes a directory that still belongs to another one.
-    RemoveNotOwned = "remove-not-owned", seed 1;
+    RemoveNotOwned = "remove-not-owned", seed 4;
     /// A directory that a shard alone has removed is not owned by its death.
     RemovedUnowned = "removed-unowned", seed 1;
     /// A shard alone removes a directory with entries.
     RemoveFilled = "remove-filled", seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
-    MoveApart = "move-apart", seed 1;
+    MoveApart = "move-apart", seed 2;
     /// The coordinator runs other transactions on a directory that it undeletes.
     UndeleteShares = "undelete-shares", seed 1;
     /// A move that finds a loop does not see that its new parent is gone.
-    OneLook = "one-look", seed 1;
+    OneLook = "one-look", seed 2;
     /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
     AskBoth = "ask-both", seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
