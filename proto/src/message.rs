@@ -73,9 +73,6 @@ messages! {
 
     // Requests, and parts of requests and replies, whose length counts.
     EdenFile Entry MoreAttributes Opened ShardRequest Steps Write
-
-    // Parts of the registry's map, which are compared.
-    Access BlockServiceInfo GroupPlace JanitorInfo StoreInfo TransactionInfo
 }
 
 #[cfg(test)]
