@@ -110,8 +110,8 @@ impl pb::Shape {
 
     /// Whether failure domains with so many `disks` have a place for a block of the fullest domain, in one with at least two fewer.
     ///
-    /// If there is none, each domain has one block less than the fullest, or a block on each of its disks. The span's blocks must be
-    /// enough for that. So `true` is certain, and `false` is if all blocks are on these disks.
+    /// Without such a place, every domain has at most one block fewer than the fullest, or a block on each of its disks. This returns
+    /// `true` if the span has too few blocks for that. `false` is exact only if all of its blocks are on these disks.
     pub fn can_be_evened(&self, disks: &[u32]) -> bool {
         let Some(&most) = self.in_domains.first() else { return false };
         let fullest = self.in_domains.iter().filter(|&&count| count == most).count() as u64;

@@ -63,7 +63,7 @@ impl Descent {
         Descent { nodes, ready }
     }
 
-    /// The directory to look at next. `None` if there is none until a look has ended.
+    /// The directory to look at next. `None` if no directory is ready; the end of a look may make one ready.
     pub fn take(&mut self) -> Option<InodeId> {
         self.ready.pop()
     }

@@ -3466,7 +3466,7 @@ pub struct ClusterMap {
     /// comes from who leads, without asking the others whether it still does.
     #[prost(fixed64, tag = "2")]
     pub known_version: u64,
-    /// Only what a client needs to reach groups and disks (`eggs_proto::routes`), with a version of its own. It has no figures, so it
+    /// Only what a client needs to reach groups and disks (`eggs_shuckle_core::routes`), with a version of its own. It has no figures, so it
     /// stays the same while the cluster is busy. Registries of earlier versions send the whole map.
     #[prost(bool, tag = "3")]
     pub routes_only: bool,
@@ -3617,7 +3617,7 @@ pub struct BlockServiceInfo {
     /// Only when asked for with the secret. 32 bytes.
     #[prost(bytes = "bytes", tag = "16")]
     pub key: ::prost::bytes::Bytes,
-    /// The machine that has the disk, or had it. Empty: the registry is of an earlier version.
+    /// The machine that has the disk, or had it. Empty: it is not known.
     #[prost(string, tag = "30")]
     pub host: ::prost::alloc::string::String,
     /// Of a disk that is away and was not given up. Absent: no janitor has reported on it.
@@ -3889,7 +3889,7 @@ pub struct ForgetBlockServices {
     pub block_services: ::prost::alloc::vec::Vec<u64>,
 }
 /// A janitor's heartbeat. The registry divides the files among the janitors. It chooses one for what is decided once: the
-/// first, until it is not heard of any more.
+/// first that registers, for as long as it sends heartbeats.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterJanitor {
     /// Random at each start.
@@ -3909,7 +3909,7 @@ pub struct RegisterJanitor {
     pub outlooks: ::prost::alloc::vec::Vec<RepairOutlook>,
     #[prost(message, optional, tag = "6")]
     pub at_risk: ::core::option::Option<FilesAtRisk>,
-    /// The share that its tasks are about. A janitor of 0.2.0 sends none: it does everything if it is chosen, and else nothing.
+    /// Set by a janitor that can share work; the registry ignores the value. One of 0.2.0 does everything if it is chosen, and else nothing.
     #[prost(message, optional, tag = "20")]
     pub share: ::core::option::Option<JanitorShare>,
     /// Its repairs get nowhere, so another janitor should try.

@@ -94,7 +94,7 @@ pub struct Health {
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceHealth {
     pub(crate) last_seen: Time,
-    /// When its row was last logged, or when it was first heard of.
+    /// When its row was last logged, or when its first heartbeat arrived.
     logged_at: Time,
     pub(crate) address: String,
     pub(crate) host: String,

@@ -187,7 +187,7 @@ fn run(
     world: &mut World,
     client: impl AsyncFnOnce(&Calls) -> Result<(), String> + 'static,
 ) -> Result<Calls, String> {
-    let result = Rc::new(RefCell::new(Err("the client came to no end".to_owned())));
+    let result = Rc::new(RefCell::new(Err("the client did not finish".to_owned())));
     let report = Rc::clone(&result);
     world.run_task(move |port: Port| -> Task {
         Box::pin(async move {

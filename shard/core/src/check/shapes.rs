@@ -58,7 +58,7 @@ impl<T: Table + ?Sized> Checker<'_, T> {
         }
         let has_some = self.tally(file)?.into_changes().any(|(found, _)| found == *subject);
         if !has_some || !subject.is_listed() || !self.exists(&schema::file_key(file))? {
-            self.find(24, format_args!("{what}: there are none to list"));
+            self.find(24, format_args!("{what}: the file has no such spans that belong in the list"));
         }
         Ok(())
     }
