@@ -411,7 +411,7 @@ impl Round {
             let fixed = fix::fix(&self.context, key, &bad).await;
             let has_failed = fixed.as_ref().is_err_and(|error| error.refusal() != Some(Refusal::NoSpace));
             if has_failed && !self.misses_disk(key).await {
-                self.context.headway().failed(self.context.now());
+                self.context.headway().span_failed(key, self.context.now());
             }
             self.finished(key, fixed);
         }

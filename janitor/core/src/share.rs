@@ -2,9 +2,12 @@
 //!
 //! The registry only numbers the janitors. Files are divided by a hash of their id, because a large directory is on one shard.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_proto::{InodeId, ShardId, Time, pb};
+
+use crate::SpanKey;
 
 /// The most janitors that divide the files of one shard. Each of them lists all of its files, so this bounds what a shard pays.
 const JANITORS_PER_SHARD_MAX: u32 = 8;
@@ -14,6 +17,10 @@ const LONG_FILE_BLOCKS: u32 = 16;
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
 pub const STUCK_FOR: Duration = Duration::from_secs(120);
+/// A span that has made a janitor stuck does not do so again for this long. It ends, since the others may have been unable to help.
+const HANDED_OVER_FOR: Duration = Duration::from_secs(3600);
+/// The most such spans. If more fail, the cause is with the janitor, or else all janitors are stuck and keep their shares.
+const HANDED_OVER_MAX: usize = 64;
 
 /// The part of all files that one janitor repairs, scrubs and moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -177,22 +184,42 @@ impl Search {
 #[derive(Debug, Clone, Default)]
 pub struct Headway {
     failing_since: Option<Time>,
+    /// Spans that have failed since then.
+    failing: BTreeSet<SpanKey>,
     stuck_at: Option<Time>,
+    /// Spans that have made this janitor stuck, and when.
+    handed_over: BTreeMap<SpanKey, Time>,
 }
 
 impl Headway {
     pub fn succeeded(&mut self) {
-        *self = Headway::default();
+        self.pause();
+        self.stuck_at = None;
     }
 
     /// Nothing fails any more, because nothing is left to try.
     pub fn pause(&mut self) {
         self.failing_since = None;
+        self.failing.clear();
+    }
+
+    /// A span that is back after it was handed over does not count, since the others did no better. It would rotate the shares for ever.
+    pub fn span_failed(&mut self, span: SpanKey, now: Time) {
+        self.handed_over.retain(|_, at| now.since(*at) < HANDED_OVER_FOR);
+        if self.handed_over.contains_key(&span) && !self.is_stuck(now) {
+            return;
+        }
+        if self.failing.len() + self.handed_over.len() < HANDED_OVER_MAX {
+            self.failing.insert(span);
+        }
+        self.failed(now);
     }
 
     pub fn failed(&mut self, now: Time) {
         if now.since(*self.failing_since.get_or_insert(now)) >= STUCK_AFTER {
-            *self = Headway { failing_since: None, stuck_at: Some(now) };
+            self.handed_over.extend(self.failing.iter().map(|&span| (span, now)));
+            self.pause();
+            self.stuck_at = Some(now);
         }
     }
 

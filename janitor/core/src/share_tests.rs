@@ -82,6 +82,29 @@ fn a_janitor_is_stuck_for_a_while_when_nothing_succeeds() {
     assert!(!headway.is_stuck(again), "it gets the whole time again");
 }
 
+/// How often a janitor becomes stuck in `time`, if it tries `spans` spans every ten seconds while it is not, and all fail.
+fn times_stuck(spans: usize, time: Duration) -> usize {
+    let (mut headway, mut times) = (Headway::default(), 0);
+    for second in (0..time.as_secs()).step_by(10) {
+        let now = Time(1).saturating_add(Duration::from_secs(second));
+        if headway.is_stuck(now) {
+            headway.pause();
+            continue;
+        }
+        (0..spans as u64).for_each(|offset| headway.span_failed(SpanKey { file: InodeId(1), offset }, now));
+        times += usize::from(headway.is_stuck(now));
+    }
+    times
+}
+
+#[test]
+fn spans_that_always_fail_do_not_keep_rotating_the_shares() {
+    assert_eq!([1, HANDED_OVER_MAX].map(|spans| times_stuck(spans, HANDED_OVER_FOR)), [1, 1]);
+    assert_eq!(times_stuck(1, 2 * HANDED_OVER_FOR), 2, "the others get another try");
+    let time = 5 * (STUCK_AFTER + STUCK_FOR);
+    assert_eq!(times_stuck(HANDED_OVER_MAX + 1, time), 5, "a janitor that fails at everything is relieved");
+}
+
 proptest! {
     /// JA-10.
     #[test]
