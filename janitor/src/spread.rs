@@ -124,9 +124,10 @@ fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&Clien
         (task.spans_done, task.spans_total) = (tally.spans.saturating_sub(tally.under_spread()), tally.spans);
         task.bytes_total = task.bytes_done.saturating_add(tally.movable.saturating_mul(span_bytes));
         task.state = match trouble {
-            _ if !is_chosen => String::new(),
-            None => tally.to_string(),
-            Some(error) => format!("{tally}; some are tried again later: {error}"),
+            None if is_chosen => tally.to_string(),
+            None => String::new(),
+            Some(error) if is_chosen => format!("{tally}; some are tried again later: {error}"),
+            Some(error) => format!("some are tried again later: {error}"),
         };
     });
 }

@@ -127,10 +127,22 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
             }
         }
     }
+    let spread = tasks.get_mut(&(JanitorTaskSpread.into(), 0)).filter(|task| !task.state.is_empty());
+    let mut others = sharing.iter().filter(|report| report.boot != chosen.boot);
+    if let Some((task, trouble)) = spread.zip(others.find_map(|report| spread_trouble(report))) {
+        task.state = format!("{}; {trouble}", task.state);
+    }
     let whole = parts.values().filter_map(|parts| whole(parts, sharing.len()));
     let mut tasks: Vec<pb::JanitorTask> = tasks.into_values().chain(whole).collect();
     tasks.sort_by_key(|task| (task.kind, task.least_redundancy, task.about));
     tasks
+}
+
+/// Why a janitor that is not chosen could not spread its share. A state with a count of spans is left from when it was chosen.
+fn spread_trouble(report: &pb::RegisterJanitor) -> Option<String> {
+    let task = report.tasks.iter().find(|task| task.kind() == JanitorTaskSpread)?;
+    let is_trouble = task.spans_total == 0 && !task.round_owed && !task.state.is_empty();
+    is_trouble.then(|| format!("{}: {}", report.host, task.state))
 }
 
 /// Whether a task is only about the share of the janitor that reports it.

@@ -112,3 +112,14 @@ fn shared_tasks_add_up_and_the_others_are_those_of_the_chosen_janitor() {
         ]
     );
 }
+
+#[test]
+fn an_error_in_spreading_is_shown_whichever_janitor_has_it() {
+    let spread = |host, spans_total, state: &str| {
+        let kind = JanitorTaskSpread.into();
+        janitor(host, vec![pb::JanitorTask { kind, spans_total, state: state.into(), ..Default::default() }])
+    };
+    let others = [spread("b", 0, ""), spread("c", 8, "old count"), spread("d", 0, "no answer")];
+    let janitors = heard([spread("a", 9, "2 exposed")].into_iter().chain(others));
+    assert_eq!(janitors.info(NOW).unwrap().tasks[0].state, "2 exposed; d: no answer");
+}
