@@ -1,9 +1,11 @@
-//! Several janitors share repair and scrub, and take over from one that hangs.
+//! Several janitors share repair, scrub and balancing, and take over from one that hangs.
 
 use std::collections::BTreeSet;
 use std::fs;
 
-use eggs_tests::{Ctl, Daemons, TOO_LONG, assert_same_tree, bytes, get, remove_folder, scratch, until};
+use eggs_tests::{
+    Ctl, Daemons, SlowDisk, TOO_LONG, assert_same_tree, bytes, get, remove_folder, scratch, until,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -17,12 +19,23 @@ struct Cluster {
     daemons: Daemons,
     ctl: Ctl,
     janitors: &'static [&'static str],
+    /// File systems in `folder`, which are unmounted after the daemons have ended.
+    mounts: Vec<SlowDisk>,
     folder: tempfile::TempDir,
 }
 
 impl Cluster {
     fn start(hosts: usize, files: usize, file_bytes: usize) -> Cluster {
-        let folder = scratch();
+        Cluster::start_in(scratch(), Vec::new(), hosts, files, file_bytes)
+    }
+
+    fn start_in(
+        folder: tempfile::TempDir,
+        mounts: Vec<SlowDisk>,
+        hosts: usize,
+        files: usize,
+        file_bytes: usize,
+    ) -> Cluster {
         let source = folder.path().join("source");
         fs::create_dir(&source).unwrap();
         for n in 0..files {
@@ -44,7 +57,7 @@ impl Cluster {
             (domains.len() == hosts).then_some(())
         });
         ctl.ok("put -r source /data");
-        Cluster { daemons, ctl, janitors: &JANITORS[..hosts], folder }
+        Cluster { daemons, ctl, janitors: &JANITORS[..hosts], mounts, folder }
     }
 
     /// Starts the janitors, and waits until each has a share. They do not spread, since that moves bytes too.
@@ -120,6 +133,10 @@ impl Cluster {
         let is_empty = |disk: &Value| disk["emptying"] == "empty";
         until("the disks are empty", limit, || self.disks_of(host).iter().all(is_empty).then_some(()));
         assert_eq!(self.blocks_on(host), 0, "JA-11");
+        self.assert_files_read();
+    }
+
+    fn assert_files_read(&self) {
         self.ctl.ok("get -r /data back");
         assert_same_tree(&self.folder.path().join("source"), &self.folder.path().join("back"));
     }
@@ -179,6 +196,27 @@ fn each_janitor_scrubs_its_share() {
     });
     assert_shared("checked", &checked);
     assert!(cluster.ctl.ok("scrub --json").json()["shards_done"].as_u64() <= Some(256));
+}
+
+/// Needs root: disks differ in fullness only on file systems of their own.
+#[test]
+fn all_janitors_move_blocks_to_a_new_empty_host() {
+    let (folder, files) = (scratch(), 180);
+    let mount = |host: &&str| SlowDisk::mount(&folder.path().join("cluster").join(host), 1 << 30);
+    let Some(mounts) = HOSTS[..4].iter().map(mount).collect() else { return };
+    let mut cluster = Cluster::start_in(folder, mounts, 3, files, FILE_BYTES);
+    cluster.mounts[..3].iter().for_each(|mount| mount.fill("filler", 400 << 20));
+    cluster.daemons.launch("blockd-d");
+    cluster.launch_janitors(&[]);
+    // The first plan comes after a minute. It empties one disk, which has a block of every other file.
+    until("each janitor has moved blocks to the new host", 3 * TOO_LONG, || {
+        let moved = cluster.counters("eggs_janitor_repaired_blocks_total");
+        (moved.iter().all(|&blocks| blocks >= 5) && cluster.blocks_on("blockd-d") >= files / 4).then_some(())
+    });
+    // Nothing may move while the blocks are checked.
+    cluster.janitors.iter().for_each(|janitor| cluster.daemons.kill(janitor));
+    cluster.ctl.ok("verify -r /data");
+    cluster.assert_files_read();
 }
 
 #[test]
