@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::limits::DISK_RESERVE_SHARE;
 use crate::{flags, pb};
 
 /// The number by which shards know a failure domain.
@@ -19,6 +20,12 @@ pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
         hash(disk.id.to_le_bytes().into_iter().chain([takes_blocks]).chain(disk.failure_domain.bytes()))
     });
     each.fold(0, u64::wrapping_add)
+}
+
+/// Whether spreading can use a disk: it takes blocks and has more than its reserve. The janitor and the registry must agree on this,
+/// or health would wait for moves that never come.
+pub fn has_room(flags: u32, read_only: bool, available_bytes: u64, capacity_bytes: u64) -> bool {
+    flags::writable(flags) && !read_only && available_bytes > capacity_bytes / DISK_RESERVE_SHARE
 }
 
 fn hash(bytes: impl Iterator<Item = u8>) -> u64 {

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use eggs_proto::limits::DISK_RESERVE_SHARE;
-use eggs_proto::{BlockServiceId, pb};
+use eggs_proto::{BlockServiceId, pb, spread};
 
 use crate::Share;
 use crate::disks::{Disk, Disks, Presence};
@@ -25,9 +24,8 @@ fn may_be_movable(shape: &pb::Shape, disks: &Disks) -> bool {
     shape.can_be_evened(&in_domains(shape, disks, |disk| disk.presence() == Presence::Here))
 }
 
-/// Whether a disk takes blocks and has more than its reserve.
 pub(crate) fn has_room(disk: &Disk) -> bool {
-    disk.takes_blocks() && disk.available_bytes > disk.capacity_bytes / DISK_RESERVE_SHARE
+    spread::has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
 }
 
 /// How many such disks of the shape's class each failure domain has.
