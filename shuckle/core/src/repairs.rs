@@ -8,7 +8,7 @@ use eggs_proto::{Time, flags, pb};
 use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskSpread};
 
 use crate::away::{is_away, place};
-use crate::safety::Spans;
+use crate::safety::{Spans, is_round_owed};
 use crate::summary::{Reason, State};
 use crate::troubles::duration;
 
@@ -177,7 +177,7 @@ pub fn under_spread(map: &pb::ClusterMapReply) -> Option<(u64, u64)> {
     }
     let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let has_counted =
-        |task: &pb::JanitorTask| !task.state.is_empty() && (task.spans_total > 0 || !task.round_owed);
+        |task: &pb::JanitorTask| !task.state.is_empty() && (task.spans_total > 0 || !is_round_owed(task));
     let task = tasks.find(|task| task.kind() == JanitorTaskSpread && has_counted(task))?;
     Some((task.spans_total.saturating_sub(task.spans_done), task.spans_total))
 }

@@ -7,8 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use eggs_proto::limits::DISK_RESERVE_SHARE;
-use eggs_proto::spread::domain_id;
+use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb};
 
 use crate::repairs::{Emptying, count, emptying};
@@ -136,12 +135,21 @@ pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Rea
         (None, Some(spans)) if spans.shards_unknown > 0 => {
             format!("files may depend on one host: {}", uncounted(spans.shards_unknown))
         }
-        (None, None) if janitor?.tasks.iter().any(|task| task.round_owed) => {
+        (None, None) if janitor?.tasks.iter().any(is_round_owed) => {
             "files may depend on one host, until the janitor has read all of them".to_owned()
         }
         _ => return None,
     };
     Some(Reason::new(State::Degraded, text))
+}
+
+/// Whether the janitor has yet to finish a round of spreading, below level 3.
+///
+/// With older daemons only the task's text says so. A registry of 0.2.0 drops `round_owed`. A janitor of 0.2.0 never sets it, and its
+/// bytes do not help: after one failed move they stay short of their total until the next round, an hour later.
+pub(crate) fn is_round_owed(task: &pb::JanitorTask) -> bool {
+    let says = |words| task.kind() == pb::JanitorTaskKind::JanitorTaskSpread && task.state.contains(words);
+    task.round_owed || says("must read all files") || says("can be spread now")
 }
 
 /// `20 files would be lost with eggs1, 20 with eggs2`.
@@ -234,8 +242,8 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
 /// For each failure domain, the disks of a class that spreading can use.
 fn room(map: &pb::ClusterMapReply, class: u32) -> Vec<u32> {
     let takes = |disk: &&pb::BlockServiceInfo| {
-        let has_room = disk.available_bytes > disk.capacity_bytes / DISK_RESERVE_SHARE;
-        disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only && has_room
+        disk.storage_class == class
+            && has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
     };
     let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
     for disk in map.block_services.iter().filter(takes) {

@@ -122,6 +122,21 @@ fn nothing_is_promised_on_missing_or_old_counts() {
 }
 
 #[test]
+fn the_round_of_an_upgrade_is_awaited_also_with_older_daemons() {
+    let is_healthy = |state: &str, round_owed| {
+        let kind = pb::JanitorTaskKind::JanitorTaskSpread.into();
+        let tasks = vec![pb::JanitorTask { kind, state: state.to_owned(), round_owed, ..Default::default() }];
+        let janitor = Some(pb::JanitorInfo { alive: true, tasks, ..Default::default() });
+        let map = pb::ClusterMapReply { spans: None, janitor, ..Registry::counting().map() };
+        crate::summarize(&map).reasons.is_empty()
+    };
+    assert!(is_healthy("3 of 4 spans are under-spread", false));
+    assert!(!is_healthy("", true));
+    assert!(!is_healthy(" (must read all files)", false), "a registry of 0.2.0");
+    assert!(!is_healthy("3 of 4 spans are under-spread; 1 can be spread now", false), "a janitor of 0.2.0");
+}
+
+#[test]
 fn shapes_that_no_span_has_are_refused() {
     let mut registry = Registry::counting();
     for in_domains in [&[1][..], &[2, 3], &[u32::MAX, u32::MAX]] {
