@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_client::Client;
-use eggs_proto::limits::{SHARDS, STALE_AFTER};
+use eggs_proto::limits::SHARDS;
 use eggs_proto::{GroupId, StoreId, pb};
+use eggs_shuckle_core::cuts::LISTENING_MAX;
 use eggs_shuckle_core::{groups_of, kind_name, kind_of};
 use serde::Serialize;
 
@@ -22,7 +23,7 @@ const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 /// The cluster map. If the leader of the registry was elected a moment ago, this waits until it has heard of the hosts:
 /// before that, it cannot know their state.
 pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply, Failure> {
-    let deadline = tokio::time::Instant::now() + STALE_AFTER + LISTEN_PAUSE;
+    let deadline = tokio::time::Instant::now() + LISTENING_MAX + LISTEN_PAUSE;
     loop {
         let map = client.cluster_map().await.map_err(|error| failure("", error))?;
         if !map.listening || tokio::time::Instant::now() >= deadline {

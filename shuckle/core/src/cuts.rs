@@ -4,7 +4,7 @@
 //! of the registry has its heartbeats passed on, which is the only sign for a host that has nothing but disks.
 //!
 //! A host that dies, hangs or starts gives the same signs for some seconds. So a sign counts only when it has lasted for [`CUT_AFTER`],
-//! while the heartbeats of both hosts kept coming.
+//! while the heartbeats of both hosts kept coming. A new leader has seen no sign for that long, so it goes on `listening` while it sees one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +19,8 @@ use crate::validate;
 
 /// A store that is silent for this long is away, so no shorter silence looks like a cut.
 const CUT_AFTER: Duration = STALE_AFTER;
+/// How long a new leader is `listening` at most: until the first heartbeats, then `CUT_AFTER` in whole heartbeats of two hosts.
+pub const LISTENING_MAX: Duration = STALE_AFTER.saturating_mul(3);
 /// Cuts in the map.
 const CUTS_MAX: usize = 64;
 /// Cuts that are named one by one.
@@ -38,8 +40,8 @@ impl Run {
         Run { first: before.map_or(now, |before| before.first), last: now }
     }
 
-    fn lasts_beside(self, other: Run) -> bool {
-        self.last.min(other.last).since(self.first.max(other.first)) >= CUT_AFTER
+    fn lasts_beside(self, other: Run, time: Duration) -> bool {
+        self.last.min(other.last).since(self.first.max(other.first)) >= time
     }
 }
 
@@ -83,16 +85,29 @@ impl Health {
 
     /// The cuts for the map, in order.
     pub(crate) fn cuts(&self, now: Time) -> Vec<pb::Cut> {
+        self.signs(CUT_AFTER, now)
+    }
+
+    /// Whether this leader is too new to tell if the signs that it sees are of a cut.
+    pub(crate) fn suspects_cut(&self, now: Time) -> bool {
+        now.since(self.started_at) < LISTENING_MAX
+            && !self.signs(Duration::ZERO, now).is_empty()
+            && self.cuts(now).is_empty()
+    }
+
+    /// The signs that have lasted for `time`.
+    fn signs(&self, time: Duration, now: Time) -> Vec<pb::Cut> {
         let mut cuts: BTreeSet<(&str, &str)> = BTreeSet::new();
         for deaf in self.stores.keys().filter_map(|&id| self.heard(id, now)) {
             for (&id, silence) in &deaf.hearing.unheard {
-                let mute = self.heard(id, now).filter(|mute| silence.lasts_beside(mute.hearing.alive));
+                let mute = self.heard(id, now).filter(|mute| silence.lasts_beside(mute.hearing.alive, time));
                 cuts.extend(mute.map(|mute| (&*mute.host, &*deaf.host)));
             }
         }
         if let Some(leader) = self.leader(GroupId::SHUCKLE, now).and_then(|lead| self.heard(lead.store, now))
         {
-            let lasts = |run: &Run| Self::fresh(run.last, now) && run.lasts_beside(leader.hearing.alive);
+            let lasts =
+                |run: &Run| Self::fresh(run.last, now) && run.lasts_beside(leader.hearing.alive, time);
             let detours = self.detours.0.values().filter(|(_, run)| lasts(run));
             cuts.extend(detours.map(|(host, _)| (&**host, &*leader.host)));
         }

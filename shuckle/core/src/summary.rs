@@ -139,6 +139,12 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     reasons.extend(unreachable::reason(map));
     reasons.extend(crate::cuts::reason(map));
     reasons.extend(safety::reason(map, &reasons));
+    let hosts = picture.hosts();
+    if map.listening && reasons.is_empty() && hosts.len() > 1 {
+        let text =
+            "the registry has a new leader, which does not know yet whether all hosts reach each other";
+        reasons.push(Reason::new(State::Degraded, text.to_owned()));
+    }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.state));
     Summary {
         state: reasons.first().map_or(State::Healthy, |reason| reason.state),
@@ -147,7 +153,7 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
         shards: u32::from(SHARDS),
         crossdir_alive: picture.alive(GroupId::CROSSDIR),
         crossdir_transactions: map.crossdir_transactions,
-        hosts: picture.hosts(),
+        hosts,
         total,
         classes,
         failure_domains,

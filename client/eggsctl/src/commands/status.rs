@@ -208,9 +208,10 @@ async fn check(client: &Client) -> Outcome<(pb::ClusterMapReply, bool)> {
         if is_good(map) {
             return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
         }
-        // A new leader reports its counts a moment later, so missing counts alone are a reason to wait.
+        // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.
         let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
-        (!is_good(&pb::ClusterMapReply { spans, ..map.clone() })).then(|| (map.clone(), false))
+        (!is_good(&pb::ClusterMapReply { spans, listening: false, ..map.clone() }))
+            .then(|| (map.clone(), false))
     };
     if let Some(judged) = judge(&first) {
         return Ok(judged);

@@ -33,6 +33,28 @@ fn a_cut_is_named_while_it_lasts() {
 }
 
 #[test]
+fn a_new_leader_is_not_healthy_before_it_can_tell_a_cut() {
+    let healthy_beats = |unheard: &[u64]| {
+        let mut registry = Registry::three(STALE_AFTER);
+        registry.restart(STALE_AFTER);
+        assert!(!registry.texts().is_empty(), "it has heard no host");
+        let mut healthy = 0;
+        for _ in 0..6 {
+            registry.cuts_during(1, unheard, &[]);
+            registry.ok(&Beat::new(12, StoreShard, "b").op());
+            registry.ok(&Beat::new(32, StoreShuckle, "b").op());
+            registry.ok(&disks("b:1", (1..=8).map(report).collect()));
+            healthy += u32::from(registry.texts().is_empty());
+        }
+        assert!(!registry.map().listening);
+        healthy
+    };
+    assert_eq!(healthy_beats(&[23]), 0);
+    assert_eq!(healthy_beats(&[]), 6);
+    assert_eq!(healthy_beats(&[99]), 6, "a store that the registry does not hear either is in no cut");
+}
+
+#[test]
 fn a_host_that_is_away_for_any_time_is_in_no_cut() {
     for beats in 1..10 {
         let mut registry = Registry::three(STALE_AFTER);

@@ -117,7 +117,8 @@ fn memberships_are_logged_when_they_change() {
 fn a_registry_that_starts_again_is_patient() {
     let mut registry = Registry::three(Duration::ZERO);
     registry.restart(STALE_AFTER);
-    assert_eq!(registry.summary().state, State::Healthy, "nobody is disturbed by its restart");
+    let texts = registry.texts();
+    assert!(texts.len() == 1 && texts[0].contains("new leader"), "no host counts as away: {texts:?}");
     assert_eq!((registry.place(0).leader, registry.place(0).alive), (0, true));
     assert_eq!(registry.plan(), 0);
     let elsewhere = Beat::new(12, StoreShard, "b").at("b:6001").op();
