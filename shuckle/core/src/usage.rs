@@ -41,6 +41,11 @@ pub(crate) fn completed(
     if (is_lost || report.opening) && report.blocks == 0 {
         (report.used_bytes, report.blocks) = (used_bytes, blocks);
     }
+    // Its host has not measured it yet. It takes no blocks meanwhile, but must not look full.
+    if report.opening && report.capacity_bytes == 0 {
+        (report.capacity_bytes, report.available_bytes) =
+            (capacity_bytes, capacity_bytes.saturating_sub(used_bytes));
+    }
     report
 }
 

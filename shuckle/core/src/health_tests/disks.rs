@@ -79,6 +79,17 @@ fn a_disk_that_is_being_opened_is_not_lost_and_takes_no_blocks() {
 }
 
 #[test]
+fn a_disk_that_is_being_opened_keeps_its_space_in_sums() {
+    let mut registry = Registry::new(Duration::ZERO);
+    registry.ok(&disks("b:1", vec![report(1)]));
+    let before = registry.summary().total;
+    let mut opening = pb::BlockServiceReport { opening: true, read_only: true, ..report(1) };
+    (opening.capacity_bytes, opening.available_bytes, opening.used_bytes, opening.blocks) = (0, 0, 0, 0);
+    registry.ok(&disks("b:1", vec![opening]));
+    assert_eq!(registry.summary().total, crate::Capacity { disks_writable: 0, ..before });
+}
+
+#[test]
 fn flags_are_set_and_seen_in_the_map() {
     let mut registry = Registry::new(Duration::ZERO);
     registry.whole();
