@@ -65,16 +65,14 @@ struct Counted {
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
-    /// Locked whenever one of the two databases changes.
+    /// Locked whenever one of the two databases changes. A copy that could not be written is taken out.
     copied: Mutex<Option<Copied>>,
 }
 
 struct Copied {
-    into: sled::Tree,
+    into: sled::Db,
     /// The rows before this key are in the copy; `None` if all are.
     next: Option<Vec<u8>>,
-    /// Set if the copy could not be written.
-    failed: Option<sled::Error>,
 }
 
 impl Shared {
@@ -121,22 +119,16 @@ impl StateDb {
         self.changed = true;
         self.row_count.changed(changes.len());
         let mut copied = self.copying.as_ref().map(|copying| copying.shared.copied());
-        if let Err(error) = self.db.apply_batch(to_sled(changes)) {
-            if self.db.context.global_error().is_ok() {
-                // A large page could not be written to a file of its own. sled would wait for it for ever when it is dropped. So it
-                // stays open, the store cannot open it again, and the process ends.
-                #[expect(clippy::mem_forget, reason = "its drop would never return")]
-                std::mem::forget(self.db.clone());
-            }
-            return Err(failed(error));
-        }
+        self.db.apply_batch(to_sled(changes)).map_err(|error| not_written(&self.db, error))?;
         // One call may write many batches, as when a start rebuilds a large group.
         eggs_daemon::watchdog::progress();
-        if let Some(copied) = copied.as_mut().and_then(|copied| copied.as_mut()) {
-            let next = copied.next.as_deref();
-            let theirs = changes.iter().filter(|(key, _)| next.is_none_or(|next| key[..] < *next));
-            if let Err(error) = copied.into.apply_batch(to_sled(theirs)) {
-                copied.failed = Some(error);
+        if let Some(copied) = copied.as_deref_mut()
+            && let Some(Copied { into, next }) = copied
+        {
+            let theirs = changes.iter().filter(|(key, _)| next.as_ref().is_none_or(|next| key < next));
+            if let Err(error) = into.apply_batch(to_sled(theirs)).map_err(|error| not_written(into, error)) {
+                tracing::warn!(%error, "the copy of the state cannot be written");
+                *copied = None;
             }
         }
         Ok(())
@@ -196,12 +188,11 @@ impl StateDb {
         // Look again, even if nothing changes from here on: much may have changed meanwhile.
         self.changed = true;
         let result = thread.join().unwrap_or_else(|_| Err(StorageError::of_state("the thread panicked")));
-        let broken = shared.copied().take().and_then(|copied| copied.failed);
-        let Counted { rows, copy } = match (result, broken) {
-            (Ok(counted), None) => counted,
-            (result, broken) => {
-                let error = result.err().or_else(|| broken.map(failed));
-                let error = error.map(|error| error.to_string()).unwrap_or_default();
+        let is_whole = shared.copied().take().is_some();
+        let Counted { rows, copy } = match result {
+            Ok(counted) if is_whole || counted.copy.is_none() => counted,
+            result => {
+                let error = result.err().map(tracing::field::display);
                 tracing::warn!(path = %self.space.directory.display(), error, "the state could not be copied to a shorter file");
                 remove_copy(&self.space.directory, self.number + 1);
                 self.look_at += if self.is_tight { SOON } else { RETRY };
@@ -263,6 +254,17 @@ fn failed(error: sled::Error) -> StorageError {
     StorageError::of_state(format!("state: {error}"))
 }
 
+/// For a write to `db` that has failed. Nothing may be written to it afterwards.
+fn not_written(db: &sled::Db, error: sled::Error) -> StorageError {
+    if db.context.global_error().is_ok() {
+        // A large page could not be written to a file of its own. sled would wait for it for ever when it is dropped. So it stays
+        // open. If it is the state itself, the store cannot open it again, and the process ends.
+        #[expect(clippy::mem_forget, reason = "its drop would never return")]
+        std::mem::forget(db.clone());
+    }
+    failed(error)
+}
+
 fn not_synced(error: &io::Error) -> StorageError {
     StorageError::of_state(format!("state: its file could not be synced: {error}"))
 }
@@ -306,7 +308,7 @@ fn copy_if_worth(
     names::remove_directory(&path).map_err(|error| StorageError::of_state(error.to_string()))?;
     let copy = state_files::open_sled(&path)?;
     let synced = open_synced(&path, &space.directory)?;
-    *shared.copied() = Some(Copied { into: (*copy).clone(), next: Some(Vec::new()), failed: None });
+    *shared.copied() = Some(Copied { into: copy.clone(), next: Some(Vec::new()) });
     while copy_page(from, shared)? {
         shared.goes_on()?;
         if !space.look().has_room(0, true) {
@@ -322,7 +324,7 @@ fn copy_page(from: &sled::Tree, shared: &Shared) -> Result<bool, StorageError> {
     let began = Instant::now();
     {
         let mut copied = shared.copied();
-        let Some(Copied { into, next, failed: None }) = copied.as_mut() else {
+        let Some(Copied { into, next }) = copied.as_mut() else {
             return Err(StorageError::of_state("the copy could not be written"));
         };
         let Some(first) = next else { return Ok(false) };
@@ -331,7 +333,10 @@ fn copy_page(from: &sled::Tree, shared: &Shared) -> Result<bool, StorageError> {
             let (key, value) = row.map_err(failed)?;
             last = Some(after(&key));
             // Not as a batch: while sled applies one, nothing can be read from any database of the process.
-            into.insert(key, value).map_err(failed)?;
+            if let Err(error) = into.insert(key, value).map_err(|error| not_written(into, error)) {
+                *copied = None;
+                return Err(error);
+            }
             rows += 1;
         }
         *next = last.filter(|_| rows == PAGE_ROWS);
@@ -382,7 +387,7 @@ mod tests {
         let open = || sled::Config::new().temporary(true).open().unwrap();
         let (state, copy, other) = (open(), open(), open());
         state.insert("key", "value").unwrap();
-        let copied = Copied { into: (*copy).clone(), next: Some(Vec::new()), failed: None };
+        let copied = Copied { into: copy.clone(), next: Some(Vec::new()) };
         let shared = Arc::new(Shared { copied: Mutex::new(Some(copied)), ..Shared::default() });
         let from = (*state).clone();
         // sled calls this while it holds the same lock as for a read.
@@ -399,6 +404,25 @@ mod tests {
         });
         other.merge("key", "value").unwrap();
         assert_eq!(copy.get("key").unwrap().unwrap(), "value");
+    }
+
+    #[test]
+    fn a_copy_that_cannot_write_a_large_page_is_given_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = |name| state_files::open_sled(&directory.path().join(name)).unwrap();
+        let (state, copy) = (open("state"), open("copy"));
+        state.insert("key", vec![7; 1 << 20]).unwrap();
+        std::fs::remove_dir_all(directory.path().join("copy/blobs")).unwrap();
+        let shared = Shared::default();
+        *shared.copied() = Some(Copied { into: copy.clone(), next: Some(Vec::new()) });
+        assert!(copy_page(&state, &shared).is_err());
+        assert!(shared.copied().is_none(), "later changes would be written to it");
+        let (done, is_done) = mpsc::channel();
+        std::thread::spawn(move || {
+            drop(copy);
+            done.send(())
+        });
+        assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(()), "sled waits for the page");
     }
 
     #[test]
