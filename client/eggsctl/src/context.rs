@@ -20,6 +20,8 @@ use crate::place;
 
 /// A cluster that has not answered for this long is worth a message.
 const FIRST_WORD: Duration = Duration::from_millis(700);
+/// With several hosts, a way around one that is not reached takes a second or two.
+const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
 
 /// The cluster has refused something for lack of space.
 static IS_CLUSTER_FULL: AtomicBool = AtomicBool::new(false);
@@ -153,7 +155,8 @@ impl Context {
         connecting: impl Future<Output = T>,
     ) -> T {
         let mut connecting = Box::pin(connecting);
-        match tokio::time::timeout(FIRST_WORD, &mut connecting).await {
+        let first_word = if shuckle.len() > 1 { FIRST_WORD_OF_SEVERAL } else { FIRST_WORD };
+        match tokio::time::timeout(first_word, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
                 complain(&self.waiting_words(shuckle, timeout));
