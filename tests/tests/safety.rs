@@ -102,7 +102,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     first.kill();
 
     hosts.stop_host(2);
-    until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("nothing").then_some(()));
+    until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("no host").then_some(()));
     let _ = ctl.run(["put", "-r", "source", "/data"]).code(0);
     hosts.launch_host(2);
     let exposed = format!("20 files would be lost with {}, 20 with {}", hosts.name(0), hosts.name(1));
@@ -120,7 +120,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
 
     // With janitors from the moment that the host is back. They share the files.
     hosts.stop_host(2);
-    until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("nothing").then_some(()));
+    until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("no host").then_some(()));
     let _janitors = [janitor(&hosts), janitor(&hosts)];
     let back = Instant::now();
     hosts.launch_host(2);

@@ -93,7 +93,8 @@ impl fmt::Display for Safety {
         match self.spare.map(|spare| (spare.hosts, spare.disks)) {
             Err(Unknown::Upgrade) => write!(f, "not known until all hosts are upgraded")?,
             Err(Unknown::Shards(shards)) => write!(f, "not known yet: {}", uncounted(shards))?,
-            Ok((0, None | Some(0))) => write!(f, "nothing")?,
+            Ok((0, None)) => write!(f, "no host")?,
+            Ok((0, Some(0))) => write!(f, "no host and no disk")?,
             Ok((0, Some(spare))) => write!(f, "any {}, but no host", disks(spare))?,
             Ok((spare, None)) => write!(f, "any {}", hosts(spare))?,
             Ok((spare, Some(or))) => write!(f, "any {} or {}", hosts(spare), disks(or))?,
@@ -102,10 +103,10 @@ impl fmt::Display for Safety {
         let without = without.map(|spans| format!("{} no parity", count(spans, "span has", "spans have")));
         let metadata = self.spare.is_ok_and(|spare| spare.metadata_hosts == 0);
         let metadata = metadata.then(|| "the metadata has no replica to spare".to_owned());
-        [needed_words(&self.needed), without, metadata]
-            .into_iter()
-            .flatten()
-            .try_for_each(|why| write!(f, "; {why}"))
+        // The shards count files as if no disk were missing.
+        let at_least = if self.spare.is_ok_and(|spare| spare.disks == Some(0)) { "at least " } else { "" };
+        let needed = needed_words(&self.needed).map(|words| format!("{at_least}{words}"));
+        [needed, without, metadata].into_iter().flatten().try_for_each(|why| write!(f, "; {why}"))
     }
 }
 

@@ -86,13 +86,13 @@ fn missing_disks_and_replicas_count() {
     registry.count(1, six_hosts());
     assert_eq!(registry.can_lose(), "any 1 host or 1 disk");
     registry.count(1, Some(counts(&[2, 2, 2], &[])));
-    assert_eq!(registry.can_lose(), "nothing");
+    assert_eq!(registry.can_lose(), "no host and no disk");
 
     let mut map = Registry::counting().map();
     map.spans = Some(pb::ClusterSpans::default());
     assert_eq!(Safety::of(&map).to_string(), "any 1 host");
     map.stores[0].alive = false;
-    assert_eq!(Safety::of(&map).to_string(), "nothing; the metadata has no replica to spare");
+    assert_eq!(Safety::of(&map).to_string(), "no host; the metadata has no replica to spare");
 }
 
 #[test]
