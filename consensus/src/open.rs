@@ -234,14 +234,9 @@ mod tests {
 
     #[test]
     fn only_panics_that_are_caught_are_silent() {
-        const ALONE: &str = "EGGS_TEST_ALONE";
         static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
-        if std::env::var_os(ALONE).is_none() {
-            // The test runs again in a process of its own, because other tests set the hook.
-            let mut process = std::process::Command::new(std::env::current_exe().unwrap());
-            let name = "open::tests::only_panics_that_are_caught_are_silent";
-            let output = process.args([name, "--exact"]).env(ALONE, "").output().unwrap();
-            assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+        // Other tests set the hook.
+        if eggs_testkit::passed_alone() {
             return;
         }
         std::panic::set_hook(Box::new(|info| {

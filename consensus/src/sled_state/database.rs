@@ -35,6 +35,9 @@ const RETRY: Duration = Duration::from_secs(60);
 /// change. It can read meanwhile.
 const PAGE_ROWS: usize = 128;
 
+/// Set once a database could not be closed ([`not_written`]). It may still touch the files at its path, so no other copy is made.
+static IS_ONE_LEFT_OPEN: AtomicBool = AtomicBool::new(false);
+
 pub(crate) struct StateDb {
     db: sled::Db,
     synced: Synced,
@@ -261,6 +264,7 @@ fn not_written(db: &sled::Db, error: sled::Error) -> StorageError {
         // open. If it is the state itself, the store cannot open it again, and the process ends.
         #[expect(clippy::mem_forget, reason = "its drop would never return")]
         std::mem::forget(db.clone());
+        IS_ONE_LEFT_OPEN.store(true, Ordering::Relaxed);
     }
     failed(error)
 }
@@ -278,6 +282,8 @@ fn open_synced(path: &Path, directory: &Path) -> Result<Synced, StorageError> {
 
 fn remove_copy(directory: &Path, number: u32) {
     let path = names::path(directory, number);
+    // A file that is still open would keep its space.
+    let _ = std::fs::File::options().write(true).truncate(true).open(path.join("db"));
     if let Err(error) = names::remove_directory(&path) {
         tracing::warn!(path = %path.display(), %error, "a copy of the state could not be removed");
     }
@@ -300,6 +306,9 @@ fn copy_if_worth(
     if length < live.saturating_mul(STATE_FACTOR) {
         return Ok(Counted { rows, copy: None });
     }
+    if IS_ONE_LEFT_OPEN.load(Ordering::Relaxed) {
+        return Err(StorageError::of_state("an earlier copy failed, and only a restart closes it"));
+    }
     if !space.look().has_room(live.saturating_mul(COPY_FACTOR), true) {
         return Err(StorageError::of_state("no room for a copy"));
     }
@@ -315,7 +324,8 @@ fn copy_if_worth(
             return Err(StorageError::of_state("no room for it"));
         }
     }
-    copy.flush().map_err(failed)?;
+    // Under the lock, because a flush after a failed write would never return.
+    shared.copied().as_ref().map(|copied| copied.into.flush()).transpose().map_err(failed)?;
     Ok(Counted { rows, copy: Some((copy, synced)) })
 }
 
@@ -348,7 +358,6 @@ fn copy_page(from: &sled::Tree, shared: &Shared) -> Result<bool, StorageError> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
     use std::sync::mpsc;
 
     use super::*;
@@ -375,13 +384,8 @@ mod tests {
 
     #[test]
     fn the_state_can_be_read_while_it_is_copied() {
-        const ALONE: &str = "EGGS_TEST_ALONE";
-        if std::env::var_os(ALONE).is_none() {
-            // The test runs again in a process of its own, because other tests apply batches.
-            let name = "sled_state::database::tests::the_state_can_be_read_while_it_is_copied";
-            let mut process = Command::new(std::env::current_exe().unwrap());
-            let output = process.args([name, "--exact"]).env(ALONE, "").output().unwrap();
-            assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+        // Other tests apply batches.
+        if eggs_testkit::passed_alone() {
             return;
         }
         let open = || sled::Config::new().temporary(true).open().unwrap();
@@ -408,6 +412,10 @@ mod tests {
 
     #[test]
     fn a_copy_that_cannot_write_a_large_page_is_given_up() {
+        // Other tests make copies.
+        if eggs_testkit::passed_alone() {
+            return;
+        }
         let directory = tempfile::tempdir().unwrap();
         let open = |name| state_files::open_sled(&directory.path().join(name)).unwrap();
         let (state, copy) = (open("state"), open("copy"));
