@@ -20,7 +20,7 @@ use crate::place;
 
 /// A cluster that has not answered for this long is worth a message.
 const FIRST_WORD: Duration = Duration::from_millis(700);
-/// With several hosts, a way around one that is not reached takes a second or two.
+/// Connecting takes a second or two longer if one of several hosts does not answer.
 const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
 
 /// The cluster has refused something for lack of space.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use eggs_client::Client;
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{GroupId, StoreId, pb};
-use eggs_shuckle_core::cuts::LISTENING_MAX;
+use eggs_shuckle_core::cuts::SUSPECTING_MAX;
 use eggs_shuckle_core::{groups_of, kind_name, kind_of};
 use serde::Serialize;
 
@@ -23,10 +23,10 @@ const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 /// The cluster map. If the leader of the registry was elected a moment ago, this waits until it has heard of the hosts:
 /// before that, it cannot know their state.
 pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply, Failure> {
-    let deadline = tokio::time::Instant::now() + LISTENING_MAX + LISTEN_PAUSE;
+    let deadline = tokio::time::Instant::now() + SUSPECTING_MAX.min(client.options().timeout) + LISTEN_PAUSE;
     loop {
         let map = client.cluster_map().await.map_err(|error| failure("", error))?;
-        if !map.listening || tokio::time::Instant::now() >= deadline {
+        if !(map.listening || map.suspects_cut) || tokio::time::Instant::now() >= deadline {
             return Ok(map);
         }
         tokio::time::sleep(LISTEN_PAUSE).await;

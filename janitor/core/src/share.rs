@@ -17,9 +17,10 @@ const LONG_FILE_BLOCKS: u32 = 16;
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
 pub const STUCK_FOR: Duration = Duration::from_secs(120);
-/// A span that has made a janitor stuck does not do so again for this long. It ends, since the others may have been unable to help.
+/// A span that has made a janitor stuck does not do so again for this long. After that it is handed over again,
+/// because the other janitors may have recovered.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(3600);
-/// The most such spans. If more fail, the cause is with the janitor, or else all janitors are stuck and keep their shares.
+/// The most spans that are remembered. A janitor that fails at more becomes stuck as usual.
 const HANDED_OVER_MAX: usize = 64;
 
 /// The part of all files that one janitor repairs, scrubs and moves.

@@ -3691,6 +3691,9 @@ pub struct ClusterMapReply {
     /// Sorted; not more than a few dozen.
     #[prost(message, repeated, tag = "40")]
     pub cuts: ::prost::alloc::vec::Vec<Cut>,
+    /// The registry began to lead a moment ago, and cannot tell yet whether the signs that it sees are of a cut.
+    #[prost(bool, tag = "41")]
+    pub suspects_cut: bool,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -4,7 +4,7 @@
 //! of the registry has its heartbeats passed on, which is the only sign for a host that has nothing but disks.
 //!
 //! A host that dies, hangs or starts gives the same signs for some seconds. So a sign counts only when it has lasted for [`CUT_AFTER`],
-//! while the heartbeats of both hosts kept coming. A new leader has seen no sign for that long, so it goes on `listening` while it sees one.
+//! while the heartbeats of both hosts kept coming. A new leader has seen no sign for that long, so it only suspects a cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::validate;
 
 /// A store that is silent for this long is away, so no shorter silence looks like a cut.
 const CUT_AFTER: Duration = STALE_AFTER;
-/// How long a new leader is `listening` at most: until the first heartbeats, then `CUT_AFTER` in whole heartbeats of two hosts.
-pub const LISTENING_MAX: Duration = STALE_AFTER.saturating_mul(3);
+/// The longest time that a new leader suspects a cut: it waits for the first heartbeats, then watches a sign for `CUT_AFTER`.
+pub const SUSPECTING_MAX: Duration = STALE_AFTER.saturating_mul(3);
 /// Cuts in the map.
 const CUTS_MAX: usize = 64;
 /// Cuts that are named one by one.
@@ -90,7 +90,7 @@ impl Health {
 
     /// Whether this leader is too new to tell if the signs that it sees are of a cut.
     pub(crate) fn suspects_cut(&self, now: Time) -> bool {
-        now.since(self.started_at) < LISTENING_MAX
+        now.since(self.started_at) < SUSPECTING_MAX
             && !self.signs(Duration::ZERO, now).is_empty()
             && self.cuts(now).is_empty()
     }

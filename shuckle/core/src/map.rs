@@ -76,7 +76,8 @@ impl Health {
             now: now.0,
             version: 0,
             unchanged: false,
-            listening: unheard && now.since(self.started_at) < STALE_AFTER || self.suspects_cut(now),
+            listening: unheard && now.since(self.started_at) < STALE_AFTER,
+            suspects_cut: self.suspects_cut(now),
         };
         self.add_outlooks(&mut map);
         usage::settle(&mut map);

@@ -137,7 +137,7 @@ pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Rea
             format!("files may depend on one host: {}", uncounted(spans.shards_unknown))
         }
         (None, None) if janitor?.tasks.iter().any(is_round_owed) => {
-            "files may depend on one host, until the janitor has read all of them".to_owned()
+            "files may depend on one host, until the janitor has read and spread them".to_owned()
         }
         _ => return None,
     };

@@ -140,7 +140,8 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     reasons.extend(crate::cuts::reason(map));
     reasons.extend(safety::reason(map, &reasons));
     let hosts = picture.hosts();
-    if map.listening && reasons.is_empty() && hosts.len() > 1 {
+    let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
+    if is_new && reasons.iter().all(|reason| reason.is_planned) {
         let text =
             "the registry has a new leader, which does not know yet whether all hosts reach each other";
         reasons.push(Reason::new(State::Degraded, text.to_owned()));

@@ -210,7 +210,7 @@ async fn check(client: &Client) -> Outcome<(pb::ClusterMapReply, bool)> {
         }
         // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.
         let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
-        (!is_good(&pb::ClusterMapReply { spans, listening: false, ..map.clone() }))
+        (!is_good(&pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() }))
             .then(|| (map.clone(), false))
     };
     if let Some(judged) = judge(&first) {

@@ -46,7 +46,7 @@ fn a_new_leader_is_not_healthy_before_it_can_tell_a_cut() {
             registry.ok(&disks("b:1", (1..=8).map(report).collect()));
             healthy += u32::from(registry.texts().is_empty());
         }
-        assert!(!registry.map().listening);
+        assert!(!registry.map().suspects_cut);
         healthy
     };
     assert_eq!(healthy_beats(&[23]), 0);
