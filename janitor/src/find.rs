@@ -167,6 +167,22 @@ fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
     (right >= data || right + unknown < data).then_some(right >= data)
 }
 
+/// The spans of a published file, or those of a file in writing whose blocks are all written.
+pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Vec<Span>, ClientError> {
+    let mut spans = match context.client.spans(file).await {
+        Err(error) if error.refusal() == Some(Refusal::NotFound) => {
+            present(context.upkeep.spans_in_writing(file).await)?
+        }
+        published => return published,
+    };
+    if let Some(last @ Span { blocks: Some(blocks), .. }) = spans.last() {
+        let expect = blocks.blocks.iter().map(|block| expected(last, block)).collect();
+        let verdicts = context.upkeep.check_blocks(expect).await;
+        spans.pop_if(|_| is_written(&verdicts, verdicts.len()) != Some(true));
+    }
+    Ok(spans)
+}
+
 /// A file that was purged meanwhile has no spans.
 pub(crate) fn present(spans: Result<Vec<Span>, ClientError>) -> Result<Vec<Span>, ClientError> {
     match spans {

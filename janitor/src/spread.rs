@@ -15,7 +15,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::context::{Context, PAGE};
-use crate::find::{FILES_IN_FLIGHT, Unanswered, present};
+use crate::find::{FILES_IN_FLIGHT, Unanswered, written_spans};
 use crate::fix::{self, Bad};
 
 /// How often to check whether a pass or a round is due.
@@ -147,7 +147,7 @@ pub(crate) async fn rest(began: Instant) {
     tokio::time::sleep((began.elapsed() * REST).min(REST_MAX)).await;
 }
 
-/// A walk over published files that spreads their spans.
+/// A walk over files that spreads their spans.
 #[derive(Debug)]
 struct Walk<'a> {
     context: &'a Context,
@@ -212,11 +212,11 @@ impl<'a> Walk<'a> {
     async fn page_of(&mut self, shard: ShardId) -> Result<Option<InodeId>, ClientError> {
         let (context, began) = (self.context, Instant::now());
         let (files, last) = self.files(shard).await?;
-        let spans = stream::iter(files).map(|file| async move { (file, context.client.spans(file).await) });
+        let spans = stream::iter(files).map(|file| async move { (file, written_spans(context, file).await) });
         let (mut spans, disks) = (spans.buffer_unordered(FILES_IN_FLIGHT), context.disks());
         let (mut keys, is_repairing) = (Vec::new(), context.is_repairing());
         while let Some((file, spans)) = spans.next().await {
-            for span in present(spans)? {
+            for span in spans? {
                 match step(&span, &disks, &self.bad).map(|_| is_exposed(&span, &disks)) {
                     Some(is_exposed) if is_exposed || !is_repairing => {
                         keys.push((SpanKey { file, offset: span.offset }, is_exposed));

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use eggs_client::CreateOptions;
 use eggs_tests::{
-    Ctl, Hosts, HostsConfig, PARTS, Process, assert_same_tree, bytes, get, json, program, run, scratch, seed,
-    sized, until,
+    Ctl, Hosts, HostsConfig, PARTS, Process, assert_same_tree, bytes, get, json, program, run, runtime,
+    scratch, seed, sized, until,
 };
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -121,6 +122,14 @@ fn the_next_host_may_stop_when_status_has_waited() {
     // With janitors from the moment that the host is back. They share the files.
     hosts.stop_host(2);
     until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("no host").then_some(()));
+    // This file stays open, and its writer pauses after three spans.
+    ctl.ok("mkdir /open");
+    ctl.ok("policy set /open span=64K:4+2");
+    let (runtime, contents) = (runtime(), bytes((192 << 10) + 1, 20));
+    let client = runtime.block_on(hosts.client());
+    let mut open = runtime.block_on(client.create("/open/file", &CreateOptions::default())).unwrap();
+    runtime.block_on(open.write(&contents)).unwrap();
+    until("its spans count", LIMIT, || can_lose(&ctl).contains("21 files would be lost").then_some(()));
     let _janitors = [janitor(&hosts), janitor(&hosts)];
     let back = Instant::now();
     hosts.launch_host(2);
@@ -131,6 +140,8 @@ fn the_next_host_may_stop_when_status_has_waited() {
     assert!(ctl.ok("stat /data/0").text().contains(" crowded ("));
 
     hosts.stop_host(0);
+    runtime.block_on(open.finish()).unwrap();
+    assert!(ctl.ok("cat /open/file").stdout == contents);
     let _ = ctl.run(["get", "-r", "/data", "back"]).code(0);
     assert_same_tree(&source, &folder.path().join("back"));
 }

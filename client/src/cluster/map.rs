@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_PAST};
+use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{BlockServiceId, flags, pb};
 
 use crate::cluster::connection::Peer;
@@ -18,6 +18,8 @@ pub(crate) struct Map {
     services: BTreeMap<u64, (Peer, u32, u32)>,
     /// Whether the cluster has switched to [`LEVEL_PAST`]: all shards and the coordinator do what is new there.
     pub has_level_past: bool,
+    /// The same for [`LEVEL_PLACEHOLDERS`].
+    pub has_level_placeholders: bool,
     pub fetched: Instant,
 }
 
@@ -28,6 +30,7 @@ impl Map {
             hosts: BTreeMap::new(),
             services: BTreeMap::new(),
             has_level_past: false,
+            has_level_placeholders: false,
             fetched: Instant::now(),
         }
     }
@@ -45,7 +48,8 @@ impl Map {
             .filter_map(|info| Some((info.id, (peer(&info.address)?, info.flags, info.storage_class))))
             .collect();
         let has_level_past = reply.level >= LEVEL_PAST;
-        Map { hosts, services, has_level_past, fetched: Instant::now() }
+        let has_level_placeholders = reply.level >= LEVEL_PLACEHOLDERS;
+        Map { hosts, services, has_level_past, has_level_placeholders, fetched: Instant::now() }
     }
 
     /// The machine at an address, for messages.

@@ -148,11 +148,14 @@ pub(crate) struct InProgress {
     blocks: Vec<pb::PlacedBlock>,
 }
 
+/// A task that certifies a span if its writer pauses.
+type CertifyLater = AbortOnDropHandle<()>;
+
 #[derive(Debug)]
 struct InFlight {
     offset: u64,
     /// None for a span without blocks: nothing to wait for.
-    writing: Option<AbortOnDropHandle<Result<Written>>>,
+    writing: Option<AbortOnDropHandle<Result<(Written, CertifyLater)>>>,
 }
 
 impl EdenFile {
@@ -232,7 +235,11 @@ impl EdenFile {
             (Some(encoded), Some(machine), &Some((file, cookie, _))) => {
                 let (shared, what) = (self.client.shared.clone(), self.what.clone());
                 let writer = SpanWriter { shared, file, cookie, what };
-                Some(AbortOnDropHandle::new(tokio::spawn(writer.run(machine, encoded, Vec::new()))))
+                Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                    let written = writer.clone().run(machine, encoded, Vec::new()).await?;
+                    let certify = pb::CertifySpan { offset, proofs: written.proofs.clone() };
+                    Ok((written, AbortOnDropHandle::new(tokio::spawn(writer.certify_later(certify)))))
+                })))
             }
             _ => None,
         };
@@ -329,7 +336,7 @@ impl EdenFile {
     async fn settle(&mut self, spare: &mut Spare) -> Result<Option<pb::CertifySpan>> {
         let Some(InFlight { offset, writing }) = self.in_flight.take() else { return Ok(None) };
         let Some(writing) = writing else { return Ok(None) };
-        let written = writing.await.map_err(|error| ClientError::WriteFailed {
+        let (written, _) = writing.await.map_err(|error| ClientError::WriteFailed {
             path: self.what.to_string(),
             what: error.to_string(),
         })??;

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::encode::Encoded;
@@ -18,7 +19,10 @@ use crate::error::{ClientError, Result};
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
 const REPLACE_TRIES: usize = 4;
+/// The next request of a writer certifies its last span, unless it pauses for this long.
+const PAUSE: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(crate) struct SpanWriter {
     pub shared: Arc<Shared>,
     pub file: InodeId,
@@ -86,6 +90,18 @@ impl SpanWriter {
         drop(writing);
         let avoid = machine.avoid().map(|service| service.0).collect();
         Ok(Written { proofs, encoded, avoid })
+    }
+
+    /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer certifies it again, which
+    /// shards accept from level 3 on. So the answer does not matter.
+    pub async fn certify_later(self, certify: pb::CertifySpan) {
+        sleep(PAUSE).await;
+        if self.shared.map().has_level_placeholders {
+            let extend =
+                pb::ExtendEden { file: self.file.0, cookie: self.cookie, certify: Some(certify), span: None };
+            let op = pb::WriteOp { op: Some(write_op::Op::ExtendEden(extend)) };
+            let _ = self.shared.shard_write(self.file.shard(), vec![op]).await;
+        }
     }
 
     async fn write(&self, block: WriteBlock, span: &Encoded) -> (WriteBlock, Result<Bytes, String>) {

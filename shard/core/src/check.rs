@@ -399,6 +399,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if row.replacement.is_some() && (row.pending.is_none() || row.size != 0) {
             self.find(7, format_args!("{what} holds copies of blocks, and not only those"));
         }
+        self.shapes(id)?;
         self.contents(id, Some(&FileSums { size: row.size, crc: row.crc }))
     }
 

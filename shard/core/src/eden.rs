@@ -1,7 +1,7 @@
 //! What the operations on files in writing have in common: finding one, placing a span, accepting it.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{EDEN_DEADLINE, NOTE_BYTES_MAX};
+use eggs_proto::limits::{EDEN_DEADLINE, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop};
@@ -72,11 +72,12 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         Ok(placed)
     }
 
-    /// Makes a span part of the file: S, B and the sums in E.
+    /// Makes a span part of the file: S, B, N, U and the sums in E.
     pub fn append(&mut self, file: InodeId, row: &mut pb::EdenRow, span: pb::Span) -> Result<(), TableError> {
         row.crc = span::combine(row.crc, span.crc, u64::from(span.size));
         row.size += u64::from(span.size);
         self.recount(file, &[], counts::blocks(&span))?;
+        self.count_span(file, None, &span)?;
         self.put(schema::span_key(file, row.size - 1), &span)
     }
 
@@ -90,13 +91,17 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<Option<pb::Span>, Stop> {
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
-            // A span without blocks was appended as it came: its certification says nothing new.
+            // A span without blocks was appended as it came, so its certification says nothing new. Nor does a second one, which a
+            // writer sends after a pause.
+            let may_repeat = self.meta().level >= LEVEL_PLACEHOLDERS;
             let last: Option<pb::Span> = match row.size.checked_sub(1) {
                 None => None,
                 Some(last) => schema::get(&*self.tx, &schema::span_key(file, last))?,
             };
             return match last {
-                Some(span) if span.offset == certify.offset && span.blocks.is_none() => Ok(None),
+                Some(span) if span.offset == certify.offset && (span.blocks.is_none() || may_repeat) => {
+                    Ok(None)
+                }
                 _ => Err(bad().into()),
             };
         };
@@ -118,6 +123,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             self.count_gone(file);
             return self.tx.delete(schema::eden_key(file));
         }
+        self.count_file(file, -1)?;
         row.expired = true;
         self.put(schema::eden_key(file), &row)
     }

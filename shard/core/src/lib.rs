@@ -47,8 +47,9 @@
 //!   the last death that was removed from the directory.
 //! - **SH-23** A placeholder is a living edge to an empty file of its own shard. No instant shows it, it is never marked as thinned, and it
 //!   leaves no dead edge. Its file goes in the step that replaces or unlinks it.
-//! - **SH-24** N counts the spans of the published files that counting has reached, by their shapes under the failure domains in W, and by
-//!   the domains that they cannot do without. U has the same numbers for each file, but for spans that are not under-spread.
+//! - **SH-24** N counts the spans of the files that counting has reached and that are published or have a writer, by their shapes under
+//!   the failure domains in W, and by the domains that they cannot do without. U has the same numbers for each file, but for spans that
+//!   are not under-spread.
 //!   P lists only directories with a policy of their own, and all of them that counting has reached.
 //! - **SH-25** A leader reports counts only if they include all files and go by the failure domains of its map.
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,

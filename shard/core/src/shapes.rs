@@ -1,4 +1,5 @@
-//! Counts the spans of published files by how they are spread, and lists the files with under-spread ones (SH-24, SH-25).
+//! Counts the spans of files by how they are spread, and lists the files with under-spread ones (SH-24, SH-25). A span counts from its
+//! certification until its file is purged or loses its writer.
 //!
 //! The shape of a span depends on the failure domains of its disks. `apply` cannot ask the registry, so the leader logs them, and the
 //! W row keeps them. The N rows count by that row, and the U rows name the files. If a disk with blocks gets another domain, the shard
@@ -41,13 +42,19 @@ impl Tally {
     }
 }
 
-/// Whether the N and U rows include a file while it is published, or the P rows a directory.
+/// Whether the N and U rows include a file while it is in use, or the P rows a directory.
 pub(crate) fn is_counted(meta: &pb::ShardMetaRow, file: InodeId) -> bool {
     meta.counted_until.is_some_and(|until| file.0 <= until)
 }
 
+/// Whether a file is published, or has a writer that may publish it.
+pub(crate) fn is_in_use<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<bool, TableError> {
+    Ok(view.get(&schema::file_key(file))?.is_some()
+        || schema::get::<pb::EdenRow, _>(view, &schema::eden_key(file))?.is_some_and(|row| !row.expired))
+}
+
 impl<T: Table + ?Sized> Context<'_, '_, T> {
-    /// Counts all spans of a file that is published now, or with `sign` -1 those of one that is about to lose them.
+    /// Counts all spans of a file, or with `sign` -1 those of one that is about to lose them.
     pub fn count_file(&mut self, file: InodeId, sign: i64) -> Result<(), TableError> {
         if !is_counted(self.meta(), file) {
             return Ok(());
@@ -61,13 +68,18 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         self.count(file, tally)
     }
 
-    /// A span of a file gets other blocks. The file may still be in writing.
-    pub fn count_swap(&mut self, file: InodeId, old: &pb::Span, new: &pb::Span) -> Result<(), TableError> {
-        if !is_counted(self.meta(), file) || self.tx.get(&schema::file_key(file))?.is_none() {
+    /// A file gets another span, or other blocks for the span `old`.
+    pub fn count_span(
+        &mut self,
+        file: InodeId,
+        old: Option<&pb::Span>,
+        new: &pb::Span,
+    ) -> Result<(), TableError> {
+        if !is_counted(self.meta(), file) || new.blocks.is_none() {
             return Ok(());
         }
         let (domains, mut tally) = (self.domains()?, Tally::default());
-        tally.add(old, &domains, -1);
+        old.inspect(|old| tally.add(old, &domains, -1));
         tally.add(new, &domains, 1);
         self.count(file, tally)
     }

@@ -45,7 +45,7 @@ pub enum Unknown {
     Shards(u32),
 }
 
-/// The spans with blocks of all published files.
+/// The spans with blocks of all files that are published or being written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Spans {
     pub all: u64,

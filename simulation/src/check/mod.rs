@@ -90,7 +90,7 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
         audit(world, &facts, &mut wrong);
     }
     if wrong.is_empty() {
-        wrong.extend(safety::check(world, &facts).err());
+        wrong.extend(safety::check(world).err());
     }
     if wrong.is_empty() {
         wrong.extend(silence::check(world).err());

@@ -10,7 +10,6 @@ use eggs_shard_core::schema::Key;
 use eggs_shuckle_core::safety::Safety;
 use prost::Message;
 
-use super::facts::Facts;
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::nodes::shards::group_of;
 use crate::world::World;
@@ -21,14 +20,22 @@ const LOOK: u64 = 200 * MILLISECOND;
 /// By then it must give a number.
 const KNOWN_AFTER: u64 = 60 * SECOND;
 
-pub(crate) fn check(world: &mut World, facts: &Facts) -> Result<(), String> {
+pub(crate) fn check(world: &mut World) -> Result<(), String> {
     let mut spans: Vec<(InodeId, pb::Blocks)> = Vec::new();
     for shard in world.shards() {
         let host = world.shard_host(shard).ok_or_else(|| format!("shard {shard} is not led"))?;
+        // The rows of files in writing come before those of spans.
+        let mut garbage = BTreeSet::new();
         for (key, value) in host.store.rows(group_of(shard)) {
-            let Some(Key::Span(file, _)) = Key::parse(&key) else { continue };
-            let blocks = pb::Span::decode(value).ok().and_then(|span| span.blocks);
-            spans.extend(blocks.filter(|_| facts.files.contains_key(&file)).map(|blocks| (file, blocks)));
+            match Key::parse(&key) {
+                Some(Key::Eden(file)) if pb::EdenRow::decode(value.clone()).is_ok_and(|row| row.expired) => {
+                    garbage.insert(file);
+                }
+                Some(Key::Span(file, _)) if !garbage.contains(&file) => {
+                    spans.extend(pb::Span::decode(value).ok().and_then(|span| Some((file, span.blocks?))));
+                }
+                _ => {}
+            }
         }
     }
     world.move_to_rack();

@@ -45,7 +45,6 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let published = context.published(file, row.created_at, sums, attributes, more, old.as_ref())?;
     context.put(schema::file_key(file), &published)?;
     context.tx.delete(schema::eden_key(file))?;
-    context.count_file(file, 1)?;
     let reply = context.link(directory, &op.name, file, old.as_ref(), None)?;
     context.touch_for((directory, directory_row), &published, old.as_ref())?;
     Ok(reply)

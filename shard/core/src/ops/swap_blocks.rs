@@ -50,7 +50,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         context.put(schema::eden_key(file), &writing)?;
     } else {
         context.recount(file, &old, copies)?;
-        context.count_swap(file, &before, &span)?;
+        context.count_span(file, Some(&before), &span)?;
         let last = span.offset + u64::from(span.size).saturating_sub(1);
         context.put(schema::span_key(file, last), &span)?;
     }

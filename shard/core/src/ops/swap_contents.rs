@@ -49,9 +49,9 @@ pub(crate) fn apply<T: Table + ?Sized>(
         context.append(eden, &mut row, span)?;
     }
     let new = spans(context, eden, 0)?;
-    context.count_file(file, -1)?;
+    [file, eden].into_iter().try_for_each(|file| context.count_file(file, -1))?;
     exchange(context, file, &old, eden, &new)?;
-    context.count_file(file, 1)?;
+    [file, eden].into_iter().try_for_each(|file| context.count_file(file, 1))?;
     // Nobody has looked at the new blocks yet.
     context.put(schema::file_key(file), &pb::FileRow { scrubbed_at: 0, ..published })?;
     context.expire(eden, row)?;

@@ -130,7 +130,10 @@ proptest! {
         events in prop::collection::vec((0u8..12, any::<u8>()), 12..40),
     ) {
         let mut shard = Shard::at_level(LEVEL_PAST);
-        let mut files: Vec<u64> = Vec::new();
+        let (mut files, mut open): (Vec<u64>, Vec<pb::EdenReply>) = Default::default();
+        let in_use = |files: &[u64], open: &[pb::EdenReply]| -> Vec<u64> {
+            BTreeSet::from_iter(open.iter().map(|eden| &eden.file).chain(files)).into_iter().copied().collect()
+        };
         for (n, (event, choice)) in events.into_iter().enumerate() {
             if n == raised_at {
                 shard.raise();
@@ -148,8 +151,16 @@ proptest! {
                 // Some are so long that a step of counting ends within them.
                 (2..5, _) => files.push(put(&mut shard, if choice > 215 { 130 } else { 1 + u64::from(choice % 3) }, layout)),
                 (5, _) => {
-                    let (file, _) = write(&mut shard, 2, layout);
-                    move_block(&mut shard, file.file);
+                    let (eden, certify) = write(&mut shard, 2, layout);
+                    move_block(&mut shard, eden.file);
+                    let extend = Op::ExtendEden(pb::ExtendEden { file: eden.file, cookie: eden.cookie, certify, span: None });
+                    shard.ok(extend.clone());
+                    prop_assert_eq!(shard.one(extend).1.is_ok(), n >= raised_at, "a second certification");
+                    open.push(eden);
+                }
+                (9, _) if !open.is_empty() => {
+                    let pb::EdenReply { file, cookie, .. } = open.remove(0);
+                    shard.ok(Op::AbandonEden(pb::AbandonEden { file, cookie }));
                 }
                 (6, Some(file)) => move_block(&mut shard, file),
                 (7, Some(file)) => {
@@ -163,12 +174,12 @@ proptest! {
                 }
                 _ => drop(step(&mut shard)),
             }
-            assert_true(&shard, &files, &domains);
+            assert_true(&shard, &in_use(&files, &open), &domains);
         }
         shard.verify();
         prop_assert!((0..100).any(|_| !step(&mut shard)), "counting ends");
         prop_assert!(report(&shard).is_some());
-        assert_true(&shard, &files, &domains);
+        assert_true(&shard, &in_use(&files, &open), &domains);
         shard.verify();
     }
 }

@@ -252,7 +252,7 @@ impl Shard {
     }
 
     pub fn spans(&self, file: u64) -> Vec<pb::Span> {
-        match self.read(Read::GetSpans(pb::GetSpans { file, offset: 0, limit: 0, in_writing: false })) {
+        match self.read(Read::GetSpans(pb::GetSpans { file, offset: 0, limit: 0, in_writing: true })) {
             Reply::GetSpans(reply) => reply.spans,
             other => panic!("{other:?}"),
         }
