@@ -15,7 +15,7 @@ groups:
         expr: max(eggs_shuckle_health) == 2
         for: 30s
         labels: { severity: critical }
-        annotations: { summary: "Names or data cannot be reached" }
+        annotations: { summary: "Some names, or all data, cannot be reached" }
       - alert: EggsRegistryWithoutLeader
         expr: absent(eggs_shuckle_health)
         for: 1m

@@ -369,7 +369,7 @@ fn files_without_redundancy_are_named_while_disks_are_missing() {
     registry.ok(decommission(1, DECOMMISSIONED));
     count(&mut registry, 1, 1, vec![]);
     let text = registry.texts().remove(0);
-    assert!(text.starts_with("no redundancy left in 1 file (1 cannot be read): "), "{text}");
+    assert!(text.starts_with("1 file cannot be read; no redundancy left in 1 file: "), "{text}");
     assert!(text.contains("eggsctl repairs --watch"), "{text}");
     let empty = pb::JanitorTask { least_redundancy: NOTHING_AT_RISK, ..repair(1) };
     count(&mut registry, 1, 1, vec![empty]);

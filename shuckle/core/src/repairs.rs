@@ -134,7 +134,7 @@ pub fn at_risk(map: &pb::ClusterMapReply) -> Option<String> {
     let files = count(found.files, "file", "files");
     Some(match found.unreadable {
         0 => format!("no redundancy left in {files}"),
-        unreadable => format!("no redundancy left in {files} ({unreadable} cannot be read)"),
+        some => format!("{} cannot be read; no redundancy left in {files}", count(some, "file", "files")),
     })
 }
 

@@ -35,7 +35,7 @@ export function showHealth(state) {
   // There is a reason for each disk that is being emptied. Many of them become one row.
   const parts = gather(reasons, (reason) => /^(emptying|repairing) disk /.exec(reason.text)?.[1] ?? null, ALIKE_MAX + 1);
   fillParts($("reasons"), parts, ROWS_MAX, (reason) => reason.text, (reason) => {
-    const item = element("li", reason.text.startsWith("no redundancy left") ? "lost" : "", ...withCommands(reason.text));
+    const item = element("li", reason.text.includes("no redundancy left") ? "lost" : "", ...withCommands(reason.text));
     item.dataset.level = reason.state;
     return item;
   }, (all, button) => element("li", "", button(`${all[0].text.split(" ")[0]} ${counted(all.length, "disk")}`)));

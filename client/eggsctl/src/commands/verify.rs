@@ -58,6 +58,8 @@ struct Sum {
     files: u64,
     files_wrong: u64,
     files_lost: u64,
+    /// Whether one of those has blocks on disks that were not reached.
+    may_come_back: bool,
     bytes: u64,
     spans: u64,
     blocks: u64,
@@ -189,6 +191,8 @@ impl VerifyTree {
         sum.files += 1;
         sum.files_wrong += u64::from(!verified.findings.is_empty());
         sum.files_lost += u64::from(verified.lost);
+        sum.may_come_back |=
+            verified.lost && verified.findings.iter().any(|found| found.kind == "unreachable");
         sum.bytes += verified.bytes;
         sum.spans += verified.spans;
         sum.blocks += verified.blocks;
@@ -268,6 +272,9 @@ impl VerifyTree {
                     format!("{faults} faults in {} files, {lost} of them have lost data", sum.files_wrong)
                 }
             };
+            if sum.may_come_back {
+                end += ", unless the unreachable disks come back";
+            }
             if sum.not_verified > 0 {
                 end += if end.is_empty() { "" } else { "; " };
                 end += &format!("NOT VERIFIED: {} refused", sum.not_verified);
@@ -293,7 +300,11 @@ fn file_words(verified: &Verified) -> String {
         *kinds.entry(finding.kind).or_default() += 1;
     }
     let counted: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
-    let lost = if verified.lost { "; DATA IS LOST" } else { "" };
+    let lost = match (verified.lost, kinds.contains_key("unreachable")) {
+        (false, _) => "",
+        (true, false) => "; DATA IS LOST",
+        (true, true) => "; DATA IS LOST unless the unreachable disks come back",
+    };
     format!(": faults: {}{lost}", counted.join(", "))
 }
 
@@ -340,5 +351,7 @@ mod tests {
         assert_eq!(file_words(&verified), ": faults: 1 corrupt, 2 missing");
         verified.lost = true;
         assert!(file_words(&verified).ends_with("; DATA IS LOST"));
+        verified.findings.push(finding("unreachable"));
+        assert!(file_words(&verified).ends_with("unless the unreachable disks come back"));
     }
 }

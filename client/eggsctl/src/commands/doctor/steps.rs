@@ -76,7 +76,7 @@ were they not? start their services";
 pub fn disks_away(disks: &[BlockServiceId]) -> String {
     format!(
         "are they only away? mount them, and start eggs-blockd on their host: nothing else is needed\n\
-         are they gone for good? have their blocks written anew on other disks, and only then forget them:\n{}",
+         are they gone for good? files that cannot be read now are lost with them. Rebuild the other blocks, and only then forget them:\n{}",
         give_up(disks)
     )
 }
