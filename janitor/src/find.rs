@@ -167,7 +167,7 @@ fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
     (right >= data || right + unknown < data).then_some(right >= data)
 }
 
-/// The spans of a published file, or those of a file in writing whose blocks are all written.
+/// The spans of a file. Leaves out the last span of a file in writing until enough of its blocks are written.
 pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Vec<Span>, ClientError> {
     let mut spans = match context.client.spans(file).await {
         Err(error) if error.refusal() == Some(Refusal::NotFound) => {
@@ -177,8 +177,8 @@ pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Ve
     };
     if let Some(last @ Span { blocks: Some(blocks), .. }) = spans.last() {
         let expect = blocks.blocks.iter().map(|block| expected(last, block)).collect();
-        let verdicts = context.upkeep.check_blocks(expect).await;
-        spans.pop_if(|_| is_written(&verdicts, verdicts.len()) != Some(true));
+        let is_written = is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize);
+        spans.pop_if(|_| is_written != Some(true));
     }
     Ok(spans)
 }

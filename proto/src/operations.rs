@@ -58,6 +58,7 @@ macro_rules! shard_writes {
             {
                 StartEden      WRITER       WRITE               refused  start_eden::apply(op, choices);
                 ExtendEden     WRITER       WRITE               no_data  extend_eden::apply(op, choices);
+                CertifyEarly   WRITER       WRITE               works    extend_eden::certify_early(op, choices);
                 ReplaceBlocks  WRITER       WRITE               refused  replace_blocks::apply(&op, choices);
                 LinkEden       WRITER       WRITE               refused  link_eden::apply(&op, choices);
                 AbandonEden    WRITER       WRITE               works    abandon_eden::apply(&op);

@@ -30,6 +30,7 @@ fn object(op: &write_op::Op) -> Object {
         Op::SetPolicy(op) => Object::Inode("directory", op.directory),
         Op::SetRetention(op) => Object::Inode("directory", op.directory),
         Op::ExtendEden(op) => Object::Inode("file", op.file),
+        Op::CertifyEarly(op) => Object::Inode("file", op.file),
         Op::ReplaceBlocks(op) => Object::Inode("file", op.file),
         Op::AbandonEden(op) => Object::Inode("file", op.file),
         Op::SetAttributes(op) => Object::Inode("inode", op.inode),

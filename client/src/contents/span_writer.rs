@@ -92,15 +92,17 @@ impl SpanWriter {
         Ok(Written { proofs, encoded, avoid })
     }
 
-    /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer certifies it again, which
-    /// shards accept from level 3 on. So the answer does not matter.
+    /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer certifies it again, so
+    /// it does not matter what the shard answers.
     pub async fn certify_later(self, certify: pb::CertifySpan) {
-        sleep(PAUSE).await;
-        if self.shared.map().has_level_placeholders {
-            let extend =
-                pb::ExtendEden { file: self.file.0, cookie: self.cookie, certify: Some(certify), span: None };
-            let op = pb::WriteOp { op: Some(write_op::Op::ExtendEden(extend)) };
-            let _ = self.shared.shard_write(self.file.shard(), vec![op]).await;
+        let early = pb::CertifyEarly { file: self.file.0, cookie: self.cookie, certify: Some(certify) };
+        let op = pb::WriteOp { op: Some(write_op::Op::CertifyEarly(early)) };
+        loop {
+            sleep(PAUSE).await;
+            let is_known = self.shared.map().has_level_placeholders;
+            if is_known && self.shared.shard_write(self.file.shard(), vec![op.clone()]).await.is_ok() {
+                return;
+            }
         }
     }
 

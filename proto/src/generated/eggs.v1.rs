@@ -320,7 +320,7 @@ pub struct Shape {
     #[prost(uint32, repeated, tag = "5")]
     pub on_disks: ::prost::alloc::vec::Vec<u32>,
 }
-/// The spans with blocks of published files, deleted ones too, by how they are spread.
+/// The spans with blocks of all files, also deleted ones and those in writing, by how they are spread.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SpanCounts {
     #[prost(message, repeated, tag = "1")]
@@ -753,7 +753,7 @@ pub struct StoredFile {
     #[prost(fixed64, tag = "5")]
     pub created_at: u64,
 }
-/// The published files that have under-spread spans of a shape, in the order of their ids. Shards list them from level 3 on.
+/// The files, also those in writing, that have under-spread spans of a shape, in the order of their ids. From level 3 on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUnderSpread {
     #[prost(message, optional, tag = "1")]
@@ -1042,7 +1042,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 70"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 70, 71"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1169,6 +1169,9 @@ pub mod write_op {
         /// Of the shard's own leader, again.
         #[prost(message, tag = "70")]
         CountSpans(super::CountSpans),
+        /// Of clients, again.
+        #[prost(message, tag = "71")]
+        CertifyEarly(super::CertifyEarly),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1230,6 +1233,17 @@ pub struct ExtendEden {
     /// Places the next one.
     #[prost(message, optional, tag = "4")]
     pub span: ::core::option::Option<NewSpan>,
+}
+/// Completes the span in progress while its writer pauses, so that the shard counts it. The writer need not wait for the answer: its next
+/// request may certify the same span again. From level 3 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertifyEarly {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    #[prost(fixed64, tag = "2")]
+    pub cookie: u64,
+    #[prost(message, optional, tag = "3")]
+    pub certify: ::core::option::Option<CertifySpan>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NewSpan {
@@ -3704,7 +3718,7 @@ pub struct ClusterSpans {
     /// Shards whose part is missing, or may be out of date.
     #[prost(uint32, tag = "2")]
     pub shards_unknown: u32,
-    /// On the registry's clock: the other shards have counted all files that were published until then.
+    /// On the registry's clock: the other shards have counted all spans that were certified until then.
     #[prost(fixed64, tag = "3")]
     pub counted_at: u64,
 }

@@ -91,8 +91,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<Option<pb::Span>, Stop> {
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
-            // A span without blocks was appended as it came, so its certification says nothing new. Nor does a second one, which a
-            // writer sends after a pause.
+            // A span without blocks was appended as it came, so its certification says nothing new. From level 3 on, a span with
+            // blocks may have been certified early.
             let may_repeat = self.meta().level >= LEVEL_PLACEHOLDERS;
             let last: Option<pb::Span> = match row.size.checked_sub(1) {
                 None => None,

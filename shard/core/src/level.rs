@@ -78,6 +78,7 @@ fn take_level_3(op: &mut Op) -> News {
     match op {
         Op::PutSmall(op) => op.placeholder = false,
         Op::CountSpans(_) => return News::All("counting spans"),
+        Op::CertifyEarly(_) => return News::All("certifying early"),
         _ => {}
     }
     News::Parts(None)
@@ -143,6 +144,7 @@ fn take_level_2(op: &mut Op) -> News {
         | Op::SetLevel(_)
         | Op::SkipNumbers(_)
         | Op::CountSpans(_)
+        | Op::CertifyEarly(_)
         | Op::Undelete(_)
         | Op::ReviveDirectory(_)
         | Op::UndeleteEdge(_)

@@ -115,6 +115,7 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::StartEden(op)) => self.start_eden(op, &mut chosen),
             Some(Op::ExtendEden(op)) => self.extend_eden(op, &mut chosen),
             Some(Op::ReplaceBlocks(op)) => self.replace_blocks(op, &mut chosen),
+            Some(Op::CertifyEarly(op)) => self.verify(op.file, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::LinkEden(op)) => self.verify(op.file, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::PlaceReplacements(op)) => self.place_replacements(op, &mut chosen),
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),

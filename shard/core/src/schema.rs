@@ -14,7 +14,7 @@
 //! E file                   EdenRow           files in writing, and what is left of those given up
 //! A inode until            PastAttributesRow what a change of attributes at that instant replaced; the last 16
 //! B block_service file     BlockCountRow     reverse index for migration
-//! N subject                SpanCountRow      spans of files in use that have a shape, or need a failure domain
+//! N subject                SpanCountRow      spans that are not garbage and have a shape, or need a failure domain
 //! U subject file           SpanCountRow      the same of one file, for under-spread shapes and for domains
 //! W                        DiskDomains       the failure domains that N and U go by
 //! G time dir               (empty)           dead entries to be looked at when the grace has passed since

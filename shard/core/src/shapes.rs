@@ -42,13 +42,16 @@ impl Tally {
     }
 }
 
-/// Whether the N and U rows include a file while it is in use, or the P rows a directory.
+/// Whether the N and U rows include a file, unless it is garbage, or the P rows a directory.
 pub(crate) fn is_counted(meta: &pb::ShardMetaRow, file: InodeId) -> bool {
     meta.counted_until.is_some_and(|until| file.0 <= until)
 }
 
 /// Whether a file is published, or has a writer that may publish it.
-pub(crate) fn is_in_use<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<bool, TableError> {
+pub(crate) fn is_published_or_writing<T: Table + ?Sized>(
+    view: &T,
+    file: InodeId,
+) -> Result<bool, TableError> {
     Ok(view.get(&schema::file_key(file))?.is_some()
         || schema::get::<pb::EdenRow, _>(view, &schema::eden_key(file))?.is_some_and(|row| !row.expired))
 }
@@ -79,7 +82,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(());
         }
         let (domains, mut tally) = (self.domains()?, Tally::default());
-        old.inspect(|old| tally.add(old, &domains, -1));
+        if let Some(old) = old {
+            tally.add(old, &domains, -1);
+        }
         tally.add(new, &domains, 1);
         self.count(file, tally)
     }

@@ -110,7 +110,7 @@ impl fmt::Display for Safety {
     }
 }
 
-/// Whether the answer includes all files that were published until a time of the registry's clock, and the shards place new blocks
+/// Whether the answer includes all spans that were certified until a time of the registry's clock, and the shards place new blocks
 /// by this map. With one host nothing depends on that.
 pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
     !has_choice(map) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)

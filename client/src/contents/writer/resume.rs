@@ -95,7 +95,7 @@ impl Directory {
     /// the attributes it was begun with.
     ///
     /// # Errors
-    /// `Expired`: the cluster has given the file up. `Changed`: `source` has other contents now.
+    /// `Expired`: the cluster has given the file up. `Changed`: `source` differs from the span that was in progress.
     pub async fn resume(
         &self,
         name: impl AsRef<[u8]>,

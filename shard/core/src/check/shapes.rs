@@ -7,13 +7,13 @@ use eggs_proto::{InodeId, Message, pb};
 
 use super::Checker;
 use crate::schema::{self, Subject};
-use crate::shapes::{Tally, is_counted, is_in_use};
+use crate::shapes::{Tally, is_counted, is_published_or_writing};
 
 /// The most U rows that are added up for one N row, since the shard waits for it.
 const SUMMED_MAX: u64 = 1 << 16;
 
 impl<T: Table + ?Sized> Checker<'_, T> {
-    /// What a file in use adds to the counts.
+    /// What a file adds to the counts.
     fn tally(&self, file: InodeId) -> Result<Tally, TableError> {
         let mut tally = Tally::default();
         if is_counted(&self.meta, file) {
@@ -26,7 +26,7 @@ impl<T: Table + ?Sized> Checker<'_, T> {
         Ok(tally)
     }
 
-    /// From the side of a file in use.
+    /// From the side of a file that is published or in writing.
     pub(super) fn shapes(&mut self, file: InodeId) -> Result<(), TableError> {
         for (subject, spans) in self.tally(file)?.into_changes() {
             let counted = |key: Vec<u8>| -> Result<u64, TableError> {
@@ -57,7 +57,7 @@ impl<T: Table + ?Sized> Checker<'_, T> {
             return Ok(());
         }
         let has_some = self.tally(file)?.into_changes().any(|(found, _)| found == *subject);
-        if !has_some || !subject.is_listed() || !is_in_use(self.view, file)? {
+        if !has_some || !subject.is_listed() || !is_published_or_writing(self.view, file)? {
             self.find(24, format_args!("{what}: the file has no such spans that belong in the list"));
         }
         Ok(())

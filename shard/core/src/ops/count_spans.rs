@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema::{self, Key};
-use crate::shapes::{ALL, is_in_use};
+use crate::shapes::{ALL, is_published_or_writing};
 
 /// The rows of one step, for which all shards of a host wait. The last file of a step is counted whole.
 const ROWS: usize = 256;
@@ -75,7 +75,7 @@ fn count_after<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, until: u64) 
         let Some(Key::Span(file, _)) = Key::parse(key) else {
             return Err(TableError("a key of the table of spans is invalid".to_owned()));
         };
-        if file.0 > last && is_in_use(&*context.tx, file)? {
+        if file.0 > last && is_published_or_writing(&*context.tx, file)? {
             context.change_meta().counted_until = Some(file.0);
             context.count_file(file, 1)?;
         }

@@ -1,5 +1,5 @@
 //! ExtendEden: completes the span in progress, places the next one; with neither, only pushes the
-//! deadline out.
+//! deadline out. CertifyEarly: only completes the span.
 
 use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
@@ -33,4 +33,12 @@ pub(crate) fn apply<T: Table + ?Sized>(
         None => Vec::new(),
     };
     Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
+}
+
+pub(crate) fn certify_early<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    pb::CertifyEarly { file, cookie, certify }: pb::CertifyEarly,
+    choices: &Choices,
+) -> Answer {
+    apply(context, pb::ExtendEden { file, cookie, certify, span: None }, choices)
 }

@@ -153,9 +153,11 @@ proptest! {
                 (5, _) => {
                     let (eden, certify) = write(&mut shard, 2, layout);
                     move_block(&mut shard, eden.file);
-                    let extend = Op::ExtendEden(pb::ExtendEden { file: eden.file, cookie: eden.cookie, certify, span: None });
-                    shard.ok(extend.clone());
-                    prop_assert_eq!(shard.one(extend).1.is_ok(), n >= raised_at, "a second certification");
+                    let (file, cookie) = (eden.file, eden.cookie);
+                    let early = Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify: certify.clone() });
+                    prop_assert_eq!(shard.one(early.clone()).1.is_ok(), n >= raised_at);
+                    shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None }));
+                    prop_assert_eq!(shard.one(early).1.is_ok(), n >= raised_at, "when it comes late");
                     open.push(eden);
                 }
                 (9, _) if !open.is_empty() => {
@@ -182,6 +184,19 @@ proptest! {
         assert_true(&shard, &in_use(&files, &open), &domains);
         shard.verify();
     }
+}
+
+#[test]
+fn an_early_certification_does_no_harm_after_the_next_span() {
+    let mut shard = Shard::raised();
+    let (pb::EdenReply { file, cookie, .. }, certify) = write(&mut shard, 1, (4, 2));
+    let early = Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify: certify.clone() });
+    let span = Some(blocks_span(1000, 1000, crc(&[0; 1000]), 4, 2));
+    let next = eden(shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span })));
+    assert_eq!(shard.refused(early), ShardError::BadSpan);
+    let certify = Some(pb::CertifySpan { offset: 1000, proofs: Shard::proofs(&next.blocks) });
+    shard.ok(publish(&next, certify, "file", 2000, crc(&[0; 2000])));
+    shard.verify();
 }
 
 #[test]
