@@ -391,7 +391,7 @@ const OPEN: Operations = [
     &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16],
     &[2, 3, 4, 5, 6, 20, 21, 40, 41],
     &[2, 3, 4, 15, 16, 17, 19, 20],
-    &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 31, 40, 41, 60, 61, 62, 63],
+    &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 31, 40, 41, 60, 61, 62, 63, 71],
 ];
 /// What the local user may ask for who runs a closed cluster: all but what only daemons ask for.
 const CLOSED: Operations =
