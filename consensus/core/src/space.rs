@@ -11,6 +11,8 @@ const BALLAST_BYTES_MAX: u64 = 2 << 30;
 pub const STATE_FACTOR: u64 = 8;
 /// A new file is up to this many times as long as they are.
 pub const COPY_FACTOR: u64 = 4;
+/// Freeing goes on for this many looks after the disk was tight. The first steps end that, but the last one frees most.
+const LOOKS_AFTER_TIGHT: u8 = 10;
 
 /// A store's file system, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -84,6 +86,7 @@ pub enum Step {
 /// Remembers what was tried, so that no step is repeated in vain.
 #[derive(Debug, Default)]
 pub struct Freeing {
+    looks_left: u8,
     /// The least that was free since snapshots were last retried.
     least_free: Option<u64>,
     /// [`Needs::truncations`] at the last rewrite of the log, and at the last copy of the state.
@@ -94,6 +97,11 @@ pub struct Freeing {
 }
 
 impl Freeing {
+    /// Whether there may be a next step although nothing is written.
+    pub fn goes_on(&self) -> bool {
+        self.looks_left > 0
+    }
+
     /// The replicas were opened again, and count from 0.
     pub fn forget_truncations(&mut self) {
         (self.rewritten_at, self.copied_at) = (None, None);
@@ -109,10 +117,11 @@ impl Freeing {
         let least = *self.least_free.insert(self.least_free.unwrap_or(u64::MAX).min(disk.free));
         let held = if disk.is_full(false) { 0 } else { disk.ballast() };
         self.rebuilt_with.take_if(|_| !disk.is_tight());
+        self.looks_left = if disk.is_tight() { LOOKS_AFTER_TIGHT } else { self.looks_left.saturating_sub(1) };
         if disk.free - least > least / 4 + disk.last_bytes() {
             self.least_free = None;
             Some(Step::RetrySnapshots)
-        } else if !disk.is_tight() {
+        } else if !self.goes_on() {
             None
         } else if log > 2 * needs.log_bytes + disk.last_bytes()
             && disk.free > held + needs.log_bytes + disk.last_bytes() / 8

@@ -82,7 +82,8 @@ impl LogSpace {
         if is_due {
             self.measured = (self.looked, Some(changes(replicas)));
         }
-        self.measured.1.take_if(|_| disk.is_tight() || self.space.is_full() || self.purging.is_some());
+        let is_freeing = disk.is_tight() || self.freeing.goes_on();
+        self.measured.1.take_if(|_| is_freeing || self.space.is_full() || self.purging.is_some());
         let (appended, log) = replicas.log().bytes();
         if is_due && self.purging.is_none() {
             state_files::make_room(&self.space);

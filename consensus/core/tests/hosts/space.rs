@@ -131,7 +131,7 @@ impl Model {
         };
         let Some(step) = store.freeing.next(disk, needs, store.log, store.state) else { return false };
         let (seed, new_state) = (self.seed, self.factor.min(4) * store.sum(|group| group.rows));
-        assert!(disk.is_tight() || step == Step::RetrySnapshots, "seed {seed}: {step:?} with room");
+        assert!(store.freeing.goes_on() || step == Step::RetrySnapshots, "seed {seed}: {step:?} with room");
         match step {
             Step::RenewSnapshots => self.snapshot(at, Group::may_have_shrunk),
             Step::RetrySnapshots => self.snapshot(at, |group| group.failed_at.is_some()),
@@ -226,6 +226,16 @@ fn a_full_disk_gets_room_again_when_all_is_purged() {
     {
         assert!(taken.contains(&step), "no run needed {step:?}");
     }
+}
+
+#[test]
+fn a_short_state_is_copied_although_the_log_has_made_room() {
+    let mut model = Model { capacity: 400 * MIB, factor: 2, ..Model::default() };
+    assert!((0..400).any(|added| !model.add(0, added % GROUPS)));
+    (0..GROUPS).for_each(|group| model.purge(0, group));
+    model.rest();
+    assert_eq!(model.stores[0].stored(), 0, "after {:?}", model.taken);
+    assert!((0..STEPS_MAX).all(|_| !model.step(0)) && !model.stores[0].freeing.goes_on());
 }
 
 #[test]
