@@ -99,9 +99,9 @@ bugs! {
     /// A block service proves a block before it is durable.
     ProofBeforeSync = "proof-before-sync", seed 1;
     /// A client forgets after each span which hosts are silent.
-    ForgetSilence = "forget-silence", seed 1;
+    ForgetSilence = "forget-silence", seed 2;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", seed 6;
+    IgnoreCellCrc = "ignore-cell-crc", seed 12;
     /// Copies are swapped in whatever the span has by now.
     SwapBlindly = "swap-blindly", seed 12;
     /// Copies are swapped in that nobody has written.
@@ -129,11 +129,11 @@ bugs! {
     /// The collector takes what only a snapshot keeps.
     IgnorePin = "ignore-pin", seed 1;
     /// The collector takes the names through which the directory of a snapshot was reached.
-    ForgetWay = "forget-way", seed 1;
+    ForgetWay = "forget-way", seed 3;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", seed 1;
+    OwnerFirst = "owner-first", seed 6;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 21;
+    OnlyTodaysPlace = "only-todays-place", seed 10;
     /// A name that has lost old versions says that it was not there.
     ThinnedIsAbsent = "thinned-is-absent", seed 13;
     /// An order to collect says that the snapshots were read later than they were.
@@ -161,7 +161,7 @@ bugs! {
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all", seed 4;
+    FullRefusesAll = "full-refuses-all", seed 6;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
     CountsStay = "counts-stay", seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.
@@ -169,19 +169,19 @@ bugs! {
     /// A store keeps its ballast when another program has filled its disk.
     KeepBallast = "keep-ballast", seed 1;
     /// A shard alone removes a directory whose name a transaction has locked.
-    RemoveLockedName = "remove-locked-name", seed 4;
+    RemoveLockedName = "remove-locked-name", seed 5;
     /// A shard alone changes directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
     LockedIsNotEmpty = "locked-is-not-empty", seed 1;
     /// A shard alone removes a directory that still belongs to another one.
-    RemoveNotOwned = "remove-not-owned", seed 4;
+    RemoveNotOwned = "remove-not-owned", seed 1;
     /// A directory that a shard alone has removed is not owned by its death.
     RemovedUnowned = "removed-unowned", seed 1;
     /// A shard alone removes a directory with entries.
     RemoveFilled = "remove-filled", seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
-    MoveApart = "move-apart", seed 2;
+    MoveApart = "move-apart", seed 3;
     /// The coordinator runs other transactions on a directory that it undeletes.
     UndeleteShares = "undelete-shares", seed 1;
     /// A move that finds a loop does not see that its new parent is gone.
