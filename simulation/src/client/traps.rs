@@ -100,6 +100,15 @@ impl Workload {
                     self.make(self.trap_name(directory), Way::Alone).await;
                 }
             }
+            // A single try hardly ever comes between the new name and the new owner.
+            Trap::Move { moved, new, .. } if self.port().cluster.bug == Some(Bug::RemoveNotOwned) => {
+                for _ in 0..20 {
+                    if self.remove((new.clone(), moved.1), Way::Alone).await.is_some() {
+                        break;
+                    }
+                    self.port().sleep(100 * MILLISECOND).await;
+                }
+            }
             Trap::Move { moved, new, into, above } => {
                 self.port().sleep(self.port().below(2500) as u64 * MILLISECOND).await;
                 match self.port().below(3) {
