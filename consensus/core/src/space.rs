@@ -118,11 +118,16 @@ impl Freeing {
         let held = if disk.is_full(false) { 0 } else { disk.ballast() };
         self.rebuilt_with.take_if(|_| !disk.is_tight());
         self.looks_left = if disk.is_tight() { LOOKS_AFTER_TIGHT } else { self.looks_left.saturating_sub(1) };
+        let is_long = state >= STATE_FACTOR * rows + disk.last_bytes();
+        let fits = disk.has_room(COPY_FACTOR * rows, false);
         if disk.free - least > least / 4 + disk.last_bytes() {
             self.least_free = None;
             Some(Step::RetrySnapshots)
         } else if !self.goes_on() {
             None
+        } else if is_long && fits && std::mem::replace(&mut self.copied_at, now) != now {
+            // This comes first, because the next two steps are due again and again while anything is written.
+            Some(Step::CopyState)
         } else if log > 2 * needs.log_bytes + disk.last_bytes()
             && disk.free > held + needs.log_bytes + disk.last_bytes() / 8
             && std::mem::replace(&mut self.rewritten_at, now) != now
@@ -130,11 +135,9 @@ impl Freeing {
             Some(Step::RewriteLog)
         } else if needs.has_shrunk {
             Some(Step::RenewSnapshots)
-        } else if state < STATE_FACTOR * rows + disk.last_bytes() {
-            None
-        } else if disk.has_room(COPY_FACTOR * rows, false) {
-            (std::mem::replace(&mut self.copied_at, now) != now).then_some(Step::CopyState)
-        } else if disk.free < disk.ballast() + disk.spare() * 3 / 2
+        } else if is_long
+            && !fits
+            && disk.free < disk.ballast() + disk.spare() * 3 / 2
             && self.rebuilt_with.is_none_or(|before| rows < before / 2)
         {
             // With so little, this store refuses, or a small one on the same disk does.

@@ -239,6 +239,18 @@ fn a_short_state_is_copied_although_the_log_has_made_room() {
 }
 
 #[test]
+fn new_writes_do_not_put_off_the_copy_of_the_state() {
+    let mut model = Model { capacity: 400 * MIB, factor: 2, ..Model::default() };
+    assert!((0..400).any(|added| !model.add(0, added % GROUPS)));
+    (0..GROUPS).for_each(|group| model.purge(0, group));
+    for group in 0..6 {
+        model.write(0, group, MIB, MIB);
+        model.step(0);
+    }
+    assert!(model.taken.contains(&Step::CopyState), "{:?}", model.taken);
+}
+
+#[test]
 fn a_large_store_frees_space_for_a_small_one_that_refuses() {
     let mut model = Model { capacity: 2048 * MIB, factor: 2, ..Model::default() };
     assert!((0..100).all(|added| model.add(0, added % GROUPS)) && model.add(1, 0));
