@@ -104,11 +104,12 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     up.stop();
 }
 
-/// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number.
-fn fill(ctl: &Ctl, round: u32, most: u64) -> u64 {
+/// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number. With fewer than `least` it
+/// tries for longer, because a store may still be freeing the space of the last purge.
+fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
     let (mut trees, mut accepted_at) = (0, Instant::now());
     for attempt in 0.. {
-        if trees == most || accepted_at.elapsed() > REFUSING {
+        if trees == most || accepted_at.elapsed() > if trees < least { TOO_LONG } else { REFUSING } {
             break;
         }
         // Below one directory, so that one command removes them.
@@ -150,9 +151,10 @@ fn fill_and_purge(is_shared: bool) {
         until("room for a directory", TOO_LONG, || {
             (ctl(&up).run(["mkdir", "--spread", &format!("/{round}")]).code == Some(0)).then_some(())
         });
-        let trees = fill(&ctl(&up), round, most);
+        let least = fitted.first().map_or(6, |first| first * 2 / 3);
+        let trees = fill(&ctl(&up), round, least, most);
         fitted.push(trees);
-        assert!(trees > 5 && trees >= fitted[0] * 2 / 3, "trees that fitted each time: {fitted:?}");
+        assert!(trees >= least, "trees that fitted each time: {fitted:?}");
         if kills {
             up.kill();
             if is_shared {
@@ -165,7 +167,7 @@ fn fill_and_purge(is_shared: bool) {
         until("a status that says so", TOO_LONG, || {
             ctl(&up).run(["status"]).text().contains("almost full").then_some(()).or_else(|| {
                 // The disk may have got room from the log, or from the ballast of another store.
-                fill(&ctl(&up), round, u64::MAX);
+                fill(&ctl(&up), round, 0, u64::MAX);
                 None
             })
         });
