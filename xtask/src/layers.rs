@@ -35,6 +35,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("eggs-client", &["eggs-proto", "eggs-wire-core", "eggs-wire", "eggs-client-core", "eggs-janitor-core"]),
+    ("eggs-trees", &["eggs-proto", "eggs-client", "eggs-glob", "eggs-janitor-core"]),
     ("eggs-janitor-core", &["eggs-proto"]),
     ("eggs-janitor", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-janitor-core"]),
     ("eggs-mount-core", &["eggs-proto"]),
@@ -66,6 +67,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "eggs-proto",
             "eggs-client",
+            "eggs-trees",
             "eggs-daemon",
             "eggs-embedded",
             "eggs-mount",

@@ -4,17 +4,17 @@ use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use eggs_client::{
     Client, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options, Refusal, Replace,
 };
 use eggs_proto::InodeId;
+use eggs_trees::{Event, Trees};
 
 use crate::cli::{Global, SecretArgs};
 use crate::commands::close::is_closed;
-use crate::failure::{Failure, Outcome, posix_words};
+use crate::failure::{Failure, Outcome, was_denied};
 use crate::output::{Out, complain};
 use crate::place;
 
@@ -22,16 +22,6 @@ use crate::place;
 const FIRST_WORD: Duration = Duration::from_millis(700);
 /// Connecting takes a second or two longer if one of several hosts does not answer.
 const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
-
-/// The cluster has refused something for lack of space.
-static IS_CLUSTER_FULL: AtomicBool = AtomicBool::new(false);
-
-/// The cluster has refused something because of who asked for it.
-static IS_DENIED: AtomicBool = AtomicBool::new(false);
-
-pub fn is_cluster_full() -> bool {
-    IS_CLUSTER_FULL.load(Relaxed)
-}
 
 /// One per process.
 #[derive(Debug)]
@@ -55,6 +45,12 @@ impl Context {
         }
         let client = self.connect_as_user().await?;
         Ok(self.client.get_or_init(|| client))
+    }
+
+    /// The operations on trees. What they refuse is printed.
+    pub async fn trees(&self) -> Outcome<Trees> {
+        let command = self.command;
+        Ok(Trees::new(self.client().await?).observer(move |event: Event<'_>| print_event(command, event)))
     }
 
     /// A client that sends the cluster's secret where it is needed, if the secret is found here. For commands that have not
@@ -182,7 +178,7 @@ impl Context {
 
     /// Says what a command that changes the cluster lacked, if it was refused.
     pub fn explain_refusal(&self) {
-        if let Some(path) = self.no_secret.get().filter(|_| IS_DENIED.load(Relaxed)) {
+        if let Some(path) = self.no_secret.get().filter(|_| was_denied()) {
             complain(&format!(
                 "eggsctl: {}: this changes the cluster and needs its secret: say where it is with --secret-file (not found, or not readable: {})",
                 self.command,
@@ -217,50 +213,20 @@ impl Context {
     }
 }
 
-/// Whether the cluster is full. `NoSpace` also stands for too few disks that take blocks: these may be away, and nothing is full.
-fn says_full(kind: Refusal, reason: &str) -> bool {
-    kind == Refusal::NoSpace && reason.starts_with("no space")
+/// Prints the events that all commands treat alike.
+pub fn print_event(command: &str, event: Event<'_>) {
+    if let Event::Refused(error) = event {
+        Failure::from(error.clone()).print(command);
+    }
 }
 
-/// The library's error with the path that was typed. If the error has a path of its own, that one is named: it may be a
-/// directory on the way.
+/// The library's error with the path that was typed.
 pub fn failure(subject: impl fmt::Display, error: ClientError) -> Failure {
-    match error {
-        ClientError::Refused { kind, reason, path } => {
-            if says_full(kind, &reason) {
-                IS_CLUSTER_FULL.store(true, Relaxed);
-            }
-            if kind == Refusal::PermissionDenied {
-                IS_DENIED.store(true, Relaxed);
-            }
-            if path.starts_with('/') {
-                Failure::refused(path, reason)
-            } else {
-                Failure::refused(subject, reason)
-            }
-        }
-        ClientError::Unreachable { .. } => Failure::Unreachable(error.to_string()),
-        ClientError::Local { what, error } => Failure::refused(what, posix_words(&error)),
-        ClientError::DataLost { file, offset, missing, .. } => Failure::refused(
-            subject,
-            format!("input/output error: data lost in {file}, span at {offset}: {missing}"),
-        ),
-        ClientError::Corrupt { file, what, .. } => {
-            Failure::refused(subject, format!("input/output error: {file} is corrupt: {what}"))
-        }
-        ClientError::WriteFailed { what, .. } => {
-            Failure::refused(subject, format!("input/output error: {what}"))
-        }
-        ClientError::Invalid(_) | ClientError::Protocol(_) => Failure::refused(subject, error),
-    }
+    eggs_trees::Error::of(subject, error).into()
 }
 
-/// The library's error about a copy between the cluster and this host. What failed here is said of the local file.
 pub fn copy_failure(local: impl fmt::Display, subject: impl fmt::Display, error: ClientError) -> Failure {
-    match error {
-        ClientError::Local { error, .. } => Failure::io(local, &error),
-        error => failure(subject, error),
-    }
+    eggs_trees::Error::of_copy(local, subject, error).into()
 }
 
 /// The library's error about the contents of a file. If only the blocks of this file are unreachable, the command
@@ -271,12 +237,7 @@ pub async fn contents_failure(
     subject: impl fmt::Display,
     error: ClientError,
 ) -> Failure {
-    match error {
-        ClientError::Unreachable { tried, .. } if client.stat_inode(file).await.is_ok() => {
-            Failure::refused(subject, format!("input/output error: {tried}"))
-        }
-        error => failure(subject, error),
-    }
+    eggs_trees::Error::of_contents(client, file, subject, error).await.into()
 }
 
 /// Attributes of new files and directories of this user.
@@ -297,14 +258,6 @@ pub fn create_options(mode: u32, mtime: Option<eggs_proto::Time>, replace: Repla
 #[cfg(test)]
 mod tests {
     use super::*;
-    use eggs_proto::{CrossdirError, ShardError};
-
-    #[test]
-    fn only_a_full_cluster_needs_advice_on_space() {
-        let is_full = |reason: String| says_full(Refusal::NoSpace, &reason);
-        assert!(is_full(ShardError::NoSpace.to_string()) && is_full(CrossdirError::NoSpace.to_string()));
-        assert!(!is_full(ShardError::NoBlockServices.to_string()));
-    }
 
     #[test]
     fn the_librarys_words_become_ours() {

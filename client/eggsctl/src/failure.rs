@@ -6,6 +6,10 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use eggs_client::{ClientError, Refusal};
+pub use eggs_trees::posix_words;
+use eggs_trees::{ErrorKind, Failed, Hint};
+
 /// Everything went as asked.
 pub const DONE: u8 = 0;
 /// The cluster, the local system or a check said no.
@@ -14,6 +18,20 @@ pub const REFUSED: u8 = 1;
 pub const USAGE: u8 = 2;
 /// No cluster answered.
 pub const UNREACHABLE: u8 = 3;
+
+/// The cluster has refused something for lack of space.
+static IS_CLUSTER_FULL: AtomicBool = AtomicBool::new(false);
+
+/// The cluster has refused something because of who asked for it.
+static IS_DENIED: AtomicBool = AtomicBool::new(false);
+
+pub fn is_cluster_full() -> bool {
+    IS_CLUSTER_FULL.load(Relaxed)
+}
+
+pub fn was_denied() -> bool {
+    IS_DENIED.load(Relaxed)
+}
 
 /// A signal has ended the command.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -111,18 +129,43 @@ impl Failure {
     }
 }
 
-/// `No such file or directory (os error 2)` as `no such file or directory`.
-pub fn posix_words(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or(&text);
-    let mut letters = text.chars();
-    match letters.next() {
-        // Acronyms stay as they are.
-        Some(first) if letters.clone().next().is_some_and(char::is_lowercase) => {
-            first.to_lowercase().chain(letters).collect()
+impl From<eggs_trees::Error> for Failure {
+    fn from(error: eggs_trees::Error) -> Failure {
+        if let Some(ClientError::Refused { kind, reason, .. }) = error.client_error() {
+            IS_CLUSTER_FULL.fetch_or(says_full(*kind, reason), Relaxed);
+            IS_DENIED.fetch_or(*kind == Refusal::PermissionDenied, Relaxed);
         }
-        _ => text.to_owned(),
+        let reason = match error.hint().and_then(advice) {
+            Some(advice) => format!("{}; {advice}", error.reason()),
+            None => error.reason().to_owned(),
+        };
+        match error.kind() {
+            ErrorKind::Invalid => Failure::Usage(reason),
+            ErrorKind::Unreachable => Failure::Unreachable(reason),
+            ErrorKind::Incomplete => Failure::Reported,
+            ErrorKind::Stopped => Failure::OutputClosed,
+            _ => Failure::refused(error.subject(), reason),
+        }
     }
+}
+
+impl<S> From<Failed<S>> for Failure {
+    fn from(failed: Failed<S>) -> Failure {
+        eggs_trees::Error::from(failed).into()
+    }
+}
+
+/// The library's hint, in terms of commands and flags.
+fn advice(hint: &Hint) -> Option<String> {
+    Some(match hint {
+        Hint::RemoveRecursively => "-r removes directories".to_owned(),
+        _ => return None,
+    })
+}
+
+/// Whether the cluster is full. `NoSpace` also stands for too few disks that take blocks: these may be away, and nothing is full.
+fn says_full(kind: Refusal, reason: &str) -> bool {
+    kind == Refusal::NoSpace && reason.starts_with("no space")
 }
 
 /// Keeps a message on one line, and free of control characters from names.
@@ -167,6 +210,14 @@ impl Operands {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use eggs_proto::{CrossdirError, ShardError};
+
+    #[test]
+    fn only_a_full_cluster_needs_advice_on_space() {
+        let is_full = |reason: String| says_full(Refusal::NoSpace, &reason);
+        assert!(is_full(ShardError::NoSpace.to_string()) && is_full(CrossdirError::NoSpace.to_string()));
+        assert!(!is_full(ShardError::NoBlockServices.to_string()));
+    }
 
     #[test]
     fn messages_name_the_path_and_the_reason() {

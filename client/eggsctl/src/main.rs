@@ -9,7 +9,6 @@ mod cli;
 mod commands;
 mod context;
 mod failure;
-mod glob;
 mod interrupt;
 mod local;
 mod logs;
@@ -30,7 +29,6 @@ mod spread;
 mod times;
 mod transfer;
 mod tree;
-mod tree_path;
 mod unfinished;
 mod xattrs;
 
@@ -104,7 +102,7 @@ async fn run(command: Command, context: &Context) -> u8 {
         }
     };
     output::take_bar();
-    if context::is_cluster_full() {
+    if failure::is_cluster_full() {
         output::complain(&format!("eggsctl: {}: {}", context.command, commands::gc::ADVICE));
         unfinished::explain(context).await;
     }

@@ -23,7 +23,7 @@ use crate::paths::ClusterPath;
 use crate::policies;
 use crate::times;
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 /// The most time that `policy set` takes to estimate what the new policy will remove.
 const ESTIMATE_MAX: Duration = Duration::from_secs(5);

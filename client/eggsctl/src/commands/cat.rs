@@ -11,9 +11,9 @@ use tokio::sync::OnceCell;
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::Out;
 use crate::paths::ClusterPath;
+use eggs_trees::glob;
 
 const STDIN_BYTES: usize = 256 << 10;
 

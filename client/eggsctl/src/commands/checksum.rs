@@ -10,9 +10,9 @@ use sha2::Digest as _;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, hex, json_crc};
 use crate::paths::ClusterPath;
+use eggs_trees::glob;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 enum Algorithm {
@@ -44,7 +44,7 @@ pub struct Checksum {
     #[command(flatten)]
     json: JsonFlag,
     /// Files
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -15,7 +15,7 @@ pub struct Chmod {
     #[arg(value_name = "MODE", value_parser = octal_mode)]
     mode: u32,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

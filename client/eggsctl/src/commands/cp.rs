@@ -14,14 +14,14 @@ use super::mv::{inside, into_directory, split};
 use crate::cli::AtArg;
 use crate::context::{Context, attributes, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::paths::{ClusterPath, behind_links};
 use crate::progress::Progress;
 use crate::transfer::sending::{Sending, Source, WITHIN_AN_HOUR};
 use crate::transfer::{Budget, each};
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
 use crate::xattrs;
+use eggs_trees::TreePath;
+use eggs_trees::glob;
 
 /// Copy files, links and (with -r) directories within the cluster
 ///
@@ -47,7 +47,7 @@ pub struct Cp {
     #[command(flatten)]
     at: AtArg,
     /// What to copy, and where to
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = ClusterPath::parser())]
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 
@@ -86,7 +86,7 @@ impl Cp {
         let sources = glob::expand(&view, sources).await?;
         let into =
             into_directory(view.client(), sources.len(), destination, self.no_target_directory).await?;
-        let (progress, _shown) = Progress::start();
+        let (progress, _shown) = crate::progress::start();
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
         let mut copier = CopyTree::new(&view, replace, progress, context.command);
         if self.recursive && !into && !self.no_target_directory {

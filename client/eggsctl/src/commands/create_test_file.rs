@@ -13,7 +13,7 @@ use crate::paths::ClusterPath;
 #[derive(Debug, Args)]
 pub struct CreateTestFile {
     /// The file to make
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 

@@ -11,11 +11,11 @@ use serde::Serialize;
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, Out};
 use crate::paths::{ClusterPath, behind_links};
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
+use eggs_trees::glob;
 
 /// Print the sizes of directories
 ///
@@ -37,7 +37,7 @@ pub struct Du {
     #[command(flatten)]
     json: JsonFlag,
     /// Directories and files; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -12,13 +12,13 @@ use serde::Serialize;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::glob;
 use crate::moment::Moment;
 use crate::output::{JsonAttributes, JsonPath, Out};
 use crate::paths::{ClusterPath, behind_links};
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
 use crate::{sizes, times};
+use eggs_trees::TreePath;
+use eggs_trees::glob;
 
 /// Find files, links and directories
 ///
@@ -62,7 +62,7 @@ pub struct Find {
     #[command(flatten)]
     json: JsonFlag,
     /// Where to look; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -19,7 +19,7 @@ use crate::members::heard_map;
 use crate::output::{JsonPath, Out, count, json_time, size};
 use crate::past::{self, Past};
 use crate::paths::{ClusterPath, escape, quoted};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 /// What to do about a full cluster.
 pub const ADVICE: &str = "deleted files take space until they are collected (`eggsctl gc status`); \
@@ -65,7 +65,7 @@ struct GcRun {
     #[command(flatten)]
     secret: SecretArgs,
     /// Only what was deleted in this directory and below; `*`, `?` and `[` in its name are ordinary characters
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser(), default_value = "/")]
     path: ClusterPath,
 }
 

@@ -27,7 +27,6 @@ use tokio::task::JoinHandle;
 use crate::cli::AtArg;
 use crate::context::{Context, contents_failure, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::local::{Attributes, Near, NotKept, behind_links, make_link, make_special_file};
 use crate::overlap::{Direction, Ends};
 use crate::paths::{ClusterPath, check_local};
@@ -36,6 +35,7 @@ use crate::transfer::leftovers::{make_or_tidy, remove_leftovers};
 use crate::transfer::partial::Partial;
 use crate::transfer::{Budget, RESUMED_BYTES_MIN, each};
 use crate::tree::{self, Entered, Visitor};
+use eggs_trees::glob;
 use large::{begin_to_fill, is_half_filled};
 use overwritten::Overwritten;
 
@@ -74,7 +74,7 @@ pub struct Get {
     #[command(flatten)]
     at: AtArg,
     /// Files and directories in the cluster
-    #[arg(required = true, value_name = "SRC", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "SRC", value_parser = crate::paths::parser())]
     sources: Vec<ClusterPath>,
     /// Local file or directory
     #[arg(required = true, value_name = "DST")]
@@ -123,7 +123,7 @@ impl Get {
         }
         check_local(self.destination.as_os_str())?;
         let view = self.at.view(context, &self.sources).await?;
-        let (progress, _shown) = Progress::start();
+        let (progress, _shown) = crate::progress::start();
         let getter = Arc::new(GetTree::new(&view, self.no_clobber, progress, context.command));
         let sources = glob::expand(&view, &self.sources).await?;
         let destination = &self.destination;
@@ -194,7 +194,7 @@ impl Get {
             let name = source
                 .name()
                 .ok_or_else(|| Failure::refused(source, "has no name; name the destination exactly"))?;
-            Ok(self.destination.join(OsStr::from_bytes(name)))
+            Outcome::Ok(self.destination.join(OsStr::from_bytes(name)))
         };
         if !found.is_directory() {
             if source.means_directory() {

@@ -23,7 +23,7 @@ pub struct Ln {
     #[arg(value_name = "TARGET")]
     target: OsString,
     /// The link; in a directory it gets the name of TARGET
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 

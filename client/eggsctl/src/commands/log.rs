@@ -14,10 +14,10 @@ pub use self::places::Places;
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, Out, json_crc, json_time, size};
 use crate::paths::{ClusterPath, quoted};
 use crate::times;
+use eggs_trees::glob;
 
 /// Print the versions of a name, newest first
 ///
@@ -39,7 +39,7 @@ pub struct Log {
     #[command(flatten)]
     json: JsonFlag,
     /// A file, link or directory that exists or existed
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 

@@ -15,12 +15,12 @@ use serde::Serialize;
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::moment::Moment;
 use crate::output::{JsonAttributes, JsonName, JsonPath, Out, device, json_time, known, permissions, size};
 use crate::paths::ClusterPath;
-use crate::tree_path::TreePath;
 use crate::{times, tree};
+use eggs_trees::TreePath;
+use eggs_trees::glob;
 
 /// Symbolic links read at the same time for `-l`.
 const LINKS_AT_ONCE: usize = 16;
@@ -82,7 +82,7 @@ pub struct Ls {
     #[command(flatten)]
     json: JsonFlag,
     /// Directories and files; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -31,7 +31,7 @@ pub struct Mkdir {
     #[arg(long, requires = "parents", conflicts_with = "spread")]
     no_spread: bool,
     /// Directories to make
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -49,7 +49,7 @@ pub struct Mount {
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
     /// The directory of the cluster
-    #[arg(value_name = "PATH", default_value = "/", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
     path: ClusterPath,
     #[command(flatten)]
     at: AtArg,

@@ -6,8 +6,8 @@ use eggs_proto::Time;
 
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::paths::ClusterPath;
+use eggs_trees::glob;
 
 /// Move or rename files, links and directories
 ///
@@ -28,7 +28,7 @@ pub struct Mv {
     #[arg(long, conflicts_with = "exchange")]
     glob: bool,
     /// What to move, and where to
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = ClusterPath::parser())]
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

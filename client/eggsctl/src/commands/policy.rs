@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, Out, complain};
 use crate::past::{self, Estimate, Past};
 use crate::paths::ClusterPath;
 use crate::policies::{self, Former, class_name};
 use crate::policy_text::{self, KINDS, Setting};
+use eggs_trees::glob;
 
 /// Show and change policies: how files are cut, stored and kept
 ///
@@ -47,7 +47,7 @@ struct PolicyGet {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory; with --json a pattern gives an array
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 
@@ -85,7 +85,7 @@ struct PolicySet {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
     /// KIND=RULES
     #[arg(required = true, value_name = "POLICY", value_parser = policy_text::setting)]
@@ -101,7 +101,7 @@ struct PolicyUnset {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
     /// span, block, stripe, keep, versions, daily, weekly, snapshot (keep and versions), or all
     #[arg(required = true, value_name = "KIND", value_parser = typed_kinds)]

@@ -25,10 +25,10 @@ use crate::times;
 #[derive(Debug, Args)]
 pub struct Publish {
     /// The finished directory or file
-    #[arg(value_name = "STAGING", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "STAGING", value_parser = crate::paths::parser())]
     staging: ClusterPath,
     /// The name it gets
-    #[arg(value_name = "DST", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "DST", value_parser = crate::paths::parser())]
     destination: ClusterPath,
     #[command(flatten)]
     json: JsonFlag,

@@ -18,7 +18,7 @@ use crate::paths::ClusterPath;
 use crate::progress;
 use crate::times;
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 /// Names purged at once.
 const NAMES_AT_ONCE: usize = 256;
@@ -50,7 +50,7 @@ pub struct Purge {
     #[command(flatten)]
     json: JsonFlag,
     /// A deleted name, or a directory
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 

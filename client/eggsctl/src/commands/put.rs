@@ -111,7 +111,7 @@ impl Put {
         let destination = ClusterPath::typed(destination)
             .map_err(|error| Failure::Usage(format!("destination '{}': {error}", destination.display())))?;
         let client = context.client().await?;
-        let (progress, _shown) = Progress::start();
+        let (progress, shown) = crate::progress::start();
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
         let sender = Arc::new(PutTree::new(client, replace, progress.clone(), context.command));
         let found = find_directory(client, &destination).await?;
@@ -140,7 +140,7 @@ impl Put {
             };
             operands.note(sorted)?;
         }
-        progress.scan(trees.iter().map(|node: &Node| node.local.clone()).collect());
+        shown.scan(trees.iter().map(|node: &Node| node.local.clone()).collect());
         operands.note(sender.put_operands(files, &destination, found.as_ref()).await)?;
         operands.note(tree::visit(sender.clone(), trees, context.command).await)?;
         sender.say_what_is_not_kept();
@@ -309,7 +309,7 @@ impl PutTree {
     async fn behind_links(&self, to: &ClusterPath) -> Outcome<ClusterPath> {
         match self.replace {
             Replace::Refuse => Ok(to.clone()),
-            Replace::File => behind_links(&self.client.at(Time::ZERO), to).await,
+            Replace::File => Ok(behind_links(&self.client.at(Time::ZERO), to).await?),
         }
     }
 

@@ -5,14 +5,14 @@ use eggs_proto::Time;
 
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::glob;
 use crate::paths::ClusterPath;
+use eggs_trees::glob;
 
 /// Print the targets of symbolic links
 #[derive(Debug, Args)]
 pub struct Readlink {
     /// Links
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -24,7 +24,7 @@ pub struct Restripe {
     #[command(subcommand)]
     command: Option<RestripeCommand>,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser(), required = true)]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser(), required = true)]
     path: Option<ClusterPath>,
     /// Wait until it is done, without end unless --timeout is given
     #[arg(long)]

@@ -15,7 +15,7 @@ pub struct Rmdir {
     #[arg(short, long)]
     parents: bool,
     /// Directories to remove
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

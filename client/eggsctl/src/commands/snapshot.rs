@@ -58,7 +58,7 @@ struct SnapshotCreate {
     #[arg(value_name = "NAME")]
     name: String,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser(), default_value = "/")]
     path: ClusterPath,
 }
 
@@ -67,7 +67,7 @@ struct SnapshotList {
     #[command(flatten)]
     json: JsonFlag,
     /// Only snapshots of directories that have or had this path
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: Option<ClusterPath>,
 }
 

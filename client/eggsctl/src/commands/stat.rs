@@ -11,7 +11,6 @@ use super::ls::JsonLink;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, device, hex, json_crc, json_time, known, octal};
 use crate::past::Past;
 use crate::paths::{ClusterPath, escape};
@@ -19,6 +18,7 @@ use crate::policies;
 use crate::policy_text;
 use crate::spread::Disks;
 use crate::times;
+use eggs_trees::glob;
 
 /// Print everything about files and directories
 ///
@@ -32,7 +32,7 @@ pub struct Stat {
     #[command(flatten)]
     json: JsonFlag,
     /// Files and directories; with --json one is an object, several are an array
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -29,9 +29,9 @@ use crate::sizes;
 use crate::transfer::each;
 use crate::transfer::partial::is_partial;
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
 use copier::Copier;
 use delete::Doomed;
+use eggs_trees::TreePath;
 use ends::{End, From, Item, To};
 use scope::Rule;
 use state::{Difference, State, There};
@@ -155,7 +155,7 @@ impl Sync {
             return Err(Failure::Usage(words.to_owned()));
         }
         let source = source.expand(&view).await?;
-        let (progress, shown) = Progress::start();
+        let (progress, shown) = crate::progress::start();
         if let Some(rate) = self.bwlimit {
             progress.limit(rate);
         }

@@ -7,11 +7,11 @@ use eggs_proto::InodeType;
 use crate::cli::{AtArg, HumanFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{Out, size};
 use crate::paths::{ClusterPath, behind_links};
 use crate::tree::is_over;
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
+use eggs_trees::glob;
 
 /// Draw directories and what is in them
 ///
@@ -33,7 +33,7 @@ pub struct Tree {
     #[command(flatten)]
     human: HumanFlag,
     /// Directories; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 

@@ -47,7 +47,7 @@ pub struct Undelete {
     #[command(flatten)]
     at: AtArg,
     /// Bring it back under exactly this name
-    #[arg(long, value_name = "NEWPATH", value_parser = ClusterPath::parser())]
+    #[arg(long, value_name = "NEWPATH", value_parser = crate::paths::parser())]
     to: Option<ClusterPath>,
     /// Bring back the contents of a directory, too
     #[arg(short, long, visible_short_alias = 'R')]
@@ -65,7 +65,7 @@ pub struct Undelete {
     #[command(flatten)]
     json: JsonFlag,
     /// What was deleted
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 
@@ -99,7 +99,7 @@ impl Undelete {
         let at = self.at.time(client, std::slice::from_ref(&self.path)).await?;
         let counts = Arc::new(Counts::default());
         let replace = if self.replace { Replace::File } else { Replace::Refuse };
-        let copier = || CopyTree::new(&client.at(at), replace, Progress::silent(), context.command).exactly();
+        let copier = || CopyTree::new(&client.at(at), replace, Progress::new(), context.command).exactly();
         let mut tree = UndeleteTree {
             command: context.command,
             client: client.clone(),

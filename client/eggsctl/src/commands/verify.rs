@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, Out, size};
 use crate::paths::{ClusterPath, behind_links};
 use crate::progress::Progress;
 use crate::spread::Disks;
 use crate::transfer::{Budget, each};
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
+use eggs_trees::glob;
 
 /// The most memory for one file: a round of a span's blocks, decoded.
 const ROOM: u64 = 32 << 20;
@@ -49,7 +49,7 @@ pub struct Verify {
     #[command(flatten)]
     json: JsonFlag,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }
 
@@ -93,7 +93,7 @@ impl Verify {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
         let map = client.cluster_map().await.map_err(|error| failure("", error))?;
-        let (progress, shown) = Progress::start();
+        let (progress, shown) = crate::progress::start();
         let verifier = Arc::new(VerifyTree {
             client: client.clone(),
             report: self.report,
@@ -112,7 +112,7 @@ impl Verify {
         for path in &glob::expand(&view, &self.paths).await? {
             let found = match behind_links(&view, path).await {
                 Ok(real) => client.stat(real.as_bytes()).await.map_err(|error| failure(path, error)),
-                Err(failure) => Err(failure),
+                Err(error) => Err(error.into()),
             };
             let path = TreePath::from(path);
             let sorted = found.and_then(|found| {

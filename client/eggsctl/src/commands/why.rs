@@ -14,12 +14,12 @@ use super::stat::json_span;
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::glob;
 use crate::output::{JsonPath, Out, json_crc, size};
 use crate::paths::ClusterPath;
 use crate::policies::class_name;
 use crate::policy_text::layout;
 use crate::spread::Disks;
+use eggs_trees::glob;
 
 /// Read a file and explain how that went
 ///
@@ -41,7 +41,7 @@ pub struct Why {
     #[command(flatten)]
     json: JsonFlag,
     /// The file; with --json a pattern gives an array
-    #[arg(value_name = "PATH", value_parser = ClusterPath::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }
 

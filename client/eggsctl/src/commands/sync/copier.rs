@@ -22,8 +22,8 @@ use crate::paths::ClusterPath;
 use crate::progress::Progress;
 use crate::transfer::each;
 use crate::transfer::leftovers::{make_or_tidy, remove_unused};
-use crate::tree_path::TreePath;
 use crate::xattrs;
+use eggs_trees::TreePath;
 
 /// Copies with the code of `put`, `get` and `cp`.
 pub struct Copier {
@@ -311,9 +311,9 @@ impl Copier {
 
     /// Removes a directory of the cluster with everything in it. Returns false if it must be removed piece by piece.
     pub async fn remove_whole(&self, to: &To, name: &[u8]) -> Outcome<bool> {
-        let To::Cluster(directory, path) = to else { return Ok(false) };
+        let To::Cluster(_, path) = to else { return Ok(false) };
         let tree = TreePath::from(&path.join(name));
-        remove_tree(&self.client, directory.clone(), tree, true, self.command).await?;
+        remove_tree(&self.client, tree, self.command).await?;
         Ok(true)
     }
 

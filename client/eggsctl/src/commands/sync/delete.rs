@@ -13,7 +13,7 @@ use super::ends::To;
 use super::state::State;
 use crate::failure::Outcome;
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 /// What is removed from one directory of the destination.
 pub struct Doomed {

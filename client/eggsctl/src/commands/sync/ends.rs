@@ -15,10 +15,10 @@ use crate::commands::cp::is_below;
 use crate::commands::put::{LocalFile, read_some};
 use crate::context::{attributes, failure};
 use crate::failure::{Failure, Outcome};
-use crate::glob;
 use crate::local::{Near, NotKept};
 use crate::paths::{ClusterPath, IN_CLUSTER, behind_links};
 use crate::{tree, xattrs};
+use eggs_trees::glob;
 
 /// A path that was typed.
 #[derive(Debug)]

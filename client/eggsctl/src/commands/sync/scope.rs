@@ -12,7 +12,7 @@ use crate::failure::Outcome;
 use crate::local;
 use crate::overlap::{Direction, Ends};
 use crate::paths::ClusterPath;
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 /// A pattern of --exclude or --include.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, Time};
 use crate::context::failure;
 use crate::failure::Outcome;
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 #[derive(Debug, Default)]
 pub struct Found {

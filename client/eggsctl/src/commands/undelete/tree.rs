@@ -23,7 +23,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::Out;
 use crate::paths::ClusterPath;
 use crate::tree::{self, Entered, Visitor};
-use crate::tree_path::TreePath;
+use eggs_trees::TreePath;
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -188,7 +188,7 @@ impl UndeleteTree {
         let directory = self.client.directory_inode(node.directory).await.map_err(failed)?;
         match directory.unlink(node.name()).await {
             Err(error) if error.refusal() == Some(Refusal::IsDirectory) => {
-                remove_tree(&self.client, directory, node.path.clone(), true, self.command).await
+                remove_tree(&self.client, node.path.clone(), self.command).await
             }
             removed => removed.map_err(failed),
         }

@@ -3,25 +3,24 @@
 use eggs_client::{ListOptions, Refusal, View};
 use eggs_glob::Pattern;
 
-use crate::context::failure;
-use crate::failure::{Failure, Outcome};
-use crate::paths::ClusterPath;
+use crate::path::ClusterPath;
+use crate::{Error, Result};
 
 /// The most paths that one pattern may match: they are held in memory.
 const MATCHES_MAX: usize = 1_000_000;
 
 /// Expands operands that are read. One that does not exist and has `*`, `?` or `[` in it becomes all matching paths, in
 /// the order of their names. Without a match it stays, and is refused like any other path that does not exist.
-pub async fn expand(view: &View, typed: &[ClusterPath]) -> Outcome<Vec<ClusterPath>> {
+pub async fn expand(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, false).await
 }
 
 /// The same, but the last name of a pattern also matches names that have died.
-pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Outcome<Vec<ClusterPath>> {
+pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
     expand_in(view, typed, true).await
 }
 
-async fn expand_in(view: &View, typed: &[ClusterPath], with_dead: bool) -> Outcome<Vec<ClusterPath>> {
+async fn expand_in(view: &View, typed: &[ClusterPath], with_dead: bool) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
         let mut found = match is_pattern(path.as_bytes()) && !exists(view, path).await? {
@@ -45,24 +44,24 @@ fn is_pattern(text: &[u8]) -> bool {
     text.iter().any(|letter| b"*?[".contains(letter))
 }
 
-async fn exists(view: &View, path: &ClusterPath) -> Outcome<bool> {
+async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
     match view.resolve(path.as_bytes()).await {
         Ok(_) => Ok(true),
         Err(error) if error.refusal().is_some() => Ok(false),
-        Err(error) => Err(failure(path, error)),
+        Err(error) => Err(Error::of(path, error)),
     }
 }
 
-async fn has_died(view: &View, path: &ClusterPath) -> Outcome<bool> {
+async fn has_died(view: &View, path: &ClusterPath) -> Result<bool> {
     let first = async { view.client().list_deaths(path.as_bytes(), view.time()).await?.next().await };
     match first.await {
         Ok(death) => Ok(death.is_some()),
         Err(error) if error.refusal().is_some() => Ok(false),
-        Err(error) => Err(failure(path, error)),
+        Err(error) => Err(Error::of(path, error)),
     }
 }
 
-async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Outcome<Vec<ClusterPath>> {
+async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Result<Vec<ClusterPath>> {
     let mut found = vec![ClusterPath::root()];
     let names: Vec<&[u8]> = path.components().collect();
     for (at, name) in names.iter().enumerate() {
@@ -70,8 +69,8 @@ async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Outcome<V
             found.iter_mut().for_each(|path| *path = path.join(name));
             continue;
         }
-        let text = std::str::from_utf8(name).map_err(|_| Failure::refused(path, "a pattern is UTF-8"))?;
-        let pattern = Pattern::typed(text).map_err(|why| Failure::refused(path, why))?;
+        let text = std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern is UTF-8"))?;
+        let pattern = Pattern::typed(text).map_err(|why| Error::refused(path, why))?;
         let mut next = Vec::new();
         let maps: &[bool] = if with_dead && at + 1 == names.len() { &[false, true] } else { &[false] };
         for above in &found {
@@ -83,7 +82,7 @@ async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Outcome<V
             for &dead in maps {
                 if !names_in(view, above, name, &pattern, dead, &mut next).await? {
                     let why = format!("more than {MATCHES_MAX} paths match; name a directory instead");
-                    return Err(Failure::refused(path, why));
+                    return Err(Error::refused(path, why));
                 }
             }
         }
@@ -112,7 +111,7 @@ async fn names_in(
     pattern: &Pattern,
     dead: bool,
     found: &mut Vec<ClusterPath>,
-) -> Outcome<bool> {
+) -> Result<bool> {
     let prefix = text.split(|letter| b"*?[{\\".contains(letter)).next().unwrap_or_default();
     let options = ListOptions { dead, prefix: prefix.to_vec().into(), ..ListOptions::default() };
     let mut listing = match view.list(directory.as_bytes(), options).await {
@@ -120,9 +119,9 @@ async fn names_in(
         Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => {
             return Ok(true);
         }
-        Err(error) => return Err(failure(directory, error)),
+        Err(error) => return Err(Error::of(directory, error)),
     };
-    while let Some(page) = listing.next_page().await.map_err(|error| failure(directory, error))? {
+    while let Some(page) = listing.next_page().await.map_err(|error| Error::of(directory, error))? {
         let names = page.into_iter().map(|entry| entry.name);
         let names = names.filter(|name| pattern.matches(name) && (name[0] != b'.' || text[0] == b'.'));
         let mut paths: Vec<ClusterPath> = names.map(|name| directory.join(&name)).collect();

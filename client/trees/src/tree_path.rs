@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::paths::{ClusterPath, escape};
+use crate::path::{ClusterPath, escape};
 
 #[derive(Clone)]
 pub struct TreePath(Arc<Step>);

@@ -1,0 +1,64 @@
+//! Operations on whole directory trees of an EggsFS cluster. They are what `eggsctl` runs.
+//!
+//! Each operation is a method of [`Trees`]. It takes options, prints nothing, and returns a summary of what it did.
+//!
+//! Like `cp -r`, an operation continues after a path that is refused. It reports each one to the [`Observer`] at once, and fails at
+//! the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation still has its summary.
+
+mod error;
+pub mod glob;
+mod observer;
+pub mod path;
+mod progress;
+mod remove;
+mod run;
+mod tree_path;
+mod walk;
+
+use std::fmt;
+use std::sync::Arc;
+
+use eggs_client::Client;
+
+pub use error::{Error, ErrorKind, Failed, Hint, Result, posix_words};
+pub use observer::{Event, Observer};
+pub use path::ClusterPath;
+pub use progress::{Counts, Progress};
+pub use remove::{RemoveOptions, Removed};
+pub use tree_path::TreePath;
+
+/// Runs operations on trees with one client. Clones are cheap.
+#[derive(Clone)]
+pub struct Trees {
+    client: Client,
+    observer: Arc<dyn Observer>,
+    progress: Progress,
+}
+
+impl Trees {
+    pub fn new(client: &Client) -> Trees {
+        Trees { client: client.clone(), observer: Arc::new(|_: Event<'_>| ()), progress: Progress::new() }
+    }
+
+    /// Reports the events of later operations to `observer`.
+    #[must_use]
+    pub fn observer(self, observer: impl Observer) -> Trees {
+        Trees { observer: Arc::new(observer), ..self }
+    }
+
+    /// Counts the files and bytes of later operations in `progress`, which another task may read meanwhile.
+    #[must_use]
+    pub fn progress(self, progress: &Progress) -> Trees {
+        Trees { progress: progress.clone(), ..self }
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl fmt::Debug for Trees {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trees").field("client", &self.client).finish_non_exhaustive()
+    }
+}

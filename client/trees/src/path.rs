@@ -1,0 +1,271 @@
+//! Paths inside the cluster, as typed: absolute, any bytes, no working directory.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::os::unix::ffi::OsStrExt as _;
+use std::str::FromStr;
+
+use eggs_client::View;
+use eggs_proto::names::{self, NameError};
+
+use crate::{Error, Result};
+
+/// Marks a path as one in the cluster. `sync` needs it, and the other commands accept it.
+pub const IN_CLUSTER: &str = "eggs:";
+
+/// An absolute path inside the cluster: `/`, or `/` and names with `/` between them. Repeated
+/// slashes and `.` are dropped; `..` is refused, since its meaning would depend on symlinks.
+#[derive(Clone)]
+pub struct ClusterPath {
+    bytes: Vec<u8>,
+    into: bool,
+}
+
+impl ClusterPath {
+    pub fn parse(typed: &[u8]) -> Result<ClusterPath, String> {
+        let (mark, typed) = match typed.strip_prefix(IN_CLUSTER.as_bytes()) {
+            Some(path) => (IN_CLUSTER, path),
+            None => ("", typed),
+        };
+        if typed.first() != Some(&b'/') {
+            return Err(format!(
+                "paths in the cluster are absolute, there is no working directory; try '{mark}/{}'",
+                escape(typed.strip_prefix(b"./").unwrap_or(typed))
+            ));
+        }
+        let mut bytes = Vec::with_capacity(typed.len());
+        for name in typed.split(|&byte| byte == b'/').filter(|name| !name.is_empty() && *name != b".") {
+            if name == b".." {
+                return Err("'..' cannot be used in a path in the cluster; write the path out".to_owned());
+            }
+            // The cluster refuses names that are too long (exit code 1); they are no wrong usage.
+            names::validate(name).or_else(|error| match error {
+                NameError::TooLong => Ok(()),
+                error => Err(error.to_string()),
+            })?;
+            bytes.push(b'/');
+            bytes.extend_from_slice(name);
+        }
+        if bytes.is_empty() {
+            bytes.push(b'/');
+        }
+        Ok(ClusterPath { bytes, into: typed.ends_with(b"/") || typed.ends_with(b"/.") })
+    }
+
+    pub fn root() -> ClusterPath {
+        ClusterPath { bytes: b"/".to_vec(), into: true }
+    }
+
+    pub fn typed(typed: &OsStr) -> Result<ClusterPath, String> {
+        ClusterPath::parse(typed.as_bytes())
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// It was typed with a `/` at its end: a directory is meant.
+    pub fn means_directory(&self) -> bool {
+        self.into
+    }
+
+    pub fn is_root(&self) -> bool {
+        self.bytes == b"/"
+    }
+
+    /// The last name; `None` for the root.
+    pub fn name(&self) -> Option<&[u8]> {
+        self.components().next_back()
+    }
+
+    pub fn components(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.bytes.split(|&byte| byte == b'/').filter(|name| !name.is_empty())
+    }
+
+    /// The directory it is in; the root is in itself.
+    #[must_use]
+    pub fn parent(&self) -> ClusterPath {
+        let cut = self.bytes.iter().rposition(|&byte| byte == b'/').unwrap_or(0);
+        ClusterPath { bytes: self.bytes[..cut.max(1)].to_vec(), into: false }
+    }
+
+    /// The path of `name` in this directory.
+    #[must_use]
+    pub fn join(&self, name: &[u8]) -> ClusterPath {
+        let mut bytes = if self.is_root() { Vec::new() } else { self.bytes.clone() };
+        bytes.push(b'/');
+        bytes.extend_from_slice(name);
+        ClusterPath { bytes, into: false }
+    }
+
+    /// Whether `self` is `other` or below it.
+    pub fn is_within(&self, other: &ClusterPath) -> bool {
+        other.is_root()
+            || self
+                .bytes
+                .strip_prefix(other.as_bytes())
+                .is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
+    }
+}
+
+/// Follows links at the end of a path. The target may be missing, but not the directory that it would be in.
+pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath> {
+    match view.real_path(path.as_bytes()).await {
+        Ok(real) => ClusterPath::parse(&real).map_err(|error| Error::refused(path, error)),
+        Err(error) => Err(Error::of(path, error)),
+    }
+}
+
+impl FromStr for ClusterPath {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<ClusterPath> {
+        ClusterPath::parse(text.as_bytes()).map_err(Error::invalid)
+    }
+}
+
+impl AsRef<[u8]> for ClusterPath {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Paths are equal regardless of how they were typed.
+impl PartialEq for ClusterPath {
+    fn eq(&self, other: &ClusterPath) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for ClusterPath {}
+
+impl fmt::Display for ClusterPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&escape(&self.bytes))
+    }
+}
+
+impl fmt::Debug for ClusterPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Bytes for people: UTF-8 as it is, control letters and bytes that are not UTF-8 as `\xHH`.
+pub fn escape(bytes: &[u8]) -> String {
+    use fmt::Write as _;
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            if letter.is_control() {
+                let mut utf8 = [0; 4];
+                for byte in letter.encode_utf8(&mut utf8).bytes() {
+                    let _ = write!(text, "\\x{byte:02x}");
+                }
+            } else {
+                text.push(letter);
+            }
+        }
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text
+}
+
+/// The bytes that [`escape`] has made a text of.
+pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+    let byte_of = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+    let mut bytes = Vec::with_capacity(text.len());
+    while let Some(&first) = text.first() {
+        let escaped = text.strip_prefix(br"\x").and_then(|rest| byte_of(rest.get(..2)?));
+        bytes.push(escaped.unwrap_or(first));
+        text = &text[if escaped.is_some() { 4 } else { 1 }..];
+    }
+    bytes
+}
+
+/// A path to paste into a shell. One that cannot be printed as it is gets the `$'…'` of bash and zsh.
+pub fn quoted(path: impl AsRef<[u8]>) -> String {
+    let path = path.as_ref();
+    let plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-+,:@%".contains(letter);
+    match std::str::from_utf8(path) {
+        Ok(text) if text.chars().all(plain) => text.to_owned(),
+        Ok(text) if !text.contains(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => format!("$'{}'", path.escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn path(text: &str) -> ClusterPath {
+        ClusterPath::parse(text.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn paths_are_normalised() {
+        for (typed, expected) in
+            [("/", "/"), ("//", "/"), ("/a", "/a"), ("/a/", "/a"), ("//a/./b//", "/a/b"), ("/a/.", "/a")]
+        {
+            assert_eq!(path(typed).to_string(), expected, "{typed}");
+        }
+        assert!(path("/a/").means_directory());
+        assert!(!path("/a").means_directory());
+    }
+
+    #[test]
+    fn a_relative_path_is_refused_with_the_fix() {
+        let error = ClusterPath::parse(b"data/x").unwrap_err();
+        assert!(error.contains("try '/data/x'"), "{error}");
+        let error = ClusterPath::parse(b"./x").unwrap_err();
+        assert!(error.contains("try '/x'"), "{error}");
+        let error = ClusterPath::parse(b"eggs:x").unwrap_err();
+        assert!(error.contains("try 'eggs:/x'"), "{error}");
+        assert!(ClusterPath::parse(b"").is_err());
+        assert!(ClusterPath::parse(b"/a/../b").is_err());
+        assert!(ClusterPath::parse(&[&b"/"[..], &[b'x'; 5000]].concat()).is_ok(), "the cluster refuses it");
+        assert!(ClusterPath::parse(b"/a\0b").is_err());
+    }
+
+    #[test]
+    fn parents_and_names() {
+        assert_eq!(path("/a/b").parent(), path("/a"));
+        assert_eq!(path("/a").parent(), path("/"));
+        assert_eq!(path("/").parent(), path("/"));
+        assert_eq!(path("/a/b").name(), Some(b"b".as_slice()));
+        assert_eq!(path("/").name(), None);
+        assert_eq!(path("/").join(b"x"), path("/x"));
+        assert_eq!(path("/a").join(b"x"), path("/a/x"));
+        assert_eq!(path("/a/b/c").components().count(), 3);
+    }
+
+    #[test]
+    fn within() {
+        assert!(path("/a/b").is_within(&path("/a")));
+        assert!(path("/a").is_within(&path("/a")));
+        assert!(path("/a").is_within(&path("/")));
+        assert!(!path("/ab").is_within(&path("/a")));
+    }
+
+    #[test]
+    fn paths_can_be_pasted() {
+        assert_eq!(quoted("/a/b-c.d"), "/a/b-c.d");
+        for path in
+            [&b"/\xff\xfea"[..], b"/new\nline", b"/\\x41'\"\t$HOME", br"/\x41", "/é\u{1b}1".as_bytes()]
+        {
+            let script = format!("printf %s {}", quoted(path));
+            let shell = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(shell.stdout, path, "{script}");
+        }
+        assert_eq!(quoted("/it's"), r"'/it'\''s'");
+    }
+
+    #[test]
+    fn names_that_are_not_utf8_are_printable() {
+        assert_eq!(ClusterPath::parse(b"/a\xff\n").unwrap().to_string(), "/a\\xff\\x0a");
+        assert_eq!(escape("grün".as_bytes()), "grün");
+        assert_eq!(unescape(escape(b"/a\xff\n\\x").as_bytes()), b"/a\xff\n\\x");
+    }
+}

@@ -1,0 +1,213 @@
+//! Counts the files and bytes of operations while they run, and limits their rate.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+#[derive(Debug, Default)]
+struct Counters {
+    files: AtomicU64,
+    /// Bytes of the files that are complete.
+    copied_bytes: AtomicU64,
+    /// Bytes of all files, with those that were refused halfway.
+    bytes: AtomicU64,
+    /// The bytes among them that an interrupted run had copied.
+    before: AtomicU64,
+    /// Grows while the source is being searched.
+    bytes_total: AtomicU64,
+    /// The number of files that were compared with their copies, or are being compared, and the path of the last one.
+    compared: AtomicU64,
+    comparing: Mutex<String>,
+    /// The number of [`Progress::copying`] that have not ended.
+    copying: AtomicU64,
+    /// [`Progress::counts`] was called, so paths are worth formatting.
+    is_read: AtomicBool,
+    /// The most bytes per second, and the time at which all bytes counted so far may have been sent at this rate.
+    limit: OnceLock<(u64, Mutex<Instant>)>,
+}
+
+thread_local! {
+    /// When the work that this thread polls may continue. `None`: at once.
+    static CONTINUES_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Counts what was done. Clones share the counts.
+#[derive(Debug, Clone, Default)]
+pub struct Progress {
+    counts: Arc<Counters>,
+}
+
+/// How far operations have come.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Counts {
+    pub files: u64,
+    /// Includes files that are not complete, and `bytes_resumed`.
+    pub bytes: u64,
+    /// What an interrupted run had copied.
+    pub bytes_resumed: u64,
+    /// Grows while the source is being searched.
+    pub bytes_total: u64,
+    /// While files are compared and none is copied: how many were compared, and the path of the last one.
+    pub comparing: Option<(u64, String)>,
+}
+
+impl Progress {
+    pub fn new() -> Progress {
+        Progress::default()
+    }
+
+    pub fn counts(&self) -> Counts {
+        let counts = &self.counts;
+        counts.is_read.store(true, Relaxed);
+        let compared = counts.compared.load(Relaxed);
+        let is_comparing = compared > 0 && counts.copying.load(Relaxed) == 0;
+        Counts {
+            files: counts.files.load(Relaxed),
+            bytes: counts.bytes.load(Relaxed),
+            bytes_resumed: counts.before.load(Relaxed),
+            bytes_total: counts.bytes_total.load(Relaxed),
+            comparing: is_comparing.then(|| (compared, counts.comparing.lock().clone())),
+        }
+    }
+
+    /// A counter for the library, which reports how far a file is, while the bar needs the difference.
+    pub fn counter(&self) -> impl FnMut(u64) + Send + use<> {
+        self.counter_of(1.0)
+    }
+
+    /// The same for a file of which only a share is sent: the rest are holes.
+    pub fn counter_of(&self, share: f64) -> impl FnMut(u64) + Send + use<> {
+        self.counter_from(0, share)
+    }
+
+    /// The same for a file whose first `before` bytes were copied by another run.
+    pub fn counter_from(&self, mut before: u64, share: f64) -> impl FnMut(u64) + Send + use<> {
+        let progress = self.clone();
+        progress.counts.bytes.fetch_add(before, Relaxed);
+        progress.counts.before.fetch_add(before, Relaxed);
+        move |so_far: u64| {
+            let more = so_far.saturating_sub(before);
+            progress.counts.bytes.fetch_add(more, Relaxed);
+            progress.hold_back(more as f64 * share);
+            before = so_far;
+        }
+    }
+
+    pub fn expect_bytes(&self, bytes: u64) {
+        self.counts.bytes_total.fetch_add(bytes, Relaxed);
+    }
+
+    /// From now on, [`Progress::copying`] delays work that counts more bytes per second than this.
+    pub fn limit(&self, bytes_per_second: u64) {
+        let _ = self.counts.limit.set((bytes_per_second.max(1), Mutex::new(Instant::now())));
+    }
+
+    pub fn bytes(&self, bytes: u64) {
+        self.counts.bytes.fetch_add(bytes, Relaxed);
+        self.hold_back(bytes as f64);
+    }
+
+    fn hold_back(&self, bytes: f64) {
+        let Some((rate, sent)) = self.counts.limit.get() else { return };
+        let continues_at = {
+            let mut sent = sent.lock();
+            // Time in which nothing was sent is not made up for.
+            *sent = (*sent).max(Instant::now()) + Duration::from_secs_f64(bytes / *rate as f64);
+            *sent
+        };
+        CONTINUES_AT.set(Some(continues_at));
+    }
+
+    /// Does work that copies, no faster than [`Progress::limit`] allows.
+    ///
+    /// The work is not polled while it is too early. Its thread must not sleep instead: a task cannot be aborted in its sleep, and would
+    /// wake up in a runtime that has been shut down, where every timer panics.
+    pub async fn copying<T>(&self, work: impl Future<Output = T>) -> T {
+        self.counts.copying.fetch_add(1, Relaxed);
+        let mut work = std::pin::pin!(work);
+        loop {
+            let polled = std::future::poll_fn(|task| {
+                CONTINUES_AT.set(None);
+                match (work.as_mut().poll(task), CONTINUES_AT.take()) {
+                    (Poll::Pending, None) => Poll::Pending,
+                    polled => Poll::Ready(polled),
+                }
+            });
+            let (done, continues_at) = polled.await;
+            if let Some(continues_at) = continues_at {
+                tokio::time::sleep_until(continues_at.into()).await;
+            }
+            if let Poll::Ready(done) = done {
+                self.counts.copying.fetch_sub(1, Relaxed);
+                return done;
+            }
+        }
+    }
+
+    /// A file is compared with its copy. The bar names it while nothing is copied.
+    pub fn comparing(&self, path: impl FnOnce() -> String) {
+        self.counts.compared.fetch_add(1, Relaxed);
+        if self.counts.is_read.load(Relaxed) {
+            *self.counts.comparing.lock() = path();
+        }
+    }
+
+    pub fn files(&self, files: u64) {
+        self.counts.files.fetch_add(files, Relaxed);
+    }
+
+    /// A file of this size is complete under its name.
+    pub fn copied(&self, bytes: u64) {
+        self.files(1);
+        self.counts.copied_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// The files that are complete, and their bytes.
+    pub fn all_copied(&self) -> (u64, u64) {
+        (self.counts.files.load(Relaxed), self.counts.copied_bytes.load(Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_compared_is_named_while_nothing_is_copied() {
+        let progress = Progress::new();
+        assert_eq!(progress.counts().comparing, None);
+        progress.comparing(|| "a".to_owned());
+        progress.comparing(|| "below/b".to_owned());
+        // Bytes of files that were copied before do not hide it.
+        progress.bytes(5);
+        assert_eq!(progress.counts().comparing, Some((2, "below/b".to_owned())));
+        progress.counts.copying.store(1, Relaxed);
+        assert_eq!(progress.counts().comparing, None);
+    }
+
+    /// A thread that sleeps would panic here: this runtime has no other one.
+    #[tokio::test]
+    async fn work_over_the_limit_waits_and_can_be_aborted() {
+        let progress = Progress::new();
+        progress.limit(1 << 20);
+        let started = Instant::now();
+        let work = async {
+            for _ in 0..3 {
+                progress.bytes(100 << 10);
+                tokio::task::yield_now().await;
+            }
+            "done"
+        };
+        assert_eq!(progress.copying(work).await, "done");
+        assert!(started.elapsed() >= Duration::from_millis(290), "{:?}", started.elapsed());
+
+        let long = progress.copying(async { progress.bytes(100 << 20) });
+        assert!(tokio::time::timeout(Duration::from_millis(10), long).await.is_err());
+        assert!(started.elapsed() < Duration::from_secs(50), "{:?}", started.elapsed());
+    }
+}

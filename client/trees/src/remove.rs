@@ -1,0 +1,219 @@
+//! Removes files, links and whole directories.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use eggs_client::{Directory, ListOptions, Refusal};
+use eggs_proto::InodeId;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
+
+/// Names in one request.
+const NAMES_AT_ONCE: usize = 256;
+
+/// Options of [`Trees::remove`]. All are off at first.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct RemoveOptions {
+    recursive: bool,
+    ignore_missing: bool,
+}
+
+impl RemoveOptions {
+    pub fn new() -> RemoveOptions {
+        RemoveOptions::default()
+    }
+
+    /// Removes a directory with everything in it.
+    pub fn recursive(self, recursive: bool) -> RemoveOptions {
+        RemoveOptions { recursive, ..self }
+    }
+
+    /// Succeeds if the path does not exist.
+    pub fn ignore_missing(self, ignore_missing: bool) -> RemoveOptions {
+        RemoveOptions { ignore_missing, ..self }
+    }
+}
+
+/// What [`Trees::remove`] has removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Removed {
+    /// Everything but directories.
+    pub files: u64,
+    pub directories: u64,
+}
+
+impl Trees {
+    /// Removes a file, a link or a directory. It can be undeleted for as long as the policies of its directory say.
+    pub fn remove<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        options: &'a RemoveOptions,
+    ) -> BoxFuture<'a, Result<Removed, Failed<Removed>>> {
+        Box::pin(async move {
+            let (run, mut removed) = (Run::new(self), Removed::default());
+            let result = remove(&run, path, options, &mut removed).await;
+            run.finish(result, removed)
+        })
+    }
+}
+
+async fn remove(run: &Run, path: &ClusterPath, options: &RemoveOptions, removed: &mut Removed) -> Result {
+    let client = run.client();
+    if path.is_root() {
+        return Err(Error::refused(path, "the root directory cannot be removed"));
+    }
+    if path.means_directory() && client.stat(path).await.is_ok_and(|found| !found.is_directory()) {
+        return Err(Error::refused(path, "not a directory"));
+    }
+    let Err(error) = client.unlink(path).await else {
+        removed.files += 1;
+        return Ok(());
+    };
+    match error.refusal() {
+        Some(Refusal::NotFound) if options.ignore_missing => Ok(()),
+        Some(Refusal::IsDirectory) if options.recursive => {
+            let above = path.parent();
+            let parent = client.directory(&above).await.map_err(|error| Error::of(&above, error))?;
+            remove_tree(run, parent, path.into(), options.ignore_missing, removed).await
+        }
+        Some(Refusal::IsDirectory) => {
+            Err(Error::refused(path, "is a directory").with_hint(Hint::RemoveRecursively))
+        }
+        _ => Err(Error::of(path, error)),
+    }
+}
+
+/// Removes a directory in `parent` with everything in it.
+pub(crate) async fn remove_tree(
+    run: &Run,
+    parent: Directory,
+    path: TreePath,
+    force: bool,
+    removed: &mut Removed,
+) -> Result {
+    let found = match parent.lookup(path.name().unwrap_or_default()).await {
+        Err(error) if error.is_not_found() && force => return Ok(()),
+        found => found.map_err(|error| Error::of(&path, error))?,
+    };
+    // This is only a hint for `undelete`, so a refusal, as by a full disk, does not matter.
+    match run.client().begin_removal(&found).await {
+        Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
+        _ => {}
+    }
+    let node = Node { inode: found.inode, parent, path, named: true, gone: AtomicBool::new(false) };
+    let visitor = Arc::new(RemoveTree { run: run.clone(), force, done: Mutex::new(*removed) });
+    let result = walk::visit(visitor.clone(), vec![node], run).await;
+    *removed = *visitor.done.lock();
+    result
+}
+
+struct RemoveTree {
+    run: Run,
+    force: bool,
+    done: Mutex<Removed>,
+}
+
+struct Node {
+    inode: InodeId,
+    parent: Directory,
+    path: TreePath,
+    /// The user named it, so it is an error if it is gone already.
+    named: bool,
+    /// It was removed together with the last of its files.
+    gone: AtomicBool,
+}
+
+impl Visitor for RemoveTree {
+    type Node = Node;
+
+    /// Removes the files, finds the directories.
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let directory = match node.parent.below(node.inode).await {
+            Ok(directory) => directory,
+            // Somebody else was faster.
+            Err(error) if error.is_not_found() => return Ok(entered),
+            Err(error) => return Err(Error::of(&node.path, error)),
+        };
+        let mut listing = directory.list(ListOptions::default());
+        let mut last: Vec<Bytes> = Vec::new();
+        while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
+            let (below, files): (Vec<_>, Vec<_>) =
+                page.into_iter().partition(|entry| entry.target.is_directory());
+            entered.children.extend(below.into_iter().map(|entry| Node {
+                inode: entry.target,
+                parent: directory.clone(),
+                path: node.path.join(&entry.name),
+                named: false,
+                gone: AtomicBool::new(false),
+            }));
+            for names in files.chunks(NAMES_AT_ONCE) {
+                let names = names.iter().map(|entry| entry.name.clone()).collect();
+                let names = std::mem::replace(&mut last, names);
+                let removed = directory.unlink_many(names.clone()).await;
+                self.removed(&mut entered, node, &names, removed)?;
+            }
+        }
+        let name = node.path.name().filter(|_| entered.children.is_empty() && !entered.broken);
+        let (removed, gone) = match name {
+            Some(name) => node.parent.remove_below(name, &directory, last.clone()).await,
+            None => (directory.unlink_many(last.clone()).await, Ok(())),
+        };
+        self.removed(&mut entered, node, &last, removed)?;
+        match gone {
+            Ok(()) => {
+                node.gone.store(name.is_some(), Ordering::Relaxed);
+                self.done.lock().directories += u64::from(name.is_some());
+            }
+            // It is tried again when the directory is left, and then it is said.
+            Err(error) if error.refusal().is_some() => {}
+            // Whether it is gone is not known.
+            Err(error) => return Err(Error::of(&node.path, error)),
+        }
+        Ok(entered)
+    }
+
+    async fn leave(&self, node: &Node, broken: bool) -> Result {
+        let name = node.path.name().filter(|_| !broken);
+        let Some(name) = name.filter(|_| !node.gone.load(Ordering::Relaxed)) else { return Ok(()) };
+        match node.parent.rmdir(name).await {
+            Ok(_) => {
+                self.done.lock().directories += 1;
+                Ok(())
+            }
+            Err(error) if error.is_not_found() && (self.force || !node.named) => Ok(()),
+            Err(error) => Err(Error::of(&node.path, error)),
+        }
+    }
+}
+
+impl RemoveTree {
+    /// Notes what has become of files of a directory.
+    fn removed(
+        &self,
+        entered: &mut Entered<Node>,
+        node: &Node,
+        names: &[Bytes],
+        removed: Vec<eggs_client::Result<()>>,
+    ) -> Result {
+        for (name, removed) in names.iter().zip(removed) {
+            match removed {
+                Ok(()) => self.done.lock().files += 1,
+                // Somebody else was faster.
+                Err(error) if error.is_not_found() => {}
+                Err(error) => {
+                    self.run.tolerate(Error::of(node.path.join(name), error))?;
+                    entered.broken = true;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! What the tasks of one operation share.
+
+use std::sync::Arc;
+
+use eggs_client::Client;
+use parking_lot::Mutex;
+
+use crate::{Error, ErrorKind, Event, Failed, Progress, Result, Trees};
+
+/// One call of an operation.
+#[derive(Debug, Clone)]
+pub(crate) struct Run(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    trees: Trees,
+    /// The first refusal, and the number of all.
+    refused: Mutex<Option<(Error, u64)>>,
+}
+
+impl Run {
+    pub(crate) fn new(trees: &Trees) -> Run {
+        Run(Arc::new(Shared { trees: trees.clone(), refused: Mutex::new(None) }))
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.0.trees.client
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.0.trees.progress
+    }
+
+    /// Fails if the observer has stopped.
+    pub(crate) fn report(&self, event: Event<'_>) -> Result {
+        let observer = &self.0.trees.observer;
+        observer.event(event);
+        if observer.has_stopped() { Err(Error::stopped()) } else { Ok(()) }
+    }
+
+    /// Reports an error about one path, so that the caller can continue. Returns an error that is final.
+    pub(crate) fn tolerate(&self, error: Error) -> Result {
+        if error.is_final() {
+            return Err(error);
+        }
+        if error.kind() == ErrorKind::Incomplete {
+            return Ok(());
+        }
+        self.0.refused.lock().get_or_insert_with(|| (error.clone(), 0)).1 += 1;
+        self.report(Event::Refused(&error))
+    }
+
+    /// The result of the operation. It has failed if anything was tolerated.
+    pub(crate) fn finish<S>(&self, result: Result, summary: S) -> Result<S, Failed<S>> {
+        match (result, self.0.refused.lock().take()) {
+            (Ok(()), None) => Ok(summary),
+            (Err(error), None) => Err(Failed::new(error, summary)),
+            (Err(error), _) if error.kind() != ErrorKind::Incomplete => Err(Failed::new(error, summary)),
+            (_, Some((first, count))) => Err(Failed::new(Error::incomplete_with(first, count), summary)),
+        }
+    }
+}
