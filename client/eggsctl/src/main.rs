@@ -24,7 +24,6 @@ mod policies;
 mod policy_text;
 mod progress;
 mod prompt;
-mod sizes;
 mod spread;
 mod times;
 mod transfer;
@@ -36,6 +35,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use eggs_trees::sizes;
 
 use crate::cli::{Cli, Command};
 use crate::context::Context;

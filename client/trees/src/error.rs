@@ -39,6 +39,8 @@ pub enum ErrorKind {
 pub enum Hint {
     /// Use [`RemoveOptions::recursive`](crate::RemoveOptions::recursive).
     RemoveRecursively,
+    /// Look the name up in the list of snapshots.
+    ListSnapshots,
 }
 
 impl Error {

@@ -7,11 +7,14 @@
 
 mod error;
 pub mod glob;
+pub mod moment;
 mod observer;
 pub mod path;
 mod progress;
 mod remove;
 mod run;
+pub mod sizes;
+pub mod times;
 mod tree_path;
 mod walk;
 
@@ -21,6 +24,7 @@ use std::sync::Arc;
 use eggs_client::Client;
 
 pub use error::{Error, ErrorKind, Failed, Hint, Result, posix_words};
+pub use moment::Moment;
 pub use observer::{Event, Observer};
 pub use path::ClusterPath;
 pub use progress::{Counts, Progress};

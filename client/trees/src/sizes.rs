@@ -2,7 +2,7 @@
 
 const UNITS: [(&str, u32); 5] = [("K", 10), ("M", 20), ("G", 30), ("T", 40), ("P", 50)];
 
-/// For clap.
+/// Parses a size into bytes.
 pub fn typed(text: &str) -> Result<u64, String> {
     let wrong = || format!("'{text}' is no size; use 100, 10K, 1.5G");
     let upper = text.trim().to_ascii_uppercase();

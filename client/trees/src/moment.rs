@@ -1,0 +1,96 @@
+//! A moment as people name it: by a time, or by a snapshot.
+//!
+//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a script means.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use eggs_client::Client;
+use eggs_proto::Time;
+
+use crate::path::quoted;
+use crate::times::Typed;
+use crate::{ClusterPath, Error, Hint, Result};
+
+/// Says that the name of a snapshot follows, also if that reads as a time.
+const SNAPSHOT: &str = "snapshot:";
+
+/// A [time](crate::times), or the name of a snapshot.
+#[derive(Debug, Clone)]
+pub struct Moment {
+    text: String,
+    /// The error says why the text is not a time.
+    time: Result<Typed, String>,
+}
+
+impl Moment {
+    /// Only the cluster knows whether a text is the name of a snapshot.
+    pub fn parse(text: &str) -> Result<Moment, String> {
+        match Typed::parse(text) {
+            // No snapshot has such a name.
+            Err(why) if text.is_empty() || text.contains('/') => Err(why),
+            time => Ok(Moment { text: text.to_owned(), time }),
+        }
+    }
+
+    /// What to type for the snapshot with a name.
+    pub fn of_snapshot(name: &str) -> String {
+        let is_plain = Typed::parse(name).is_err() && !name.starts_with(SNAPSHOT) && !name.starts_with('-');
+        if is_plain { name.to_owned() } else { format!("{SNAPSHOT}{name}") }
+    }
+
+    /// As it was typed.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// `None` if the text can only be the name of a snapshot.
+    pub fn time(&self) -> Option<&Typed> {
+        self.time.as_ref().ok()
+    }
+
+    /// An instant that is not in the future. `paths` say which snapshot a name means.
+    pub async fn past(&self, client: &Client, paths: &[ClusterPath]) -> Result<Time> {
+        self.read(client, paths, Typed::past, |instant| instant).await
+    }
+
+    /// The same for the end of a period, which may be in the future.
+    pub async fn limit(&self, client: &Client, paths: &[ClusterPath]) -> Result<Time> {
+        self.read(client, paths, Typed::limit, |instant| instant).await
+    }
+
+    /// The same for a time that a file may have, also before 1970.
+    pub async fn of_file(&self, client: &Client, paths: &[ClusterPath]) -> Result<SystemTime> {
+        self.read(client, paths, |time, _| time.of_file(), |at| UNIX_EPOCH + Duration::from_nanos(at.0)).await
+    }
+
+    async fn read<T>(
+        &self,
+        client: &Client,
+        paths: &[ClusterPath],
+        of_time: fn(&Typed, Time) -> Result<T, String>,
+        of_instant: fn(Time) -> T,
+    ) -> Result<T> {
+        let time = match &self.time {
+            Ok(time) => time,
+            Err(why) => return self.snapshot(client, paths, why).await.map(of_instant),
+        };
+        // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
+        client.resolve("/").await.map_err(|error| Error::of("/", error))?;
+        of_time(time, client.now()).map_err(Error::invalid)
+    }
+
+    /// The instant of the snapshot that the text names. `why` says why the text is not a time.
+    async fn snapshot(&self, client: &Client, paths: &[ClusterPath], why: &str) -> Result<Time> {
+        let name = self.text.strip_prefix(SNAPSHOT).unwrap_or(&self.text);
+        let paths: Vec<&[u8]> = paths.iter().map(ClusterPath::as_bytes).collect();
+        match client.snapshot_for_all(name, &paths).await {
+            Ok(snapshot) => Ok(snapshot.instant),
+            Err(error) if error.is_not_found() => {
+                let none = format!("there is no snapshot {}", quoted(name));
+                let reason = if name == self.text { format!("{why}; and {none}") } else { none };
+                Err(Error::invalid(reason).with_hint(Hint::ListSnapshots))
+            }
+            Err(error) => Err(Error::of(format_args!("snapshot {}", quoted(name)), error)),
+        }
+    }
+}

@@ -1,0 +1,466 @@
+//! Times as people type and read them.
+//!
+//! A text is parsed without a cluster, so that nonsense is refused early. `10min` and `yesterday` become instants later,
+//! since the time of the cluster is needed for that ([`Typed::past`]).
+
+mod zone;
+
+use std::time::{Duration, SystemTime};
+
+use eggs_proto::Time;
+use eggs_proto::limits::CLOCK_OFFSET_MAX;
+use jiff::Timestamp;
+use jiff::civil::{self, Date, DateTime, Weekday};
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::TimeZone;
+
+use self::zone::Zone;
+
+/// What the options that take a time accept, for their help.
+pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 'today 9:00', monday, 2026-12-01, '2026-12-01 18:00' (in your \
+                         time zone, unless another one follows), RFC 3339, what date, stat and git print, @SECONDS or nanoseconds \
+                         since 1970, or the name of a snapshot";
+
+/// Dates as other programs print them, without their zones: git and `date`, RFC 2822, and `date` in English locales.
+const PRINTED: [&str; 5] = [
+    "%a %b %d %H:%M:%S %Y",
+    "%a, %d %b %Y %H:%M:%S",
+    "%a %b %d %I:%M:%S %p %Y",
+    "%a %d %b %Y %I:%M:%S %p",
+    "%a %d %b %H:%M:%S %Y",
+];
+
+/// A time as it was typed.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Typed {
+    text: String,
+    form: Form,
+    zone: Zone,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Form {
+    Exact(Timestamp),
+    Ago(Duration),
+    /// In a time zone, as the forms below.
+    Date(DateTime),
+    Today(civil::Time),
+    Yesterday(civil::Time),
+    /// The most recent one.
+    Last(Weekday, civil::Time),
+}
+
+impl Typed {
+    pub fn parse(text: &str) -> Result<Typed, String> {
+        let text = text.trim();
+        let typed = |form, zone| Typed { text: text.to_owned(), form, zone };
+        if let Some(form) = number(text)?.or_else(|| without_zone(text)) {
+            return Ok(typed(form, Zone::Local));
+        }
+        let zoned = Zone::split(text).and_then(|(rest, zone)| Some(typed(of_calendar(&rest)?, zone)));
+        let local = || of_calendar(text).map(|form| typed(form, Zone::Local));
+        zoned.or_else(local).ok_or_else(|| format!("'{text}' is not a valid time; use {FORMS}"))
+    }
+
+    /// The text, if it is a short number without a unit. It means nanoseconds after 1970, which few people intend.
+    pub fn short_number(&self) -> Option<i64> {
+        let is_short = matches!(self.form, Form::Exact(at) if at.as_second().abs() < 10);
+        self.text.parse().ok().filter(|&number| number != 0 && is_short)
+    }
+
+    /// The instant of the past that the text means, if it is `now` in the cluster.
+    pub fn past(&self, now: Time) -> Result<Time, String> {
+        let at = self.limit(now)?;
+        // A time is in the future only if it is so by the clock of this host and by that of a server, which may be a
+        // little ahead.
+        if at > now.saturating_add(CLOCK_OFFSET_MAX).max(self::now()) {
+            let text = &self.text;
+            return Err(format!("'{text}' is yet to come; try 10min, 'yesterday 18:00' or 2026-12-01"));
+        }
+        Ok(at)
+    }
+
+    /// The same for the end of a period, which may be in the future.
+    pub fn limit(&self, now: Time) -> Result<Time, String> {
+        self.instant(now, &TimeZone::system())
+    }
+
+    /// A time that a file may have, also before 1970. It counts by this machine's clock.
+    pub fn of_file(&self) -> Result<SystemTime, String> {
+        Ok(self.timestamp(Timestamp::now(), &TimeZone::system())?.into())
+    }
+
+    /// An instant of the cluster. It is never unset, which would mean now, or all of time.
+    fn instant(&self, now: Time, zone: &TimeZone) -> Result<Time, String> {
+        let nanoseconds = self.timestamp(timestamp(now), zone)?.as_nanosecond();
+        if nanoseconds < 0 {
+            return Err(format!("'{}' is before the year 1970", self.text));
+        }
+        Ok(Time(u64::try_from(nanoseconds).unwrap_or(u64::MAX).max(1)))
+    }
+
+    fn timestamp(&self, now: Timestamp, local: &TimeZone) -> Result<Timestamp, String> {
+        let at = |date: Result<Date, jiff::Error>, time| {
+            self.zone.timestamp(date.map_err(out_of_range)?.to_datetime(time), local)
+        };
+        let today = self.zone.or(local).to_datetime(now).date();
+        let last = |weekday| today.tomorrow().and_then(|date| date.nth_weekday(-1, weekday));
+        let timestamp = match self.form {
+            Form::Exact(timestamp) => Ok(timestamp),
+            Form::Ago(duration) => now.checked_sub(duration).map_err(out_of_range),
+            Form::Date(date) => self.zone.timestamp(date, local),
+            Form::Today(time) => at(Ok(today), time),
+            Form::Yesterday(time) => at(today.yesterday(), time),
+            Form::Last(weekday, time) => match at(last(weekday), time) {
+                // The time is still to come today, so that of the week before is meant.
+                Ok(timestamp) if timestamp > now => at(today.nth_weekday(-1, weekday), time),
+                timestamp => timestamp,
+            },
+        };
+        timestamp.map_err(|why| format!("'{}' {why}", self.text))
+    }
+}
+
+fn out_of_range(_: jiff::Error) -> String {
+    "is out of range".to_owned()
+}
+
+/// A number alone is nanoseconds since 1970, as in JSON. Those with the length of what `date +%s` prints are seconds. Other numbers of
+/// about that length are refused: they may be milliseconds, or a date without dashes.
+fn number(text: &str) -> Result<Option<Form>, String> {
+    let whole = text.split_once('.').map_or(text, |(whole, _)| whole);
+    let timestamp = match whole.parse::<i128>() {
+        // From 2001 to 2033. Larger ones look like 2026120118.
+        Ok(1_000_000_000..2_000_000_000) => since_1970(text),
+        Ok(10_000_000..10_000_000_000_000_000) if text == whole => {
+            return Err(format!(
+                "'{text}' is not a valid time without a unit; write @SECONDS for seconds since 1970, or a date as in 2026-12-01"
+            ));
+        }
+        Ok(nanoseconds) if text == whole => Timestamp::from_nanosecond(nanoseconds).ok(),
+        _ => None,
+    };
+    Ok(timestamp.map(Form::Exact))
+}
+
+/// Seconds with a fraction. A float would be off by some hundred nanoseconds, so it reads only what has an exponent.
+fn since_1970(seconds: &str) -> Option<Timestamp> {
+    let float = || Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?.as_nanos().try_into().ok();
+    let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
+    let is_decimal = whole.parse::<i64>().is_ok() && fraction.bytes().all(|digit| digit.is_ascii_digit());
+    let nanoseconds = if is_decimal { format!("{whole}{fraction:0<9.9}").parse().ok() } else { float() };
+    Timestamp::from_nanosecond(nanoseconds?).ok()
+}
+
+/// The forms that mean the same in every time zone.
+fn without_zone(text: &str) -> Option<Form> {
+    if text == "now" {
+        return Some(Form::Ago(Duration::ZERO));
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        return since_1970(seconds).map(Form::Exact);
+    }
+    let before = text.strip_suffix("ago").unwrap_or(text).trim();
+    humantime::parse_duration(before).map(Form::Ago).ok().or_else(|| text.parse().map(Form::Exact).ok())
+}
+
+/// A day, and perhaps a time of it, without a zone.
+fn of_calendar(text: &str) -> Option<Form> {
+    // The parser would accept a zone, and ignore it.
+    let has_zone = |pieces: Pieces<'_>| pieces.offset().is_some() || pieces.time_zone_annotation().is_some();
+    let iso = text.parse().ok().filter(|_| !Pieces::parse(text).is_ok_and(has_zone));
+    let printed = || PRINTED.iter().find_map(|form| DateTime::strptime(form, text).ok());
+    iso.or_else(printed).map(Form::Date).or_else(|| of_day(text))
+}
+
+/// A day by its name, with a time or from its beginning.
+fn of_day(text: &str) -> Option<Form> {
+    const WEEKDAYS: [&str; 7] =
+        ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+    let (day, time) = text.split_once(char::is_whitespace).unwrap_or((text, "0:00"));
+    let clock = |form: &str| civil::Time::strptime(form, time.trim());
+    let time = clock("%H:%M").or_else(|_| clock("%H:%M:%S")).ok()?;
+    match day.to_ascii_lowercase().as_str() {
+        "today" => Some(Form::Today(time)),
+        "yesterday" => Some(Form::Yesterday(time)),
+        day => {
+            let is_it = |weekday: &&str| day.len() >= 3 && weekday.starts_with(day);
+            let found = WEEKDAYS.iter().position(is_it).and_then(|n| i8::try_from(n).ok());
+            match found.and_then(|n| Weekday::from_monday_zero_offset(n).ok()) {
+                Some(weekday) => Some(Form::Last(weekday, time)),
+                None => Date::strptime("%Y-%m-%d", day).ok().map(|date| Form::Date(date.to_datetime(time))),
+            }
+        }
+    }
+}
+
+/// Now, by this machine's clock.
+pub fn now() -> Time {
+    Time(u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0))
+}
+
+/// Parses a duration with its unit, as in `30s` or `500ms`. A bare number is seconds.
+pub fn typed_duration(text: &str) -> Result<Duration, String> {
+    let parsed = match text.parse::<f64>() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?,
+        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string())?,
+    };
+    if parsed.is_zero() {
+        return Err("must be more than zero".to_owned());
+    }
+    Ok(parsed)
+}
+
+/// Times of files may be before 1970 ([`eggs_client::file_time`]).
+fn timestamp(time: Time) -> Timestamp {
+    Timestamp::from_nanosecond(time.0.cast_signed().into()).unwrap_or_default()
+}
+
+/// RFC 3339 in UTC with nanoseconds: reads back as the same instant.
+pub fn rfc3339(time: Time) -> String {
+    format!("{:.9}", timestamp(time))
+}
+
+/// `2026-11-21 14:30:05` in the local time zone.
+pub fn local(time: Time, zone: &TimeZone) -> String {
+    timestamp(time).to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
+}
+
+/// For a sentence: `11:10` if that is today in the local time zone, else `2026-11-21 11:10`.
+pub fn readable(time: Time) -> String {
+    readable_at(time, now(), &TimeZone::system())
+}
+
+fn readable_at(time: Time, now: Time, zone: &TimeZone) -> String {
+    let [time, now] = [time, now].map(|time| zone.to_datetime(timestamp(time)));
+    time.strftime(if time.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" }).to_string()
+}
+
+/// How long ago, short: `3s`, `12m`, `5d`.
+pub fn age(time: Time, now: Time) -> String {
+    if time.is_unset() {
+        return "never".to_owned();
+    }
+    let seconds = now.since(time).as_secs();
+    match seconds {
+        0..=119 => format!("{seconds}s ago"),
+        120..=7199 => format!("{}m ago", seconds / 60),
+        7200..=172_799 => format!("{}h ago", seconds / 3600),
+        _ => format!("{}d ago", seconds / 86_400),
+    }
+}
+
+/// When the registry last heard of a host, disk or janitor. The time is unset if that was before its present leader was elected:
+/// leaders do not pass on what they have heard.
+pub fn last_seen(time: Time, now: Time) -> String {
+    match time.is_unset() {
+        true => "not seen since the registry elected its leader".to_owned(),
+        false => format!("last seen {}", age(time, now)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Time = Time(1_700_000_000_000_000_000);
+
+    fn read(text: &str) -> Result<Time, String> {
+        Typed::parse(text)?.instant(NOW, &TimeZone::UTC)
+    }
+
+    #[test]
+    fn every_form_is_read() {
+        const DAY: u64 = 24 * 3600 * 1_000_000_000;
+        // NOW is 22:13:20 of a Tuesday.
+        let today = NOW.0 - NOW.0 % DAY;
+        let at = |hours: u64, minutes: u64| (60 * hours + minutes) * 60_000_000_000;
+        for (text, expected) in [
+            ("now", NOW.0),
+            ("123", 123),
+            ("0", 1),
+            ("@1.5", 1_500_000_000),
+            ("10min", NOW.0 - at(0, 10)),
+            ("2h30m", NOW.0 - at(2, 30)),
+            ("5m ago", NOW.0 - at(0, 5)),
+            ("1h 30m ago", NOW.0 - at(1, 30)),
+            ("today", today),
+            ("today 9:00", today + at(9, 0)),
+            ("yesterday", today - DAY),
+            ("yesterday 18:00", today - DAY + at(18, 0)),
+            ("Yesterday 18:00:01", today - DAY + at(18, 0) + 1_000_000_000),
+            ("monday", today - DAY),
+            ("tuesday", today),
+            ("tue 22:13", today + at(22, 13)),
+            ("tue 22:14", today - 7 * DAY + at(22, 14)),
+            ("wednesday 6:30", today - 6 * DAY + at(6, 30)),
+            ("2023-11-14T22:13:20Z", NOW.0),
+            ("2023-11-14T23:13:20.000000001+01:00", NOW.0 + 1),
+            ("2023-11-14 22:13:20", NOW.0),
+            ("2023-11-14T22:13:20", NOW.0),
+            ("2023-11-14 9:00", today + at(9, 0)),
+            ("2023-11-14", today),
+        ] {
+            assert_eq!(read(text), Ok(Time(expected)), "{text}");
+        }
+    }
+
+    #[test]
+    fn days_are_those_of_the_time_zone() {
+        let zone = TimeZone::fixed(jiff::tz::offset(5));
+        let read = |text| Typed::parse(text).unwrap().instant(NOW, &zone).map(rfc3339);
+        // It is 3:13 of the next day there.
+        assert_eq!(read("today").as_deref(), Ok("2023-11-14T19:00:00.000000000Z"));
+        assert_eq!(read("2023-11-14 18:00").as_deref(), Ok("2023-11-14T13:00:00.000000000Z"));
+    }
+
+    /// For a user in Berlin.
+    fn read_in_berlin(text: &str) -> Result<Time, String> {
+        Typed::parse(text)?.instant(NOW, &TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap())
+    }
+
+    #[test]
+    fn what_other_programs_print_is_read() {
+        for (text, nanoseconds) in [
+            // git log: default, local, iso, iso-strict, rfc, unix.
+            ("Tue Nov 14 17:13:20 2023 -0500", 0),
+            ("Tue Nov 14 23:13:20 2023", 0),
+            ("2023-11-15 03:43:20 +0530", 0),
+            ("2023-11-14T17:13:20-05:00", 0),
+            ("Wed, 15 Nov 2023 07:13:20 +0900", 0),
+            ("1700000000", 0),
+            // stat
+            ("2023-11-14 14:13:20.000000007 -0800", 7),
+            // date, in several locales and zones, and with -Ins, --rfc-3339=ns and +%s.%N.
+            ("Tue Nov 14 22:13:20 UTC 2023", 0),
+            ("Tue Nov 14 23:13:20 CET 2023", 0),
+            ("Tue Nov 14 19:13:20 -03 2023", 0),
+            ("Tue Nov 14 10:13:20 PM UTC 2023", 0),
+            ("Tue 14 Nov 2023 11:13:20 PM CET", 0),
+            ("Tue 14 Nov 22:13:20 GMT 2023", 0),
+            ("2023-11-14T23:13:20,000000007+01:00", 7),
+            ("2023-11-14 23:13:20.000000007+01:00", 7),
+            ("1700000000.123456789", 123_456_789),
+            ("@1700000000.123456789", 123_456_789),
+            ("@1.7e9", 0),
+        ] {
+            assert_eq!(read_in_berlin(text), Ok(Time(NOW.0 + nanoseconds)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_named_zone_counts() {
+        let mut texts = vec![
+            ("2023-11-14 18:00 UTC", "2023-11-14T18:00:00Z"),
+            ("2023-11-14T18:00[UTC]", "2023-11-14T18:00:00Z"),
+            ("2023-11-14T18:00[+09:00]", "2023-11-14T09:00:00Z"),
+            ("today 6:00 +09:00", "2023-11-14T21:00:00Z"),
+            ("Sun Nov  5 01:00:00 UTC 2023", "2023-11-05T01:00:00Z"),
+            ("Sun Nov 5 01:00:00 2023 +0100", "2023-11-05T00:00:00Z"),
+            ("Sun, 5 Nov 2023 01:00:00 +0100", "2023-11-05T00:00:00Z"),
+            // This hour was there twice.
+            ("Sun Oct 29 02:30:00 CEST 2023", "2023-10-29T00:30:00Z"),
+            ("Sun Oct 29 02:30:00 CET 2023", "2023-10-29T01:30:00Z"),
+        ];
+        // Some containers have no zones.
+        if TimeZone::get("Asia/Tokyo").is_ok() {
+            texts.push(("2023-11-14T18:00[Asia/Tokyo]", "2023-11-14T09:00:00Z"));
+            texts.push(("2023-11-14 18:00 Asia/Tokyo", "2023-11-14T09:00:00Z"));
+        }
+        for (text, expected) in texts {
+            assert_eq!(read_in_berlin(text), Ok(read(expected).unwrap()), "{text}");
+        }
+        for text in ["Tue Nov 14 16:13:20 CST 2023", "2023-11-14 18:00 CEST"] {
+            assert!(read_in_berlin(text).unwrap_err().contains("not your time zone"), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_time_is_refused() {
+        for text in [
+            "",
+            "yesterdayish",
+            "yesterday 25:00",
+            "yesterday noon",
+            "mo",
+            "18:00",
+            "@x",
+            "@-1",
+            "1960-01-01",
+            "-5",
+            "99999999999999999999999",
+            "9999 years ago",
+            "@",
+            "20231114",
+            "2023111422",
+            "1700000000000",
+            "1700000000000000",
+            "Wed Nov 14 22:13:20 2023 +0000",
+            "2023-11-14T18:00[Nowhere/Land]",
+            "2023-11-14 18:00 Nowhere/Land",
+            "2023-11-14 18:00 +0100 +0200",
+            "2023-11-14T18:00+01:00 UTC",
+            "10min UTC",
+        ] {
+            assert!(read(text).is_err(), "{text}");
+        }
+        let error = read("blue").unwrap_err();
+        assert!(error.contains("'blue'") && error.contains("'yesterday 18:00'"), "{error}");
+    }
+
+    #[test]
+    fn the_past_is_over() {
+        let past = |text: &str, now| Typed::parse(text).unwrap().past(now);
+        assert_eq!(past("10min", NOW), Ok(Time(NOW.0 - 600_000_000_000)));
+        let error = past("2999-01-01", NOW).unwrap_err();
+        assert!(error.contains("yet to come") && error.contains("10min"), "{error}");
+        // A cluster whose time is ahead of this host's clock.
+        let ahead = Time(now().0 + 3_600_000_000_000);
+        assert_eq!(past("now", ahead), Ok(ahead));
+    }
+
+    #[test]
+    fn files_may_be_older() {
+        let typed = |text| eggs_client::file_time(Typed::parse(text).unwrap().of_file().unwrap());
+        let moon = typed("1969-07-20T20:17:40Z");
+        assert_eq!(moon.0.cast_signed(), -14_182_940_000_000_000);
+        assert_eq!(typed("-14182940000000000"), moon);
+        assert_eq!(rfc3339(moon), "1969-07-20T20:17:40.000000000Z");
+        assert_eq!(local(moon, &TimeZone::UTC), "1969-07-20 20:17:40");
+    }
+
+    #[test]
+    fn printed_times_read_back() {
+        let time = Time(1_700_000_000_123_456_789);
+        assert_eq!(rfc3339(time), "2023-11-14T22:13:20.123456789Z");
+        assert_eq!(read(&rfc3339(time)), Ok(time));
+        assert_eq!(rfc3339(Time(1_700_000_000_000_000_000)), "2023-11-14T22:13:20.000000000Z");
+        assert_eq!(local(time, &TimeZone::UTC), "2023-11-14 22:13:20");
+    }
+
+    #[test]
+    fn only_today_needs_no_date() {
+        let earlier = Time(NOW.0 - 4 * 3_600_000_000_000);
+        assert_eq!(readable_at(earlier, NOW, &TimeZone::UTC), "18:13");
+        assert_eq!(readable_at(earlier, NOW, &TimeZone::fixed(jiff::tz::offset(5))), "2023-11-14 23:13");
+    }
+
+    #[test]
+    fn durations() {
+        assert_eq!(typed_duration("30s"), Ok(Duration::from_secs(30)));
+        assert_eq!(typed_duration("2"), Ok(Duration::from_secs(2)));
+        assert_eq!(typed_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert!(typed_duration("0").is_err());
+        assert!(typed_duration("-1").is_err());
+        assert!(typed_duration("soon").is_err());
+    }
+
+    #[test]
+    fn ages() {
+        assert_eq!(age(Time(NOW.0 - 3_000_000_000), NOW), "3s ago");
+        assert_eq!(age(Time::ZERO, NOW), "never");
+        assert_eq!(last_seen(NOW, NOW), "last seen 0s ago");
+        assert_eq!(last_seen(Time::ZERO, NOW), "not seen since the registry elected its leader");
+        assert_eq!(age(Time(NOW.0 + 5), NOW), "0s ago");
+    }
+}
