@@ -32,6 +32,7 @@ mod contents;
 mod error;
 mod invitation;
 mod login;
+mod metrics;
 mod names;
 mod pasted;
 mod types;
@@ -63,6 +64,7 @@ pub use contents::writer::{FileWriter, Unfinished};
 pub use error::{ClientError, Refusal, Result};
 pub use invitation::{Invitation, Membership};
 pub use login::Login;
+pub use metrics::{Metrics, RequestMetrics};
 pub use names::dead::{Deaths, LastDeaths};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
@@ -137,6 +139,11 @@ impl Client {
 
     pub fn options(&self) -> &Options {
         &self.shared.options
+    }
+
+    /// What this client and its clones have done since it connected: requests, their latencies, and bytes.
+    pub fn metrics(&self) -> Metrics {
+        self.shared.counters.snapshot()
     }
 
     /// Waits for background work: giving up the files of dropped writers, and reporting damaged blocks.

@@ -2,6 +2,7 @@
 //! [`ask`](eggs_wire_core::ask::ask), which other parts of a cluster and the simulation run too.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_proto::GroupId;
@@ -14,6 +15,7 @@ use crate::cluster::connection::{Peer, Shared};
 use crate::cluster::hops;
 use crate::cluster::map::Map;
 use crate::error::{ClientError, Refusal, Result};
+use crate::metrics::Kind;
 
 /// How long an operation may take, and when it began.
 #[derive(Debug, Clone, Copy)]
@@ -98,10 +100,18 @@ impl Shared {
     /// cluster refuses it and this client can show more of itself than it did, this asks once more.
     pub async fn ask<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
+        kind: Kind,
         target: Target,
         patience: Patience,
         attempt: impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
+        let was_sent = AtomicBool::new(false);
+        let attempt = |peer, pass_on| {
+            if was_sent.swap(true, Ordering::Relaxed) {
+                self.counters.retried(kind);
+            }
+            attempt(peer, pass_on)
+        };
         self.renew_pass_soon();
         let shown = self.shown();
         let refusal = match self.ask_once(target, patience, &attempt).await {

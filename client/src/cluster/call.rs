@@ -19,11 +19,13 @@ use eggs_wire_core::lanes::Lane;
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
+use tracing::debug_span;
 
 use crate::cluster::ask::{Patience, hopeless, within};
 use crate::cluster::connection::{Peer, Shared, lock};
 use crate::error::{ClientError, Refusal, Result};
 use crate::login::Login;
+use crate::metrics::Kind;
 use crate::types::{ClusterSecret, Options};
 
 /// One try of a metadata request; the coordinator itself answers "in progress" after 10 s. Others are asked
@@ -163,7 +165,10 @@ impl Shared {
                 let (header, op) = (Some(header), Some(op.clone()));
                 self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op })
             };
-            self.ask(Target::of(shard, &op), patience, attempt).await
+            let kind =
+                if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
+            let span = debug_span!("shard_request", %shard, op = op.name());
+            self.counters.measure(kind, span, self.ask(kind, Target::of(shard, &op), patience, attempt)).await
         })
     }
 
@@ -222,7 +227,9 @@ impl Shared {
                 let (header, op) = (Some(header), Some(op.clone()));
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
-            self.ask(Target::Leader(GroupId::CROSSDIR), self.patience(), attempt).await
+            let asking =
+                self.ask(Kind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.patience(), attempt);
+            self.counters.measure(Kind::Coordinator, debug_span!("coordinator_request"), asking).await
         })
     }
 
@@ -277,7 +284,9 @@ impl Shared {
                 outcome.map(|answer| answer.map(|answer| (answer, peer)))
             }
         };
-        self.ask(Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), attempt).await
+        let asking =
+            self.ask(Kind::Registry, Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), attempt);
+        self.counters.measure(Kind::Registry, debug_span!("registry_request"), asking).await
     }
 
     pub async fn registry_try(

@@ -22,6 +22,7 @@ use crate::cluster::map::Map;
 use crate::cluster::passes::Passes;
 use crate::error::{ClientError, Result};
 use crate::login::Login;
+use crate::metrics::Counters;
 use crate::names::alone::Placings;
 use crate::types::Options;
 use crate::upkeep::Keepers;
@@ -89,6 +90,7 @@ pub(crate) struct Shared {
     pub keeper: Mutex<Keeper>,
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
     pub tasks: TaskTracker,
+    pub counters: Counters,
     /// All snapshots, and when they were read.
     pub pinned: Mutex<Option<(Instant, Arc<Keepers>)>>,
     pub placings: Mutex<Placings>,
@@ -130,6 +132,7 @@ impl Shared {
             keeper: Mutex::default(),
             keeping: Mutex::default(),
             tasks: TaskTracker::new(),
+            counters: Counters::default(),
             pinned: Mutex::default(),
             placings: Mutex::default(),
         }

@@ -18,9 +18,11 @@ use eggs_wire::{Channel, entropy, reason};
 use eggs_wire_core::retry::Backoff;
 use futures_util::stream;
 use tonic::Streaming;
+use tracing::debug_span;
 
 use crate::cluster::connection::Shared;
 use crate::error::block_error_words;
+use crate::metrics::Kind;
 
 /// A block service that breaks off or cannot be connected to is asked again for this long: a daemon that
 /// restarts is back by then, and one that is not is replaced soon enough.
@@ -56,7 +58,8 @@ impl Shared {
         block: &'a WriteBlock,
         pieces: &'a [Bytes],
     ) -> BoxFuture<'a, Result<Bytes, String>> {
-        Box::pin(async move {
+        let span = debug_span!("block_write", block = %block.block, block_service = %block.service, bytes = block.size);
+        Box::pin(self.counters.measure(Kind::BlockWrite, span, async move {
             // Each kind of trouble has its own deadline. So a service that was busy for long and restarts now
             // still gets the full time for a restart.
             let (mut busy, mut away) = (None, None);
@@ -66,7 +69,10 @@ impl Shared {
                 let failure = match self.map().service(block.service) {
                     None => WriteFailure::Transport("not in the cluster map".to_owned()),
                     Some(peer) => match self.write_block_once(peer.bulk.clone(), block, pieces).await {
-                        Ok(proof) => return Ok(proof),
+                        Ok(proof) => {
+                            self.counters.block_bytes_written.add(block.size.into());
+                            return Ok(proof);
+                        }
                         Err(failure) => failure,
                     },
                 };
@@ -88,8 +94,9 @@ impl Shared {
                     self.renew_within(seen, pause).await;
                 }
                 tokio::time::sleep(pause).await;
+                self.counters.retried(Kind::BlockWrite);
             }
-        })
+        }))
     }
 
     async fn write_block_once(
@@ -138,6 +145,13 @@ impl Shared {
 
     /// Fetches a range of a block, in the pieces in which it came.
     pub async fn fetch_block(self: &Arc<Self>, fetch: Fetch) -> Result<Vec<Bytes>, FetchFailure> {
+        let span = debug_span!("block_fetch", block = %fetch.block, block_service = %fetch.service, bytes = fetch.length);
+        let pieces = self.counters.measure(Kind::BlockFetch, span, self.fetch_range(fetch)).await?;
+        self.counters.block_bytes_read.add(fetch.length.into());
+        Ok(pieces)
+    }
+
+    async fn fetch_range(self: &Arc<Self>, fetch: Fetch) -> Result<Vec<Bytes>, FetchFailure> {
         let unreachable = |why: String| FetchFailure::Unreachable(why);
         let map = self.map();
         let seen = self.map_time();

@@ -17,10 +17,12 @@ use eggs_wire::{entropy, reason};
 use eggs_wire_core::retry::Backoff;
 use futures_util::{StreamExt, stream};
 use tonic::{Code, Response, Status};
+use tracing::debug_span;
 
 use crate::cluster::connection::{Peer, Shared};
 use crate::contents::blocks::{client, fetch_failure, silent};
 use crate::error::block_error_words;
+use crate::metrics::Kind;
 
 /// Bytes of blocks in one request or answer: with what is said of each, well below the limit of a message.
 pub(crate) const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -71,7 +73,7 @@ impl Shared {
                 let service = BlockServiceId(blocks.first().map_or(0, |block| block.block_service));
                 self.unless_silent(service, self.write_to(peer, blocks))
             };
-            let results = self.spread(blocks, about, &BY_BYTES, write).await;
+            let results = self.spread(Kind::BlockWrite, blocks, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
                     Err(NotWritten::Busy(block_error_words(error)))
@@ -105,6 +107,9 @@ impl Shared {
                 }
                 Ok(Written::Some(answers)) => {
                     for (&n, answer) in left.iter().zip(answers) {
+                        if matches!(answer.result, Some(proven_block::Result::Proof(_))) {
+                            self.counters.block_bytes_written.add(blocks[n].data.len() as u64);
+                        }
                         results[n] = answer;
                     }
                     left.retain(|&n| matches!(&results[n].result, Some(proven_block::Result::Error(error)) if is_busy(error)));
@@ -121,6 +126,7 @@ impl Shared {
                 return Ok(results);
             }
             tokio::time::sleep(pause).await;
+            self.counters.retried(Kind::BlockWrite);
         }
     }
 
@@ -162,12 +168,15 @@ impl Shared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.spread(ranges, about, &BY_BYTES, fetch).await;
+            let results = self.spread(Kind::BlockFetch, ranges, about, &BY_BYTES, fetch).await;
             let data_of = |(result, length): (Result<pb::FetchedRange, String>, usize)| match result
                 .map_err(FetchFailure::Unreachable)?
                 .result
             {
-                Some(fetched_range::Result::Data(data)) if data.len() == length => Ok(data),
+                Some(fetched_range::Result::Data(data)) if data.len() == length => {
+                    self.counters.block_bytes_read.add(length as u64);
+                    Ok(data)
+                }
                 Some(fetched_range::Result::Error(error)) => Err(fetch_failure(&error)),
                 _ => Err(FetchFailure::Unreachable("other bytes than asked for".to_owned())),
             };
@@ -198,7 +207,7 @@ impl Shared {
                 Ok(results)
             };
             let cut = Cut { bytes_max: usize::MAX, blocks_max: CHECKS_MAX };
-            let results = self.spread(blocks, about, &cut, check).await;
+            let results = self.spread(Kind::BlockCheck, blocks, about, &cut, check).await;
             let verdict = |result: Result<pb::CheckedBlock, String>| match result
                 .map_err(FetchFailure::Unreachable)?
                 .error
@@ -224,7 +233,7 @@ impl Shared {
                 refused(reply.error)?;
                 Ok(reply.results)
             };
-            let results = self.spread(blocks, about, &BY_BYTES, erase).await;
+            let results = self.spread(Kind::BlockErase, blocks, about, &BY_BYTES, erase).await;
             results.into_iter().map(|result| result.and_then(proof_of)).collect()
         })
     }
@@ -232,6 +241,7 @@ impl Shared {
     /// Sends each item to the host of its block service, many to a request; answers in the order of the items.
     async fn spread<I, R, F>(
         self: &Arc<Self>,
+        kind: Kind,
         items: Vec<I>,
         about: impl Fn(&I) -> (u64, usize),
         cut: &Cut,
@@ -261,8 +271,12 @@ impl Shared {
         let asks: Vec<_> = requests
             .map(|(peer, items)| {
                 let (places, items): (Vec<usize>, Vec<I>) = items.into_iter().unzip();
-                let asking = call(peer, items);
-                async move { (places, asking.await) }
+                let call = &call;
+                async move {
+                    let span =
+                        debug_span!("block_batch", ?kind, address = %peer.address, blocks = items.len());
+                    (places, self.counters.measure(kind, span, call(peer, items)).await)
+                }
             })
             .collect();
         let mut asks = stream::iter(asks).buffer_unordered(REQUESTS_IN_FLIGHT);

@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use crate::Client;
 use crate::cluster::connection::lock;
 use crate::error::{ClientError, Refusal, Result};
+use crate::metrics::Kind;
 
 /// The most fetches of one read that are reported. Later ones are left out.
 const FETCHES_TOLD_MAX: usize = 100_000;
@@ -179,6 +180,7 @@ impl Reading {
                 }
                 shared.renew_within(seen, pause).await;
                 sleep(pause).await;
+                shared.counters.retried(Kind::BlockFetch);
             }
         })
     }
@@ -232,7 +234,10 @@ impl Reading {
                     told.corrupt(&bad);
                     shared.report(self.file, &bad);
                 }
-                Some(ReadStep::Done(bytes)) => return Ok(Attempt { end: AttemptEnd::Read(bytes), missing }),
+                Some(ReadStep::Done(bytes)) => {
+                    shared.counters.reconstructions.add(machine.has_reconstructed().into());
+                    return Ok(Attempt { end: AttemptEnd::Read(bytes), missing });
+                }
                 Some(ReadStep::Lost(words)) => {
                     return Ok(Attempt { end: AttemptEnd::Lost { missing: words, away }, missing });
                 }
@@ -253,6 +258,7 @@ impl Reading {
                         if let Some(service) = told.late(id) {
                             shared.fetch_late(service);
                         }
+                        shared.counters.hedges.add(1);
                         machine.late(id);
                     }
                     Some(Event::Late(_)) => {}

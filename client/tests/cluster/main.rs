@@ -1,6 +1,7 @@
 //! The library against a whole cluster in this process.
 
 mod leaders;
+mod metrics;
 mod past;
 mod promised;
 mod resume;

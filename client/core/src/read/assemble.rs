@@ -12,6 +12,14 @@ use crate::layout::Layout;
 use crate::span::Body;
 
 impl ReadSpan {
+    /// Whether a read that is done has computed cells from others. Reading another copy of a mirror does not count.
+    pub fn has_reconstructed(&self) -> bool {
+        let Body::Blocks { layout, .. } = self.span.body else { return false };
+        let lacks = |stripe, block| !matches!(self.cells[self.at(layout, stripe, block)], Cell::Have(_));
+        !layout.is_mirrored()
+            && self.stripes.clone().any(|stripe| self.columns(layout, stripe).any(|n| lacks(stripe, n)))
+    }
+
     pub(super) fn assemble(&self, layout: Layout) -> Result<Vec<Bytes>, String> {
         let mut code = None;
         let mut bytes = Vec::with_capacity(self.stripes.len() * layout.data());

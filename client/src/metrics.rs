@@ -1,0 +1,189 @@
+//! What a client has done so far: counters, and a tracing span for each request.
+//!
+//! The counters belong to the client, not to a global recorder, so a program gets them without installing one, and the clients of one
+//! process do not mix.
+
+use std::fmt::Write as _;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+use tracing::{Instrument as _, Span};
+
+/// The upper bounds of the latency buckets: from a request served from memory to one that waits for an election.
+const BUCKETS_US: [u64; 13] =
+    [250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
+
+/// An index into [`KINDS`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Kind {
+    ShardRead,
+    ShardWrite,
+    Coordinator,
+    Registry,
+    BlockFetch,
+    BlockWrite,
+    BlockCheck,
+    BlockErase,
+}
+
+const KINDS: [&str; 8] = [
+    "shard_read",
+    "shard_write",
+    "coordinator",
+    "registry",
+    "block_fetch",
+    "block_write",
+    "block_check",
+    "block_erase",
+];
+
+/// The counters of a client and its clones at one moment ([`Client::metrics`](crate::Client::metrics)). They only grow.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Metrics {
+    /// One for each kind of request.
+    pub requests: Vec<RequestMetrics>,
+    /// Bytes fetched from disks, with parity and what was read ahead. Tiny files are stored with their metadata, and do not count.
+    pub block_bytes_read: u64,
+    /// Bytes written to disks, with parity and copies.
+    pub block_bytes_written: u64,
+    /// Fetches that were late, so that other blocks were fetched too.
+    pub hedges: u64,
+    /// Reads that computed data from parity, because a block was late, damaged or unreachable.
+    pub reconstructions: u64,
+}
+
+/// The finished requests of one kind. A request that is dropped before its end, as the loser of a hedge is, does not count.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RequestMetrics {
+    /// `shard_read`, `shard_write`, `coordinator`, `registry`, `block_fetch`, `block_write`, `block_check` or `block_erase`.
+    pub kind: &'static str,
+    /// A request counts once, however many operations or blocks it has and however often it is sent.
+    pub count: u64,
+    /// Requests that failed. An answer about a name, such as "no such file or directory", is not a failure.
+    pub errors: u64,
+    /// How often a request was sent again, to the same host or another one.
+    pub retries: u64,
+    /// The sum of all latencies, with retries.
+    pub time: Duration,
+    /// Growing latencies, each with the number of requests that took at most that long.
+    pub latencies: Vec<(Duration, u64)>,
+}
+
+impl Metrics {
+    /// The Prometheus text format. All names begin with `eggs_client_`.
+    pub fn to_prometheus(&self) -> String {
+        let mut text = String::new();
+        let mut family = |name: &str, kind: &str, help: &str, samples: Vec<String>| {
+            let _ = writeln!(text, "# HELP eggs_client_{name} {help}\n# TYPE eggs_client_{name} {kind}");
+            for sample in samples {
+                let _ = writeln!(text, "eggs_client_{name}{sample}");
+            }
+        };
+        let by_kind = |value: fn(&RequestMetrics) -> u64| -> Vec<String> {
+            self.requests.iter().map(|of| format!("{{kind=\"{}\"}} {}", of.kind, value(of))).collect()
+        };
+        let one = |value: u64| vec![format!(" {value}")];
+        for (name, help, samples) in [
+            ("requests_total", "Finished requests.", by_kind(|of| of.count)),
+            ("request_errors_total", "Requests that failed.", by_kind(|of| of.errors)),
+            ("request_retries_total", "Times a request was sent again.", by_kind(|of| of.retries)),
+            ("block_read_bytes_total", "Bytes fetched from disks.", one(self.block_bytes_read)),
+            ("block_written_bytes_total", "Bytes written to disks.", one(self.block_bytes_written)),
+            ("hedges_total", "Late fetches for which other blocks were fetched.", one(self.hedges)),
+            ("reconstructions_total", "Reads that computed data from parity.", one(self.reconstructions)),
+        ] {
+            family(name, "counter", help, samples);
+        }
+        let histograms = self.requests.iter().flat_map(RequestMetrics::histogram).collect();
+        family("request_seconds", "histogram", "Latency of requests, with retries.", histograms);
+        text
+    }
+}
+
+impl RequestMetrics {
+    /// The samples of a Prometheus histogram, without its name.
+    fn histogram(&self) -> impl Iterator<Item = String> {
+        let RequestMetrics { kind, count, time, .. } = *self;
+        let bucket = move |bound: &str, count| format!("_bucket{{kind=\"{kind}\",le=\"{bound}\"}} {count}");
+        let buckets = self.latencies.iter().map(move |(le, n)| bucket(&le.as_secs_f64().to_string(), *n));
+        let sum = format!("_sum{{kind=\"{kind}\"}} {}", time.as_secs_f64());
+        buckets.chain([bucket("+Inf", count), sum, format!("_count{{kind=\"{kind}\"}} {count}")])
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// What [`Metrics`] is a copy of.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    requests: [RequestCounters; KINDS.len()],
+    pub block_bytes_read: Counter,
+    pub block_bytes_written: Counter,
+    pub hedges: Counter,
+    pub reconstructions: Counter,
+}
+
+#[derive(Debug, Default)]
+struct RequestCounters {
+    errors: Counter,
+    retries: Counter,
+    time_us: Counter,
+    /// Each request is in one bucket. The last one has no bound.
+    buckets: [Counter; BUCKETS_US.len() + 1],
+}
+
+impl Counters {
+    /// Runs a request within `span`, and counts it when it ends. Its latency counts from this call.
+    pub fn measure<T, E>(
+        &self,
+        kind: Kind,
+        span: Span,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        let (counters, started) = (&self.requests[kind as usize], Instant::now());
+        request.instrument(span).inspect(move |result| {
+            let took_us = started.elapsed().as_micros() as u64;
+            counters.buckets[BUCKETS_US.partition_point(|&bound| bound < took_us)].add(1);
+            counters.time_us.add(took_us);
+            counters.errors.add(result.is_err().into());
+        })
+    }
+
+    pub fn retried(&self, kind: Kind) {
+        self.requests[kind as usize].retries.add(1);
+    }
+
+    pub fn snapshot(&self) -> Metrics {
+        let of_kind = |(counters, kind): (&RequestCounters, _)| {
+            let (mut count, mut latencies) = (0, Vec::new());
+            for (n, bucket) in counters.buckets.iter().enumerate() {
+                count += bucket.get();
+                latencies.extend(BUCKETS_US.get(n).map(|&bound| (Duration::from_micros(bound), count)));
+            }
+            let (errors, retries) = (counters.errors.get(), counters.retries.get());
+            let time = Duration::from_micros(counters.time_us.get());
+            RequestMetrics { kind, count, errors, retries, time, latencies }
+        };
+        Metrics {
+            requests: self.requests.iter().zip(KINDS).map(of_kind).collect(),
+            block_bytes_read: self.block_bytes_read.get(),
+            block_bytes_written: self.block_bytes_written.get(),
+            hedges: self.hedges.get(),
+            reconstructions: self.reconstructions.get(),
+        }
+    }
+}
