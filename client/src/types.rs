@@ -393,6 +393,16 @@ pub enum UserRole {
 }
 
 impl UserRole {
+    /// The role as people type it, in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            UserRole::Reader => "reader",
+            UserRole::Writer => "writer",
+            UserRole::Admin => "admin",
+            UserRole::Unknown => "unknown",
+        }
+    }
+
     pub(crate) fn from_wire(role: pb::UserRole) -> UserRole {
         match role {
             pb::UserRole::Reader => UserRole::Reader,

@@ -12,9 +12,9 @@ use eggs_client::{
 use eggs_proto::InodeId;
 use eggs_trees::{Event, Trees};
 
-use crate::cli::{Global, SecretArgs};
 use crate::commands::close::is_closed;
 use crate::failure::{Failure, Outcome, was_denied};
+use crate::global::{Global, SecretArgs};
 use crate::output::{Out, complain};
 use crate::place;
 
@@ -28,14 +28,16 @@ const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
 pub struct Context {
     pub command: &'static str,
     pub global: Global,
+    /// Builds the description of all commands, for those that complete or document them.
+    pub command_line: fn() -> clap::Command,
     client: OnceLock<Client>,
     /// Where a command that changes the cluster has looked for the cluster's secret, without finding it.
     no_secret: OnceLock<PathBuf>,
 }
 
 impl Context {
-    pub fn new(command: &'static str, global: Global) -> Context {
-        Context { command, global, client: OnceLock::new(), no_secret: OnceLock::new() }
+    pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> Context {
+        Context { command, global, command_line, client: OnceLock::new(), no_secret: OnceLock::new() }
     }
 
     /// Connects at the first call.

@@ -124,7 +124,7 @@ impl Failure {
     /// Prints the line, when there is one and the command was not interrupted.
     pub fn print(&self, command: &str) {
         if let Some(line) = self.line(command).filter(|_| !INTERRUPTED.load(Relaxed)) {
-            crate::output::complain(&line);
+            crate::stderr::complain(&line);
         }
     }
 }

@@ -4,9 +4,10 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use eggs_daemon::logging;
+use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -30,7 +31,7 @@ pub fn start(verbose: u8) {
     // Fails only when there is a subscriber already.
     let _ = fmt()
         .with_env_filter(filter_or(filter))
-        .with_writer(to_stderr)
+        .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
         .try_init();
@@ -48,7 +49,7 @@ pub fn start_up(verbose: u8, background: bool) -> LogFile {
         ["warn", "info", "debug"][usize::from(verbose.min(2))]
     };
     let to_screen = fmt::layer()
-        .with_writer(to_stderr)
+        .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
         .with_filter(EnvFilter::builder().parse_lossy(shown));
@@ -70,8 +71,14 @@ fn filter_or(usual: &str) -> EnvFilter {
     logging::parse(&typed(), usual).or_else(|_| logging::parse("", usual)).unwrap_or_default()
 }
 
-fn to_stderr() -> io::Stderr {
-    io::stderr()
+/// Closes our output, since a program that waits for its end must not wait for the end of the cluster, or of a mount.
+pub fn leave_terminal(log: &Path) -> io::Result<()> {
+    let log = File::options().append(true).open(log)?;
+    let nothing = File::options().write(true).open("/dev/null")?;
+    io::stdout().flush()?;
+    rustix::stdio::dup2_stderr(&log)?;
+    rustix::stdio::dup2_stdout(&nothing)?;
+    Ok(())
 }
 
 /// A log that is held in memory until it has a file.
@@ -109,7 +116,7 @@ impl LogFile {
             std::fs::rename(path, old)?;
         }
         let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-        let mut sink = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sink = self.0.lock();
         if let Sink::Held(held) = &*sink {
             file.write_all(held)?;
         }
@@ -120,7 +127,7 @@ impl LogFile {
 
 impl Write for LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.0.lock() {
             Sink::Held(held) => {
                 if held.len() + bytes.len() <= HELD_BYTES_MAX {
                     held.extend_from_slice(bytes);

@@ -1,14 +1,15 @@
 //! `eggsctl`, the EggsFS command line.
 //!
-//! Reading order: `cli` (what can be typed), `commands/` (one file each), then what they share:
-//! `context` (the cluster), `failure` (errors and exit codes), `output`, `paths`, `times`, `moment`, `tree`
-//! (whole directories in parallel), `tree_path`, `transfer` (what `put`, `get` and `cp` have in common), `local` (files of this host),
-//! `mount_helper` (the program under the names that mount(8) and umount(8) call), `interrupt` (Ctrl-C).
+//! A command parses its arguments, calls a library and prints. Reading order: `command_line` (the list of commands), `commands/` (one
+//! file each), then what they share: `global` and `cli` (arguments), `context` (the cluster), `failure` (errors and exit codes), `output`
+//! and `stderr`, `interrupt` (Ctrl-C). `mount_helper` is the program under the names that mount(8) and umount(8) call.
 
 mod cli;
+mod command_line;
 mod commands;
 mod context;
 mod failure;
+mod global;
 mod interrupt;
 mod local;
 mod logs;
@@ -25,6 +26,7 @@ mod policy_text;
 mod progress;
 mod prompt;
 mod spread;
+mod stderr;
 mod times;
 mod transfer;
 mod tree;
@@ -34,10 +36,10 @@ mod xattrs;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser as _};
 use eggs_trees::sizes;
 
-use crate::cli::{Cli, Command};
+use crate::command_line::{Cli, Command};
 use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};
 
@@ -80,7 +82,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let context = Context::new(name, global);
+    let context = Context::new(name, global, Cli::command);
     let code = runtime.block_on(run(command, &context));
     // A task that reads standard input may never end; all others have ended.
     runtime.shutdown_timeout(if prompt::is_asking() { Duration::ZERO } else { CLEANUP_TIMEOUT });

@@ -141,7 +141,7 @@ fn option(option: &[u8]) -> Outcome<Option<OsString>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::command_line::{Cli, Command};
     use clap::Parser as _;
 
     fn words(line: &str) -> Outcome<Option<Vec<String>>> {

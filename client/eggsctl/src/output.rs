@@ -7,17 +7,16 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
-use std::sync::Mutex;
 
 use eggs_client::Metadata;
 use eggs_proto::{InodeId, InodeType, SpecialFile, Time};
 pub use eggs_shuckle_core::repairs::{bytes as size, count};
-use indicatif::ProgressBar;
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};
 use crate::interrupt::Held;
 use crate::paths::escape;
+pub use crate::stderr::{complain, set_bar, take_bar, warn};
 use crate::times;
 
 /// When output is coloured.
@@ -127,34 +126,6 @@ fn color_of(kind: InodeType) -> Option<&'static str> {
         InodeType::Symlink => Some("\x1b[36m"),
         InodeType::File => None,
     }
-}
-
-/// The progress bar on the screen: lines on standard error go above it.
-static BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
-
-pub fn set_bar(bar: ProgressBar) {
-    *BAR.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(bar);
-}
-
-/// Wipes the bar off the screen.
-pub fn take_bar() {
-    if let Some(bar) = BAR.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take() {
-        bar.finish_and_clear();
-    }
-}
-
-/// Prints a line to standard error. A failure cannot be reported anywhere.
-pub fn complain(line: &str) {
-    let write = || drop(writeln!(io::stderr().lock(), "{line}"));
-    match &*BAR.lock().unwrap_or_else(std::sync::PoisonError::into_inner) {
-        Some(bar) => bar.suspend(write),
-        None => write(),
-    }
-}
-
-/// Prints a warning about what was typed. The command goes on.
-pub fn warn(what: &str) {
-    complain(&format!("eggsctl: warning: {what}"));
 }
 
 /// A name in JSON: text, and its bytes if they are not UTF-8.

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 pub use eggs_trees::times::*;
 
-use crate::output::warn;
+use crate::stderr::warn;
 
 /// Prints what a short number means, since few people mean that.
 pub fn warn_of_number(time: &Typed) {

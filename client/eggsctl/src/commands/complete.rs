@@ -9,14 +9,14 @@ mod line;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use eggs_client::{Client, Entry, ListOptions, Options, Result};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, address, pb};
 
 use self::line::{Asked, Kind, asked, words};
 use super::disk::is_on;
-use crate::cli::{Cli, shuckle_address};
+use crate::cli::shuckle_address;
 use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};
 use crate::moment::Moment;
@@ -38,7 +38,7 @@ pub struct Complete {
 
 impl Complete {
     pub async fn run(self, context: &Context) -> Outcome {
-        let mut command = Cli::command();
+        let mut command = (context.command_line)();
         command.build();
         let asked = asked(&command, &self.line).ok_or(Failure::Reported)?;
         let (kept, shuckle) = (self.kept(), shuckle(&asked, context));

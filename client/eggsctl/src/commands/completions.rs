@@ -2,10 +2,9 @@
 //!
 //! The scripts have the words of the program. In bash, zsh and fish they also run `eggsctl complete` for names in the cluster.
 
-use clap::{Args, Command, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::cli::Cli;
 use crate::context::Context;
 use crate::failure::Outcome;
 
@@ -34,14 +33,14 @@ impl Completions {
     #[allow(clippy::unused_async)]
     pub async fn run(self, context: &Context) -> Outcome {
         let mut out = context.out();
-        out.bytes(script(self.shell).as_bytes())?;
+        out.bytes(script(self.shell, &(context.command_line)()).as_bytes())?;
         out.finish()
     }
 }
 
-fn script(shell: Shell) -> String {
+fn script(shell: Shell, all: &Command) -> String {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut shown(), "eggsctl", &mut script);
+    clap_complete::generate(shell, &mut shown(all), "eggsctl", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
     let names_first = |names: &str| {
         let renamed = format!("{names}_eggsctl_words() {{");
@@ -56,8 +55,7 @@ fn script(shell: Shell) -> String {
 }
 
 /// The command line without hidden commands, which the generated scripts would offer.
-fn shown() -> Command {
-    let all = Cli::command();
+fn shown(all: &Command) -> Command {
     let commands = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
     let shown = Command::new("eggsctl").version(env!("CARGO_PKG_VERSION")).propagate_version(true);
     shown.args(all.get_arguments().cloned()).subcommands(commands)
@@ -65,27 +63,30 @@ fn shown() -> Command {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+    use crate::command_line::Cli;
 
     #[test]
     fn names_are_asked_for_before_words() {
         for (shell, words) in
             [(Shell::Bash, "complete -F _eggsctl "), (Shell::Zsh, "compdef _eggsctl eggsctl")]
         {
-            let script = script(shell);
+            let script = script(shell, &Cli::command());
             for once in ["\n_eggsctl_words() {", "_eggsctl() {", "eggsctl complete -- "] {
                 assert_eq!(script.matches(once).count(), 1, "{shell}: {once}");
             }
             assert!(script.contains(words), "{shell}");
         }
-        assert!(script(Shell::Fish).contains("eggsctl complete -- "));
-        assert!(script(Shell::Zsh).starts_with("#compdef eggsctl\n"));
+        assert!(script(Shell::Fish, &Cli::command()).contains("eggsctl complete -- "));
+        assert!(script(Shell::Zsh, &Cli::command()).starts_with("#compdef eggsctl\n"));
     }
 
     #[test]
     fn what_is_hidden_is_not_offered() {
         let names: Vec<String> =
-            shown().get_subcommands().map(|command| command.get_name().to_owned()).collect();
+            shown(&Cli::command()).get_subcommands().map(|command| command.get_name().to_owned()).collect();
         assert!(
             names.contains(&"completions".to_owned()) && !names.contains(&"complete".to_owned()),
             "{names:?}"

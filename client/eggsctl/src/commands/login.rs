@@ -3,7 +3,6 @@
 use clap::Args;
 use eggs_client::{Client, Options, UserRole};
 
-use super::user::role_name;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::prompt;
@@ -57,7 +56,7 @@ impl Login {
         login.save(&file).map_err(|error| failure("", error))?;
         let mut out = context.out();
         let addresses = login.addresses.join(", ");
-        out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role_name(role)))?;
+        out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role.name()))?;
         out.finish()
     }
 }

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 
-use crate::cli::Cli;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
@@ -18,9 +17,9 @@ pub struct Man {
 
 impl Man {
     #[allow(clippy::unused_async)]
-    pub async fn run(self, _: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> Outcome {
         let written = std::fs::create_dir_all(&self.directory)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), &self.directory));
+            .and_then(|()| clap_mangen::generate_to((context.command_line)(), &self.directory));
         written.map_err(|error| Failure::io(self.directory.display(), &error))
     }
 }

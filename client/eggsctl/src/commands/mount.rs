@@ -19,10 +19,10 @@ use eggs_proto::Time;
 use tokio::io::AsyncReadExt as _;
 
 use super::mounts::this_host;
-use super::up::leave_terminal;
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome, posix_words};
+use crate::logs::leave_terminal;
 use crate::paths::{ClusterPath, quoted};
 use crate::sizes;
 use crate::times::{Typed, typed_duration};
@@ -376,7 +376,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::{self, Cli};
+    use crate::command_line::{self as cli, Cli};
 
     #[test]
     fn the_unit_has_commands_that_are_understood() {

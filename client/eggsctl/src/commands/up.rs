@@ -4,8 +4,7 @@
 //! other files or a newer format, is refused unchanged.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -20,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::logs;
 use crate::paths::quoted;
 use crate::place::{self, PidFile};
 
@@ -88,7 +88,7 @@ impl Up {
             let _ = rustix::process::setsid();
         }
         let started = Instant::now();
-        let log = crate::logs::start_up(context.global.verbose, self.background);
+        let log = logs::start_up(context.global.verbose, self.background);
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::watchdog::feed();
         let mut cluster = tokio::select! {
@@ -127,7 +127,7 @@ impl Up {
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
         if self.background {
-            leave_terminal(&log).map_err(|error| Failure::io(log.display(), &error))?;
+            logs::leave_terminal(&log).map_err(|error| Failure::io(log.display(), &error))?;
         }
         eggs_daemon::systemd::ready();
         let ended = tokio::select! {
@@ -276,16 +276,6 @@ fn terminate(child: &mut Child) {
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
     }
     let _ = child.wait();
-}
-
-/// Closes our output, since a program that waits for its end must not wait for the end of the cluster, or of a mount.
-pub fn leave_terminal(log: &Path) -> std::io::Result<()> {
-    let log = File::options().append(true).open(log)?;
-    let nothing = File::options().write(true).open("/dev/null")?;
-    std::io::stdout().flush()?;
-    rustix::stdio::dup2_stderr(&log)?;
-    rustix::stdio::dup2_stdout(&nothing)?;
-    Ok(())
 }
 
 /// What people need to know once the cluster is up. `usual`: where commands look for a cluster by themselves.

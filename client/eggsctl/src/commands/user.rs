@@ -93,16 +93,6 @@ struct JsonUser {
     added_at: Option<String>,
 }
 
-/// As people type it.
-pub fn role_name(role: UserRole) -> &'static str {
-    match role {
-        UserRole::Reader => "reader",
-        UserRole::Writer => "writer",
-        UserRole::Admin => "admin",
-        UserRole::Unknown => "unknown",
-    }
-}
-
 impl User {
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
@@ -142,7 +132,7 @@ impl UserList {
         if self.json.json {
             let json = |user: &eggs_client::User| JsonUser {
                 name: user.name.clone(),
-                role: role_name(user.role),
+                role: user.role.name(),
                 added_at_ns: user.added_at.0,
                 added_at: json_time(user.added_at),
             };
@@ -153,7 +143,7 @@ impl UserList {
             let (now, mut table) = (client.now(), table(&["NAME", "ROLE", "ADDED"], &[]));
             for user in &users {
                 let added = times::age(user.added_at, now);
-                table.add_row([user.name.clone(), role_name(user.role).to_owned(), added]);
+                table.add_row([user.name.clone(), user.role.name().to_owned(), added]);
             }
             out.line(table_text(&table))?;
         }

@@ -158,7 +158,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::command_line::Cli;
     use crate::paths::ClusterPath;
 
     fn root() -> Command {

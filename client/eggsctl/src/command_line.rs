@@ -1,0 +1,329 @@
+//! The whole command line: the list of all commands. Only `main` imports it.
+
+use clap::{Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
+
+use crate::commands;
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::global::Global;
+
+/// EggsFS: a filesystem spread over many disks.
+///
+/// `eggsctl up` runs a whole cluster in one process. The other commands use that cluster, or the one that --shuckle (or
+/// EGGS_SHUCKLE) names. Paths in the cluster are absolute.
+#[derive(Debug, Parser)]
+#[command(
+    name = "eggsctl",
+    version,
+    subcommand_required = true,
+    arg_required_else_help = true,
+    propagate_version = true,
+    max_term_width = 100,
+    after_help = "Exit codes: 0 done; 1 refused, or something was found; 2 wrong usage; 3 no cluster answered in time.\n\
+                  Names are any bytes: a terminal gets them escaped, pipes get them raw. In JSON, names that are not\n\
+                  UTF-8 have their bytes in `name_hex` beside `name`; inodes are hexadecimal strings; times are\n\
+                  nanoseconds since 1970 (`…_ns`) and RFC 3339."
+)]
+pub struct Cli {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+macro_rules! commands {
+    ($($(#[$doc:meta])* $variant:ident($module:ident) = $name:literal;)*) => {
+        /// One variant per command, in the order of the help.
+        #[derive(Debug, Subcommand)]
+        pub enum Command {
+            $($(#[$doc])* #[command(name = $name)] $variant(commands::$module::$variant),)*
+        }
+
+        impl Command {
+            /// The name its messages start with.
+            pub fn name(&self) -> &'static str {
+                match self { $(Command::$variant(_) => $name,)* }
+            }
+
+            /// Returns a trait object: a future that may be any of the commands would have the code of all of them wherever it is
+            /// polled or dropped.
+            pub fn run(self, context: &Context) -> LocalBoxFuture<'_, Outcome> {
+                match self { $(Command::$variant(command) => Box::pin(command.run(context)),)* }
+            }
+        }
+    };
+}
+
+commands! {
+    Up(up) = "up";
+    Down(down) = "down";
+    Status(status) = "status";
+    Doctor(doctor) = "doctor";
+    Login(login) = "login";
+    Logout(logout) = "logout";
+    User(user) = "user";
+    Close(close) = "close";
+    Host(host) = "host";
+    Shard(shard) = "shard";
+    Drain(drain) = "drain";
+    Recover(recover) = "recover";
+    Df(df) = "df";
+    Du(du) = "du";
+    Disk(disk) = "disk";
+    Repairs(repairs) = "repairs";
+    Scrub(scrub) = "scrub";
+    Restripe(restripe) = "restripe";
+    Mount(mount) = "mount";
+    Umount(umount) = "umount";
+    Mounts(mounts) = "mounts";
+    Chaos(chaos) = "chaos";
+    Ls(ls) = "ls";
+    Tree(tree) = "tree";
+    Find(find) = "find";
+    Stat(stat) = "stat";
+    Log(log) = "log";
+    Cat(cat) = "cat";
+    Put(put) = "put";
+    Get(get) = "get";
+    Sync(sync) = "sync";
+    Mkdir(mkdir) = "mkdir";
+    Rmdir(rmdir) = "rmdir";
+    Mv(mv) = "mv";
+    Publish(publish) = "publish";
+    Cp(cp) = "cp";
+    Rm(rm) = "rm";
+    Undelete(undelete) = "undelete";
+    Purge(purge) = "purge";
+    Snapshot(snapshot) = "snapshot";
+    Gc(gc) = "gc";
+    Ln(ln) = "ln";
+    Readlink(readlink) = "readlink";
+    Chmod(chmod) = "chmod";
+    Touch(touch) = "touch";
+    CreateTestFile(create_test_file) = "create-test-file";
+    Policy(policy) = "policy";
+    Checksum(checksum) = "checksum";
+    Verify(verify) = "verify";
+    Why(why) = "why";
+    Txn(txn) = "txn";
+    Fsck(fsck) = "fsck";
+    #[command(hide = true)]
+    Complete(complete) = "complete";
+    Completions(completions) = "completions";
+    Man(man) = "man";
+}
+
+impl Command {
+    /// These drain on a signal by themselves, and say where their logs go. Every other command is simply dropped.
+    pub fn is_service(&self) -> bool {
+        matches!(self, Command::Up(_) | Command::Mount(_) | Command::Chaos(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_is_sound() {
+        Cli::command().debug_assert();
+    }
+
+    fn code(arguments: &[&str]) -> i32 {
+        match Cli::try_parse_from(std::iter::once(&"eggsctl").chain(arguments)) {
+            Ok(_) => 0,
+            Err(error) => error.exit_code(),
+        }
+    }
+
+    #[test]
+    fn what_makes_no_sense_is_usage() {
+        for arguments in [
+            &["mkdir"][..],
+            &["mkdir", "relative"],
+            &["nonsense"],
+            &["ls", "--since", "5m", "/"],
+            &["ls", "--since", "1/2/3", "--dead", "/"],
+            &["ls", "--shuckle", "nowhere", "/"],
+            &["ls", "--timeout", "0", "/"],
+            &["put", "only-source"],
+            &["mv", "/only"],
+            &["mkdir", "-m", "99", "/a"],
+            &["mkdir", "--no-spread", "/a"],
+            &["mkdir", "-p", "--spread", "--no-spread", "/a"],
+            &["up", "--replicas", "2"],
+            &["shard"],
+            &["shard", "replicas", "256"],
+            &["shard", "add-replica", "7"],
+            &["shard", "move-replica", "7", "a"],
+            &["drain"],
+            &["host", "join", "eggs-invite-x"],
+            &["user"],
+            &["user", "add", "ann"],
+            &["user", "add", "ann", "--role", "daemon"],
+            &["drain", "a", "--undo", "--no-wait", "b"],
+            &["undelete"],
+            &["undelete", "/a", "/b"],
+            &["undelete", "/a", "--to", "relative"],
+            &["policy", "set", "/a"],
+            &["policy", "set", "/a", "span=64M:4-2"],
+            &["policy", "unset", "/a", "spam"],
+            &["policy", "set", "/a", "keep=soon"],
+            &["snapshot", "create"],
+            &["snapshot", "create", "a", "relative"],
+            &["gc"],
+            &["gc", "status", "/a"],
+            &["checksum", "-a", "md5", "/a"],
+            &["verify"],
+            &["purge"],
+            &["purge", "/a", "--older-than", "1d", "--before", "now"],
+            &["ls", "--deleted", "-R", "/"],
+            &["disk"],
+            &["disk", "drain"],
+            &["disk", "drain", "a", "--undo", "--wait"],
+            &["disk", "set-flags", "a", "--set", "LOST"],
+            &["restripe"],
+            &["restripe", "cancel", "0"],
+            &["up", "--scrub-period", "1s"],
+            &["sync", "only-source"],
+            &["find", "/", "--name", "[a"],
+            &["du", "-s", "-d", "1", "/"],
+            &["cat", "--at", "", "/a"],
+            &["put", "--at", "10min", "a", "/a"],
+            &["log"],
+            &["log", "-n", "0", "/a"],
+            &["publish", "/a"],
+            &["publish", "a", "/a"],
+            &["undelete", "/a", "--dry-run", "--json"],
+            &["mount"],
+            &["mount", "/m", "relative"],
+            &["mount", "/m", "--uid", "me"],
+            &["umount"],
+        ] {
+            assert_eq!(code(arguments), 2, "{arguments:?}");
+        }
+    }
+
+    #[test]
+    fn what_makes_sense_is_taken() {
+        for arguments in [
+            &["up", "--data", "d", "--listen", "127.0.0.1:0", "--disks", "3", "--detach"][..],
+            &["up", "--replicas", "3", "--read-lease"],
+            &["down"],
+            &["status", "--shuckle", "a:5000,b:5000,c:5000", "--check"],
+            &["shard", "replicas"],
+            &["shard", "replicas", "0-15", "crossdir,shuckle", "--json"],
+            &["shard", "add-replica", "7", "d", "--no-wait", "--secret-file", "s"],
+            &["shard", "remove-replica", "all", "d", "--force"],
+            &["shard", "move-replica", "0..255", "a", "d", "--timeout", "10m"],
+            &["shard", "transfer-leader", "crossdir", "b"],
+            &["drain", "a", "--no-wait"],
+            &["drain", "a", "--undo", "--json"],
+            &["host", "ls", "--json"],
+            &["host", "invite", "--secret-file", "s"],
+            &["host", "join", "eggs-invite-x", "--secret-file", "s"],
+            &["user", "add", "ann", "--role", "writer"],
+            &["user", "rm", "ann"],
+            &["user", "ls", "--json"],
+            &["login"],
+            &["login", "eggs-login-x"],
+            &["logout"],
+            &["close", "--yes"],
+            &["disk", "ls", "--json"],
+            &["disk", "drain", "0x12", "/disks/01", "--wait"],
+            &["disk", "decommission", "12", "--yes"],
+            &["disk", "set-flags", "12", "--set", "no_read,NO_WRITE", "--clear", "decommissioned"],
+            &["repairs", "--watch"],
+            &["scrub", "--json"],
+            &["restripe", "/a", "--wait"],
+            &["restripe", "ls"],
+            &["restripe", "cancel", "3"],
+            &["up", "--lost-after", "2min", "--no-rebalance", "--repair-rate", "100"],
+            &["hosts"],
+            &["mkdir", "-p", "-m", "0750", "/a/b", "/c"],
+            &["mkdir", "-p", "--no-spread", "/a"],
+            &["ls"],
+            &["ls", "-lR", "--json", "/a"],
+            &["ls", "--dead", "--since", "5m ago", "--until", "now", "/a"],
+            &["ls", "-d", "/a", "--shuckle", "localhost:5000", "--timeout", "2s"],
+            &["put", "-r", "a", "b", "/c/"],
+            &["put", "-", "/c"],
+            &["get", "-r", "/a", "."],
+            &["cat", "/a", "-", "--offset", "3", "--length", "9"],
+            &["rm", "-rf", "/a"],
+            &["undelete", "/a"],
+            &["undelete", "-r", "/a", "--at", "5m ago", "--to", "/b", "--json"],
+            &["purge", "/a", "--older-than", "30d", "--yes", "--json"],
+            &["purge", "/", "--before", "2026-01-01"],
+            &["ls", "--dead", "--deleted", "/a"],
+            &["ls", "--deleted", "--since", "5m ago", "/a"],
+            &["ln", "-s", "target", "/link"],
+            &["policy", "get", "/a"],
+            &["policy", "set", "/a", "span=64K:mirror3,64M:4+2", "stripe=1M", "--json"],
+            &["policy", "unset", "/a", "span", "all"],
+            &["policy", "set", "/a", "keep=30d", "versions=100", "daily=7", "weekly=5", "--now"],
+            &["policy", "set", "/a", "snapshot=30d,5v"],
+            &["policy", "unset", "/a", "keep", "snapshot"],
+            &["snapshot", "create", "before", "/a", "--for", "7d", "--at", "10min"],
+            &["snapshot", "ls", "--json"],
+            &["snapshot", "rm", "before"],
+            &["snapshot", "rm", "daily-2026-12-22", "inode", "0x1ee0000000000002"],
+            &["gc", "run", "--dry-run", "--json", "/a"],
+            &["gc", "pause"],
+            &["checksum", "-a", "blake3", "/a", "/b", "--json"],
+            &["verify", "-r", "/", "--report=false", "--json"],
+            &["why", "/a", "--offset", "3", "--length", "9", "--json"],
+            &["txn", "list", "--json"],
+            &["complete", "--", "eggsctl ls --he", "--he"],
+            &["complete", "--", "eggsctl ls ", ""],
+            &["completions", "bash"],
+            &["man", "/tmp/x"],
+            &["ls", "-lh", "--sort", "size", "-r", "/logs/*.gz"],
+            &["du", "-sh", "/a"],
+            &["du", "-h", "-d", "1"],
+            &["df", "-h"],
+            &["tree", "-L", "2", "/a"],
+            &["find", "/a", "--name", "*.gz", "--min-size", "1M", "--type", "f", "-0"],
+            &["rm", "-i", "--glob", "/a/*"],
+            &["sync", "a/", "eggs:/b", "--delete", "--exclude", "*.tmp", "--dry-run"],
+            &["sync", "eggs:/b", "a", "--checksum", "--bwlimit", "10M", "--json"],
+            &["ls", "--at", "10min", "/a"],
+            &["stat", "--at", "yesterday 18:00", "/a"],
+            &["cat", "--at", "2026-12-01", "/a"],
+            &["get", "--at", "2h30m", "-r", "/a", "b"],
+            &["cp", "--at", "monday", "/a", "/a"],
+            &["sync", "--at", "today 9:00", "eggs:/a", "b"],
+            &["find", "--at", "2026-12-01 18:00", "/a", "--older", "1960-01-01"],
+            &["tree", "--at", "2026-12-01T18:00:00Z"],
+            &["du", "--at", "now", "/a"],
+            &["checksum", "--at", "1700000000000000000", "/a"],
+            &["log", "-n", "5", "-h", "/a", "--json"],
+            &["log", "--at", "2h", "/a"],
+            &["publish", "/new", "/a"],
+            &["undelete", "-r", "/a", "--at", "5min", "--copy", "--dry-run"],
+            &["touch", "-d", "1969-07-20", "/a"],
+            &["mount", "m"],
+            &[
+                "mount",
+                "/m",
+                "/a",
+                "--at",
+                "yesterday",
+                "--read-only",
+                "--allow-other",
+                "--uid",
+                "0",
+                "--gid",
+                "7",
+            ],
+            &["mount", "/m", "--foreground", "--meta-ttl", "0", "--grace", "2min"],
+            &["umount", "--lazy", "/m", "n"],
+            &["mounts", "--json"],
+            &["mounts", "--here"],
+        ] {
+            assert_eq!(code(arguments), 0, "{arguments:?}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The options that say which cluster to use and how: those of every command, and the cluster's secret.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use eggs_client::Login;
+
+use crate::output::Color;
+use crate::{place, times};
+
+/// Options of every command.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Options of every command")]
+pub struct Global {
+    /// Address of shuckle, the registry of the cluster. Separate several addresses by commas; one that answers is
+    /// enough [default: those of the login, else 127.0.0.1:5000]
+    #[arg(
+        long = "shuckle",
+        global = true,
+        env = "EGGS_SHUCKLE",
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        value_parser = shuckle_address
+    )]
+    typed_shuckle: Vec<String>,
+
+    /// How long to try before the cluster counts as unreachable, as in 30s, 500ms or 2m [default: 30s]. Commands that
+    /// wait for something wait for at most this time [default: without end]
+    #[arg(long = "timeout", global = true, env = "EGGS_TIMEOUT", value_name = "TIME", value_parser = times::typed_duration)]
+    pub typed_timeout: Option<Duration>,
+
+    /// Print what happens to standard error; twice for more
+    #[arg(short, long, global = true, action = clap::ArgAction::Count)]
+    pub verbose: u8,
+
+    /// When to use colours
+    #[arg(long, global = true, value_enum, value_name = "WHEN", default_value_t)]
+    pub color: Color,
+}
+
+impl Global {
+    /// The addresses from the command line or the environment, if there are any.
+    pub fn named(&self) -> Option<&[String]> {
+        Some(&self.typed_shuckle[..]).filter(|addresses| !addresses.is_empty())
+    }
+
+    /// The addresses of the registry: those that were named, else those of this user's login.
+    pub fn shuckle(&self) -> Vec<String> {
+        if let Some(named) = self.named() {
+            return named.to_vec();
+        }
+        // If the login cannot be read, connecting says why.
+        let login = Login::find().ok().flatten().filter(|login| !login.addresses.is_empty());
+        login.map_or_else(|| vec![eggs_client::DEFAULT_SHUCKLE.to_owned()], |login| login.addresses)
+    }
+
+    /// How long one operation is tried.
+    pub fn timeout(&self) -> Duration {
+        self.typed_timeout.unwrap_or(eggs_client::DEFAULT_TIMEOUT)
+    }
+
+    /// How long to wait for work that the cluster does in the background.
+    pub fn wait_timeout(&self) -> Duration {
+        /// In effect without end.
+        const NO_END: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+        self.typed_timeout.unwrap_or(NO_END)
+    }
+}
+
+pub fn shuckle_address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+    match address.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => {
+            Ok(address.to_owned())
+        }
+        _ => Err("HOST:PORT is expected, as in 127.0.0.1:5000".to_owned()),
+    }
+}
+
+/// Options of commands that change the cluster itself.
+#[derive(Debug, Clone, Args)]
+pub struct SecretArgs {
+    #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE", help = format!("The file with the cluster's secret. If `eggsctl up` runs the cluster on this host, it is found [default: secret in the data directory of `eggsctl up`, which is EGGS_DATA, else {}]", place::DEFAULT_DATA))]
+    pub secret_file: Option<PathBuf>,
+}
