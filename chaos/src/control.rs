@@ -220,6 +220,17 @@ pub fn settle(path: &Path) -> Result<()> {
     }
 }
 
+/// Settles every mount at or below `base`, except dead ones and those of other users.
+///
+/// # Errors
+/// There is no mount to settle.
+pub fn settle_below(base: &Path) -> Result<()> {
+    match crate::places::mounts_below(base)?.iter().filter(|path| settle(path).is_ok()).count() {
+        0 => Err(Error::at(base, "there is no live chaos mount below it")),
+        _ => Ok(()),
+    }
+}
+
 /// Checks that a path is in a chaos mount.
 ///
 /// # Errors

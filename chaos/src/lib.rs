@@ -24,7 +24,7 @@ mod server;
 mod socket;
 mod trial;
 
-pub use control::{Connection, Source, check_mounted, mount, serve, set, settle, unmount};
+pub use control::{Connection, Source, check_mounted, mount, serve, set, settle, settle_below, unmount};
 pub use demo::{Demo, demo};
 pub use eggs_chaos_core::{Fault, Glob, Knobs, Preset, Settings, parse_chance, parse_time};
 pub use error::{Error, Result};

@@ -52,6 +52,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "eggs-embedded",
         &[
             "eggs-proto",
+            "eggs-client",
             "eggs-consensus",
             "eggs-daemon",
             "eggs-shard",

@@ -14,9 +14,8 @@ use eggs_trees::{Event, Trees};
 
 use crate::commands::close::is_closed;
 use crate::failure::{Failure, Outcome, was_denied};
-use crate::global::{Global, SecretArgs};
+use crate::global::{Global, SecretArgs, data_directory};
 use crate::output::{Out, complain};
-use crate::place;
 
 /// A cluster that has not answered for this long is worth a message.
 const FIRST_WORD: Duration = Duration::from_millis(700);
@@ -88,7 +87,7 @@ impl Context {
             Some(data) => data,
             None => {
                 let usual = std::env::var_os("EGGS_DATA").filter(|data| !data.is_empty()).map(PathBuf::from);
-                place::data(usual.as_deref()).map_err(|error| Failure::io("data directory", &error))?
+                data_directory(usual.as_deref())?
             }
         };
         let path = data.join("secret");
@@ -123,12 +122,8 @@ impl Context {
     }
 
     async fn connect_with_secret(&self, path: &Path) -> Outcome<Client> {
-        let secret = eggs_daemon::Secret::load(path).map_err(|error| Failure::refused("", error))?;
-        let shown = ClusterSecret::new(secret.to_bytes())
-            .closed(secret.gate().is_closed())
-            .upgraded(secret.trust().is_upgraded())
-            .owned_by(secret.owner());
-        self.connect(Some(shown)).await.map_err(|error| failure("", error))
+        let secret = eggs_embedded::load_secret(path).map_err(|error| Failure::refused("", error))?;
+        self.connect(Some(secret)).await.map_err(|error| failure("", error))
     }
 
     async fn connect(&self, secret: Option<ClusterSecret>) -> Result<Client, ClientError> {

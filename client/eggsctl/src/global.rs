@@ -1,13 +1,17 @@
 //! The options that say which cluster to use and how: those of every command, and the cluster's secret.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use eggs_client::Login;
 
+use crate::failure::{Failure, Outcome};
 use crate::output::Color;
-use crate::{place, times};
+use crate::times;
+
+/// [`eggs_embedded::default_data`], for the help.
+pub const DEFAULT_DATA: &str = "$XDG_DATA_HOME/eggsfs, else ~/.local/share/eggsfs";
 
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
@@ -82,6 +86,12 @@ pub fn shuckle_address(text: &str) -> Result<String, String> {
 /// Options of commands that change the cluster itself.
 #[derive(Debug, Clone, Args)]
 pub struct SecretArgs {
-    #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE", help = format!("The file with the cluster's secret. If `eggsctl up` runs the cluster on this host, it is found [default: secret in the data directory of `eggsctl up`, which is EGGS_DATA, else {}]", place::DEFAULT_DATA))]
+    #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE", help = format!("The file with the cluster's secret. If `eggsctl up` runs the cluster on this host, it is found [default: secret in the data directory of `eggsctl up`, which is EGGS_DATA, else {}]", DEFAULT_DATA))]
     pub secret_file: Option<PathBuf>,
+}
+
+/// The absolute path of the data directory of `up`: the one that was typed, else that of this user.
+pub fn data_directory(typed: Option<&Path>) -> Outcome<PathBuf> {
+    let path = typed.map_or_else(eggs_embedded::default_data, Path::to_owned);
+    std::path::absolute(path).map_err(|error| Failure::io("data directory", &error))
 }

@@ -20,7 +20,6 @@ mod output;
 mod overlap;
 mod past;
 mod paths;
-mod place;
 mod policies;
 mod policy_text;
 mod progress;

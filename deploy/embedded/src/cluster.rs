@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use eggs_client::{AttributeChanges, Client, ClientError, ClusterSecret, Options};
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret, descriptors, metrics, server};
 use eggs_proto::limits::{REPLICAS, SHARDS};
@@ -20,7 +21,7 @@ use crate::manifest::{DISKS_MAX, Manifest};
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// Between two looks at whether it is ready. A whole start takes about a tenth of a second.
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
-/// A registry that does not answer by then does not hold up a stop.
+/// A registry that does not answer by then does not hold up a start or a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);
 /// Each shard, the coordinator, the registry.
 const GROUPS: usize = SHARDS as usize + 2;
@@ -220,6 +221,40 @@ impl Cluster {
     /// Where each host listens: the addresses of shuckle.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.common.addresses
+    }
+
+    /// The name and address of each host.
+    pub fn hosts(&self) -> impl Iterator<Item = (String, SocketAddr)> {
+        (0..).map(Layout::name).zip(self.common.addresses.iter().copied())
+    }
+
+    /// Whether it answers everybody who reaches it.
+    pub fn is_open(&self) -> bool {
+        // The hosts note beside the secret that the cluster is closed.
+        Secret::load(&self.data().join("secret")).is_ok_and(|secret| !secret.gate().is_closed())
+    }
+
+    /// Gives the root directory of a new cluster to the user of this process, who could not write there through a mount otherwise. A root
+    /// whose attributes were ever changed stays as it is.
+    pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
+        let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+        // With the secret, it does not matter what login this user has.
+        let secret = Some(ClusterSecret::new(self.common.secret.to_bytes()));
+        let options = Options { timeout: NOTE_MAX, secret, ..Options::new(self.address().to_string()) };
+        Box::pin(async move {
+            if uid.is_root() {
+                return Ok(());
+            }
+            let client = Client::connect(options).await?;
+            let root = client.stat("/").await?;
+            let is_new = root.uid == 0 && root.changed_at.is_unset();
+            let changes = AttributeChanges {
+                uid: Some(uid.as_raw()),
+                gid: Some(gid.as_raw()),
+                ..AttributeChanges::default()
+            };
+            if is_new { client.set_attributes("/", changes).await } else { Ok(()) }
+        })
     }
 
     /// Of everything, each on a host of its own.

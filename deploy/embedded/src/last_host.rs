@@ -2,6 +2,7 @@
 //! alone. Nothing may run in its folder.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,6 +26,17 @@ pub enum LastHostError {
     NoHost,
     #[error("it has the data of several hosts: name the folder of one, {}", .0.display())]
     Hosts(PathBuf),
+    #[error("it belongs to another user: run this with `sudo -u '#{0}'`")]
+    OtherOwner(u32),
+    #[error("the cluster has no other host of this name, only {}", known.join(", "))]
+    UnknownHost { host: String, known: Vec<String> },
+    #[error(
+        "it answers at {address}, so it is not lost: there would be two clusters that contradict each other. If its data is gone, \
+         stop its services first"
+    )]
+    NotLost { host: String, address: String },
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{}: {error}", path.display())]
@@ -86,8 +98,13 @@ impl LastHost {
     /// Reads `folder`, which has `shuckle`, `shard` and `crossdir` or some of them. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// When it is no such folder, is in use, or cannot be read.
+    /// When it is no such folder, is in use, belongs to another user, or cannot be read.
     pub async fn open(folder: &Path) -> Result<LastHost, LastHostError> {
+        // The services could not open files that another user makes here.
+        let owner = folder.metadata()?.uid();
+        if owner != rustix::process::geteuid().as_raw() {
+            return Err(LastHostError::OtherOwner(owner));
+        }
         let mut stores = Vec::new();
         for name in PARTS {
             let path = folder.join(name);
@@ -131,6 +148,17 @@ impl LastHost {
     /// Entries in all logs together: of two hosts that are left, the one with more has heard more.
     pub fn entries(&self) -> u64 {
         self.stores.iter().flat_map(|store| &store.survivors).map(|survivor| survivor.index).sum()
+    }
+
+    /// Checks that each of `lost` is another host of the cluster, and does not answer. Call it before [`LastHost::go_on_alone`].
+    pub async fn check_lost(&self, lost: &BTreeSet<String>) -> Result<(), LastHostError> {
+        let known: Vec<String> = self.votes().into_keys().flatten().collect();
+        if let Some(host) = lost.iter().find(|host| !known.is_empty() && !known.contains(host)) {
+            return Err(LastHostError::UnknownHost { host: host.clone(), known });
+        }
+        self.answering(lost)
+            .await
+            .map_or(Ok(()), |(host, address)| Err(LastHostError::NotLost { host, address }))
     }
 
     /// A host that is said to be lost, and the address where it answers all the same.

@@ -9,6 +9,7 @@
 //! ```text
 //! DIR/FORMAT LOCK     what it is, and who has it open
 //! DIR/cluster.toml    how many hosts and disks it has; written once all of it exists
+//! DIR/eggsctl.pid     the process that runs it, if that has made a `PidFile`
 //! DIR/secret          the cluster secret
 //!
 //! one host:                             several:
@@ -25,9 +26,11 @@ mod last_host;
 mod layout;
 mod locate;
 mod manifest;
+mod process;
 
 pub use cluster::{Cluster, Config};
 pub use eggs_janitor::Settings as JanitorSettings;
 pub use error::StartError;
 pub use last_host::{Fates, LastHost, LastHostError};
-pub use locate::data_of;
+pub use locate::{data_of, default_data, load_secret};
+pub use process::{PidFile, Running, StopError};

@@ -143,12 +143,7 @@ impl Settle {
             return self.mountpoints.iter().try_for_each(|path| eggs_chaos::settle(path)).map_err(refused);
         }
         let base = variable("MOUNT_BASE").unwrap_or_else(|| "/".into());
-        let found = eggs_chaos::mounts_below(&base).map_err(refused)?;
-        // Dead mounts and those of other users were not asked for.
-        match found.iter().filter(|path| eggs_chaos::settle(path).is_ok()).count() {
-            0 => Err(Failure::refused(base.display(), "there is no live chaos mount below it")),
-            _ => Ok(()),
-        }
+        eggs_chaos::settle_below(&base).map_err(refused)
     }
 }
 

@@ -1,17 +1,16 @@
 //! `recover`: the last host of a cluster continues without those that are lost for good.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use eggs_embedded::{Fates, LastHost};
+use eggs_embedded::{Fates, LastHost, LastHostError};
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{Out, table, table_text};
+use crate::output::{Out, count, table, table_text};
 
 /// Bring the metadata back from one host when most hosts are lost for good
 ///
@@ -65,27 +64,18 @@ struct JsonHost {
 
 impl Recover {
     pub async fn run(self, context: &Context) -> Outcome {
-        let on_data = |error| Failure::refused(self.data.display(), error);
-        self.check_owner()?;
+        let on_data = |error| match error {
+            LastHostError::Io(error) => Failure::io(self.data.display(), &error),
+            LastHostError::UnknownHost { ref host, .. } | LastHostError::NotLost { ref host, .. } => {
+                Failure::refused(host, &error)
+            }
+            error => Failure::refused(self.data.display(), error),
+        };
         let host = LastHost::open(&self.data).await.map_err(on_data)?;
         let lost: BTreeSet<String> = self.lost.iter().cloned().collect();
-        let votes = host.votes();
-        let has_others = votes.keys().any(Option::is_some);
-        let is_unknown = |name: &&String| has_others && !votes.contains_key(&Some((*name).clone()));
-        if let Some(unknown) = lost.iter().find(is_unknown) {
-            let known: Vec<&str> = votes.keys().flatten().map(String::as_str).collect();
-            let reason = format!("the cluster has no other host of this name, only {}", known.join(", "));
-            return Err(Failure::refused(unknown, reason));
-        }
-        let is_alone = !has_others && !votes.is_empty();
-        let (fates, entries) = (host.fates(&lost), host.entries());
-        if let Some((name, address)) = host.answering(&lost).await {
-            let reason = format!(
-                "it answers at {address}, so it is not lost: there would be two clusters that contradict each other. If its data \
-                 is gone, stop its services first"
-            );
-            return Err(Failure::refused(name, reason));
-        }
+        host.check_lost(&lost).await.map_err(on_data)?;
+        let (votes, fates, entries) = (host.votes(), host.fates(&lost), host.entries());
+        let is_alone = votes.keys().eq([&None]);
         let recovered = self.yes && fates.alone > 0;
         if recovered {
             host.go_on_alone(&lost).map_err(on_data)?;
@@ -110,16 +100,6 @@ impl Recover {
             print_fates(&mut out, &self.data, &fates, &lost, recovered)?;
         }
         out.finish()
-    }
-
-    /// The services could not open files that another user makes here.
-    fn check_owner(&self) -> Outcome {
-        let found = self.data.metadata().map_err(|error| Failure::io(self.data.display(), &error))?;
-        if found.uid() == rustix::process::geteuid().as_raw() {
-            return Ok(());
-        }
-        let reason = format!("it belongs to another user: run this with `sudo -u '#{}'`", found.uid());
-        Err(Failure::refused(self.data.display(), reason))
     }
 }
 
@@ -188,6 +168,6 @@ fn print_fates(
     }
 }
 
-fn groups(count: usize) -> String {
-    if count == 1 { "1 group".to_owned() } else { format!("{count} groups") }
+fn groups(number: usize) -> String {
+    count(number as u64, "group", "groups")
 }

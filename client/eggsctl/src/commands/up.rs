@@ -3,28 +3,23 @@
 //! Nothing is written to the data directory before the cluster has opened it. So a directory that is in use, or has
 //! other files or a newer format, is refused unchanged.
 
-use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use eggs_client::{AttributeChanges, Client, ClusterSecret, Options};
-use eggs_embedded::{Cluster, Config, JanitorSettings};
+use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
 use eggs_proto::limits::REPLICAS;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
 use crate::paths::quoted;
-use crate::place::{self, PidFile};
-
-/// How long to ask for the hosts, for the first message. They run already.
-const HOSTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Start a whole cluster in one process
 ///
@@ -37,7 +32,7 @@ const HOSTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// ls`), or was forgotten (`eggsctl disk forget`).
 #[derive(Debug, Args)]
 pub struct Up {
-    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, made when absent [default: {}]", place::DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
+    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, made when absent [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
 
     /// Address and port to listen on; port 0 picks a free one
@@ -76,8 +71,7 @@ pub struct Up {
 
 impl Up {
     pub async fn run(self, context: &Context) -> Outcome {
-        let data =
-            place::data(self.data.as_deref()).map_err(|error| Failure::io("data directory", &error))?;
+        let data = data_directory(self.data.as_deref())?;
         let stop = eggs_daemon::signal::shutdown().map_err(|error| Failure::io("signals", &error))?;
         if self.detach {
             return self.detached(context, &data, stop).await;
@@ -109,18 +103,11 @@ impl Up {
         }
         let seconds = started.elapsed().as_secs_f64();
         let usual = context.global.shuckle();
-        // The cluster keeps there whether it is closed.
-        let secret = eggs_daemon::Secret::load(&data.join("secret")).ok();
-        let is_open = secret.as_ref().is_some_and(|secret| !secret.gate().is_closed());
-        // With the secret, it does not matter what login this user has.
-        let options = Options {
-            timeout: HOSTS_TIMEOUT,
-            secret: secret.map(|secret| ClusterSecret::new(secret.to_bytes())),
-            ..Options::new(cluster.address().to_string())
-        };
-        let hosts = if cluster.replicas() > 1 { hosts(options.clone()).await } else { Vec::new() };
-        if !is_open {
-            own_root(options).await;
+        let is_open = cluster.is_open();
+        let hosts = cluster.hosts().filter(|_| cluster.replicas() > 1);
+        let hosts: Vec<_> = hosts.map(|(name, address)| (name, reachable(address).to_string())).collect();
+        if !is_open && let Err(error) = cluster.own_root().await {
+            tracing::warn!(%error, "the root directory still belongs to root");
         }
         let text = ready(seconds, &data, &log, cluster.address(), &usual, &hosts, is_open, self.background);
         let mut out = context.out();
@@ -222,42 +209,6 @@ fn replicas(text: &str) -> Result<u32, String> {
     replicas.ok_or_else(|| "a group has 1, 3 or 5 replicas".to_owned())
 }
 
-/// The hosts of the cluster and their addresses, from its registry.
-async fn hosts(options: Options) -> Vec<(String, String)> {
-    let stores = match Client::connect(options).await {
-        Ok(client) => client.stores().await.unwrap_or_default(),
-        Err(error) => {
-            tracing::debug!(%error, "the hosts are not known");
-            Vec::new()
-        }
-    };
-    let hosts: BTreeMap<String, String> =
-        stores.into_iter().map(|store| (store.host, store.address)).collect();
-    hosts.into_iter().collect()
-}
-
-/// Gives the root directory of a new cluster to the user who runs it, who could not write there through a mount otherwise.
-async fn own_root(options: Options) {
-    let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
-    if uid.is_root() {
-        return;
-    }
-    let own = async {
-        let client = Client::connect(options).await?;
-        let root = client.stat("/").await?;
-        let is_new = root.uid == 0 && root.changed_at.is_unset();
-        let changes = AttributeChanges {
-            uid: Some(uid.as_raw()),
-            gid: Some(gid.as_raw()),
-            ..AttributeChanges::default()
-        };
-        if is_new { client.set_attributes("/", changes).await } else { Ok(()) }
-    };
-    if let Err(error) = own.await {
-        tracing::warn!(%error, "the root directory still belongs to root");
-    }
-}
-
 fn interrupted(data: &Path) -> Failure {
     Failure::refused(data.display(), "interrupted before the cluster was ready")
 }
@@ -307,7 +258,7 @@ fn ready(
         ),
         false => String::new(),
     };
-    let down = match place::data(None) {
+    let down = match data_directory(None) {
         Ok(default) if default == data => format!("{program} down"),
         _ => format!("{program} down --data {}", quoted(data.as_os_str().as_encoded_bytes())),
     };

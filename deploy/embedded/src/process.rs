@@ -1,29 +1,13 @@
-//! The data directory of `eggsctl up`, and the process that uses it.
+//! The process that runs the cluster of a data directory: how it makes itself known, and how another process stops it.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-/// For the help of `up` and `down`.
-pub const DEFAULT_DATA: &str = "$XDG_DATA_HOME/eggsfs, else ~/.local/share/eggsfs";
-
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PID_FILE: &str = "eggsctl.pid";
 const PID_FILE_NEW: &str = ".eggsctl.pid.new";
-
-/// The data directory: the one that was typed, else one per user, so that `down` finds the cluster of `up` from any
-/// working directory. Without a home it is `./eggs-data`.
-pub fn data(typed: Option<&Path>) -> io::Result<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let path = match typed {
-        Some(typed) => typed.to_owned(),
-        None => match (set("XDG_DATA_HOME").filter(|path| path.is_absolute()), set("HOME")) {
-            (Some(data), _) => data.join("eggsfs"),
-            (None, Some(home)) => home.join(".local/share/eggsfs"),
-            (None, None) => PathBuf::from("eggs-data"),
-        },
-    };
-    std::path::absolute(path)
-}
 
 /// Names the process that runs a cluster in a directory. `eggsctl.pid` there holds its id, and is locked with flock(2)
 /// until the process ends, in whatever way. The file gets its name only when both are done, so the id in a locked file
@@ -35,7 +19,7 @@ pub struct PidFile {
 }
 
 impl PidFile {
-    /// Only for the process that has the data directory open.
+    /// Names this process, which must have the data directory open.
     pub fn create(data: &Path) -> io::Result<PidFile> {
         let (new, path) = (data.join(PID_FILE_NEW), data.join(PID_FILE));
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
@@ -50,6 +34,22 @@ impl Drop for PidFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.path);
     }
+}
+
+/// Why a cluster was not stopped.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StopError {
+    #[error("no cluster is running here: no such directory")]
+    NoDirectory,
+    #[error("no cluster is running here")]
+    NotRunning,
+    #[error("process {pid} has it open, but is still starting or stopping, or is not `eggsctl up`")]
+    NoPidFile { pid: String },
+    #[error("process {pid} was asked to stop and has not after {:.1} s; wait for it, or kill -9 {pid}", after.as_secs_f64())]
+    StillRunning { pid: i32, after: Duration },
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// A process that runs a cluster.
@@ -75,9 +75,28 @@ impl Running {
         Ok(if running.is_gone()? { None } else { Some(running) })
     }
 
+    /// As [`Running::find`], but waits for at most `timeout` while the cluster is starting or stopping.
+    pub async fn wait_for(data: &Path, timeout: Duration) -> Result<Running, StopError> {
+        if !data.try_exists()? {
+            return Err(StopError::NoDirectory);
+        }
+        let began = Instant::now();
+        loop {
+            if let Some(running) = Running::find(data)? {
+                return Ok(running);
+            }
+            let pid = Running::unnamed(data)?.ok_or(StopError::NotRunning)?;
+            // A cluster that starts gets its pid file soon. One that stops, or was killed, releases the directory.
+            if began.elapsed() > timeout {
+                return Err(StopError::NoPidFile { pid });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Whether another process has the directory open without a pid file: a cluster that is starting or stopping, or
     /// another program. Returns its id, if it left one.
-    pub fn unnamed(data: &Path) -> io::Result<Option<String>> {
+    fn unnamed(data: &Path) -> io::Result<Option<String>> {
         let mut file = match File::open(data.join("LOCK")) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -95,7 +114,7 @@ impl Running {
     }
 
     /// Its lock is free: it has ended.
-    pub fn is_gone(&self) -> io::Result<bool> {
+    fn is_gone(&self) -> io::Result<bool> {
         match self.file.try_lock_shared() {
             Ok(()) => {
                 self.file.unlock()?;
@@ -106,11 +125,33 @@ impl Running {
         }
     }
 
-    /// Asks it to drain and exit.
-    pub fn terminate(&self) -> io::Result<()> {
-        let pid = rustix::process::Pid::from_raw(self.pid).ok_or(io::ErrorKind::InvalidData)?;
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
+    /// Sends it SIGTERM, and waits for at most `timeout` until it has ended.
+    pub async fn stop(&self, timeout: Duration) -> Result<(), StopError> {
+        let began = Instant::now();
+        let pid =
+            rustix::process::Pid::from_raw(self.pid).ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM).map_err(io::Error::from)?;
+        while !self.is_gone()? {
+            if began.elapsed() > timeout {
+                return Err(StopError::StillRunning { pid: self.pid, after: began.elapsed() });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        wait_for_exit(self.pid).await;
         Ok(())
+    }
+}
+
+/// The lock is released a moment before the process is gone. A zombie, which its parent has not asked about yet, counts
+/// as gone.
+async fn wait_for_exit(pid: i32) {
+    for _ in 0..50 {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let state = stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next());
+        if matches!(state, None | Some('Z' | 'X')) {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -142,12 +183,5 @@ mod tests {
             assert!(Running::find(data.path()).is_err(), "{nonsense}");
         }
         PidFile::create(data.path()).unwrap();
-    }
-
-    #[test]
-    fn the_typed_directory_is_used() {
-        assert_eq!(data(Some(Path::new("/x"))).unwrap(), Path::new("/x"));
-        assert!(data(Some(Path::new("x"))).unwrap().is_absolute());
-        assert!(data(None).unwrap().is_absolute());
     }
 }
