@@ -1,4 +1,4 @@
-//! Imports go one way: the rule of docs/ARCHITECTURE.md, checked on what Cargo says.
+//! Imports go one way: the rule of docs/ARCHITECTURE.md, checked on what Cargo says. `modules` checks it within crates.
 
 use std::collections::BTreeMap;
 
@@ -182,7 +182,7 @@ pub fn check() -> Result<()> {
         bail!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     let metadata: Metadata = serde_json::from_slice(&output.stdout).context("cargo metadata")?;
-    let wrong = wrong(&metadata.packages);
+    let wrong = [wrong(&metadata.packages), crate::modules::wrong()?].concat();
     for line in &wrong {
         eprintln!("{line}");
     }

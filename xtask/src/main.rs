@@ -10,6 +10,7 @@ mod dev;
 mod docs;
 mod features;
 mod layers;
+mod modules;
 mod old;
 mod package;
 mod programs;

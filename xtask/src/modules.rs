@@ -1,0 +1,152 @@
+//! Imports within a crate go one way, too: no circle between its top-level modules, and no command of `eggsctl` imports another.
+//!
+//! This reads text, not syntax: every path that begins with `crate::` or `super::`, outside of comments and tests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::steps::root;
+
+const CHECKED: [&str; 3] = ["client/src", "client/trees/src", "client/eggsctl/src"];
+
+/// The text of each file, by its module, as in `commands::ls`. The crate's root is the empty string.
+type Sources = BTreeMap<String, String>;
+/// What each top-level module imports.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// One line for each circle, and for each command that imports another.
+pub fn wrong() -> Result<Vec<String>> {
+    let mut wrong = Vec::new();
+    for folder in CHECKED {
+        let mut sources = Sources::new();
+        read(&root().join(folder), "", &mut sources)?;
+        wrong.extend(wrong_in(&sources).iter().map(|line| format!("{folder}: {line}")));
+    }
+    Ok(wrong)
+}
+
+fn read(folder: &Path, module: &str, sources: &mut Sources) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let module = match &*path.file_stem().unwrap_or_default().to_string_lossy() {
+            "tests" => continue,
+            "lib" | "main" | "mod" => module.to_owned(),
+            name => format!("{module}::{name}").trim_start_matches(':').to_owned(),
+        };
+        if path.is_dir() {
+            read(&path, &module, sources)?;
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources.insert(module, fs::read_to_string(&path)?);
+        }
+    }
+    Ok(())
+}
+
+fn wrong_in(sources: &Sources) -> BTreeSet<String> {
+    // `crate::Name` counts as an import of the module from which the root takes that name.
+    let exports = sources.get("").map(|text| paths(text)).unwrap_or_default();
+    let home = |name: &str| {
+        let exported = exports.iter().find(|path| path.len() > 1 && path[path.len() - 1] == name);
+        let homes = [name].into_iter().chain(exported.into_iter().flatten().map(String::as_str));
+        homes.map(str::to_owned).find(|home| sources.contains_key(home))
+    };
+    let (mut graph, mut wrong) = (Graph::new(), BTreeSet::new());
+    for (module, text) in sources.iter().filter(|(module, _)| !module.is_empty()) {
+        let from: Vec<&str> = module.split("::").collect();
+        for path in paths(text) {
+            let supers = path.iter().take_while(|part| *part == "super").count();
+            let kept = if path[0] == "crate" {
+                0
+            } else if supers > 0 {
+                from.len().saturating_sub(supers)
+            } else {
+                continue;
+            };
+            let to: Vec<&str> = from[..kept]
+                .iter()
+                .copied()
+                .chain(path[supers.max(1)..].iter().map(String::as_str))
+                .collect();
+            if let (["commands", one, ..], ["commands", other, ..]) = (&from[..], &to[..])
+                && one != other
+            {
+                wrong.insert(format!("the command {one} imports the command {other}"));
+            }
+            let imported = to.first().and_then(|name| home(name)).filter(|home| home != from[0]);
+            graph.entry(from[0].to_owned()).or_default().extend(imported);
+        }
+    }
+    for (module, imports) in &graph {
+        let back = imports.iter().filter(|import| reaches(&graph, import, module, &mut BTreeSet::new()));
+        wrong.extend(back.map(|import| format!("{module} imports {import}, which leads back to {module}")));
+    }
+    wrong
+}
+
+fn reaches<'a>(graph: &'a Graph, from: &'a str, to: &str, seen: &mut BTreeSet<&'a str>) -> bool {
+    from == to
+        || seen.insert(from)
+            && graph.get(from).into_iter().flatten().any(|next| reaches(graph, next, to, seen))
+}
+
+/// All paths in the code of a file, as their parts. `a::{b, c}` is two paths.
+fn paths(text: &str) -> Vec<Vec<String>> {
+    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code = code.join("\n") + "\n";
+    // `open` has what stands before each brace that is open.
+    let (mut found, mut path, mut open) = (Vec::new(), String::new(), Vec::<String>::new());
+    for letter in code.chars() {
+        if letter.is_alphanumeric() || matches!(letter, '_' | ':') {
+            path.push(letter);
+            continue;
+        }
+        let whole = open.concat() + &path;
+        if letter == '{' && path.ends_with("::") {
+            open.push(path.clone());
+        } else if !path.is_empty() && whole.contains("::") {
+            found.push(whole.split("::").map(str::to_owned).collect());
+        }
+        if letter == '}' {
+            open.pop();
+        }
+        path.clear();
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wrong(files: &[(&str, &str)]) -> Vec<String> {
+        let sources = files.iter().map(|&(module, text)| (module.to_owned(), text.to_owned()));
+        wrong_in(&sources.collect()).into_iter().collect()
+    }
+
+    #[test]
+    fn circles_are_found_however_they_are_written() {
+        let with = |text| {
+            wrong(&[("", "pub use a::{One, Two};"), ("a", "use crate::b::B;"), ("b", ""), ("b::inner", text)])
+        };
+        for text in ["use crate::{b::B, a::{x, y}};", "super::super::a::f()", "use crate::Two;"] {
+            assert_eq!(
+                with(text),
+                ["a imports b, which leads back to a", "b imports a, which leads back to b"],
+                "{text}"
+            );
+        }
+        for text in ["use super::a;", "/// See [`crate::a`].", "mod tests {\n use crate::a;\n}"] {
+            assert!(with(text).is_empty(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_command_may_import_only_its_own_parts() {
+        let files = [("commands::ls", "use super::cp::f;"), ("commands::cp::part", "use super::g;")];
+        assert_eq!(wrong(&files), ["the command ls imports the command cp"]);
+    }
+}
