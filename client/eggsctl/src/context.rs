@@ -177,7 +177,7 @@ impl Context {
     pub fn explain_refusal(&self) {
         if let Some(path) = self.no_secret.get().filter(|_| was_denied()) {
             complain(&format!(
-                "eggsctl: {}: this changes the cluster and needs its secret: say where it is with --secret-file (not found, or not readable: {})",
+                "eggsctl: {}: this changes the cluster and needs its secret: name its file with --secret-file (not found, or not readable: {})",
                 self.command,
                 path.display()
             ));

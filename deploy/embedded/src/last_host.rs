@@ -28,7 +28,7 @@ pub enum LastHostError {
     Hosts(PathBuf),
     #[error("it belongs to another user: run this with `sudo -u '#{0}'`")]
     OtherOwner(u32),
-    #[error("the cluster has no other host of this name, only {}", known.join(", "))]
+    #[error("unknown host; the other hosts of the cluster are {}", known.join(", "))]
     UnknownHost { host: String, known: Vec<String> },
     #[error(
         "it answers at {address}, so it is not lost: there would be two clusters that contradict each other. If its data is gone, \

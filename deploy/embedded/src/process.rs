@@ -46,7 +46,7 @@ pub enum StopError {
     NotRunning,
     #[error("process {pid} has it open, but is still starting or stopping, or is not `eggsctl up`")]
     NoPidFile { pid: String },
-    #[error("process {pid} was asked to stop and has not after {:.1} s; wait for it, or kill -9 {pid}", after.as_secs_f64())]
+    #[error("process {pid} is still running {:.1} s after it was asked to stop; wait for it, or kill -9 {pid}", after.as_secs_f64())]
     StillRunning { pid: i32, after: Duration },
     #[error(transparent)]
     Io(#[from] io::Error),

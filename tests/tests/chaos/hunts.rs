@@ -154,7 +154,7 @@ fn what_is_no_finding_has_another_exit_code() {
         ("run --from missing -- true", "missing: no such file"),
         ("run --from . -- true", "--work-dir"),
         ("run --clients 0 -- true", "--clients"),
-        ("run --seeds 0 -- true", "from 1 on"),
+        ("run --seeds 0 -- true", "at least 1"),
         ("replay text -- true", "line 1 is not that of a trace"),
         ("replay /dev/null -- true", "mounts"),
     ] {

@@ -85,7 +85,7 @@ impl Umount {
             }
             None if self.mountpoints.is_empty() => {
                 return Err(Failure::Usage(
-                    "say what to unmount: --mount MOUNTPOINT, or --mount-base DIR".to_owned(),
+                    "nothing to unmount: give --mount MOUNTPOINT or --mount-base DIR".to_owned(),
                 ));
             }
             None => {}

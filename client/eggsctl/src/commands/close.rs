@@ -55,7 +55,7 @@ impl Close {
         let map = client.cluster_map().await.map_err(|error| failure("", error))?;
         let mut out = context.out();
         if is_closed(&map) {
-            out.line("the cluster is closed already")?;
+            out.line("the cluster is already closed")?;
             return out.finish();
         }
         if !self.yes {
@@ -71,13 +71,13 @@ impl Close {
         }
         client.close_cluster().await.map_err(|error| failure("", error))?;
         out.line("the cluster is closed")?;
-        // A host that went away a moment ago may be in the new map only.
+        // A host that went down a moment ago may be in the new map only.
         let map = client.cluster_map().await.unwrap_or(map);
-        let away = away(&map);
-        if !away.is_empty() {
-            let names = away.into_iter().collect::<Vec<_>>().join(", ");
+        let unreachable = unreachable(&map);
+        if !unreachable.is_empty() {
+            let names = unreachable.into_iter().collect::<Vec<_>>().join(", ");
             out.line(format_args!(
-                "away now, and open to everybody until they reach the registry again: {names}"
+                "unreachable now, and open to everybody until they reach the registry again: {names}"
             ))?;
         }
         if is_of_earlier_version(&map) {
@@ -87,21 +87,21 @@ impl Close {
     }
 }
 
-/// Whether the cluster was founded by 0.1.0, which did not encrypt. Later versions store a time for which everything is kept.
+/// Whether the cluster was created by 0.1.0, which did not encrypt. Later versions store a time for which everything is kept.
 fn is_of_earlier_version(map: &pb::ClusterMapReply) -> bool {
     map.grace_ns == 0
 }
 
 /// The hosts with services from which the registry gets no heartbeats at this moment.
-fn away(map: &pb::ClusterMapReply) -> BTreeSet<String> {
+fn unreachable(map: &pb::ClusterMapReply) -> BTreeSet<String> {
     let hosts = hosts(map).into_iter().filter(|host| host.stores_alive < host.stores);
-    let mut away: BTreeSet<String> = hosts.map(|host| host.name).collect();
+    let mut unreachable: BTreeSet<String> = hosts.map(|host| host.name).collect();
     for disk in map.block_services.iter().filter(|disk| disk.flags & flags::STALE != 0) {
         let host = address::host(&disk.address);
         let store = map.stores.iter().find(|store| address::host(&store.address) == host);
-        away.insert(store.map_or(host, |store| store.host.as_str()).to_owned());
+        unreachable.insert(store.map_or(host, |store| store.host.as_str()).to_owned());
     }
-    away
+    unreachable
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_that_are_away_are_named_once() {
+    fn unreachable_hosts_are_named_once() {
         let store = |host: &str, alive| pb::StoreInfo {
             host: host.to_owned(),
             address: format!("{host}.lan:5001"),
@@ -132,7 +132,7 @@ mod tests {
             ],
             ..Default::default()
         };
-        assert!(away(&map).iter().eq(["b", "c", "d.lan"]));
-        assert!(away(&pb::ClusterMapReply::default()).is_empty());
+        assert!(unreachable(&map).iter().eq(["b", "c", "d.lan"]));
+        assert!(unreachable(&pb::ClusterMapReply::default()).is_empty());
     }
 }

@@ -59,7 +59,7 @@ impl Down {
             // EGGS_DATA and EGGS_SHUCKLE name two clusters, so one of them is probably left over.
             Ok(Some(found)) if self.data.is_some() && !is_same(&found, &data) => {
                 let reason = format!(
-                    "this cluster has its data in {}, and EGGS_DATA names {}: say with --data which one to stop",
+                    "this cluster has its data in {}, and EGGS_DATA names {}: choose the one to stop with --data",
                     found.display(),
                     data.display()
                 );
@@ -67,8 +67,7 @@ impl Down {
             }
             Ok(Some(found)) => Ok(found),
             Ok(None) => {
-                let reason =
-                    format!("`eggsctl up` of this user has not started this cluster on this host{other}");
+                let reason = format!("this cluster was not started by your `eggsctl up` on this host{other}");
                 Err(Failure::refused(named.join(", "), reason))
             }
             Err(Failure::Unreachable(reason)) => Err(Failure::Unreachable(reason + &other)),

@@ -33,7 +33,7 @@ impl Login {
         let mut login = eggs_client::Login::parse(&line).map_err(|error| failure("", error))?;
         let file = eggs_client::Login::file();
         let file = file.ok_or_else(|| {
-            Failure::Usage("say with EGGS_LOGIN_FILE where to keep the login: HOME is not set".to_owned())
+            Failure::Usage("HOME is not set: set EGGS_LOGIN_FILE to the file for the login".to_owned())
         })?;
         let named = context.global.named().unwrap_or_default();
         let new: Vec<String> =

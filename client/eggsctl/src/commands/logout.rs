@@ -1,4 +1,4 @@
-//! `logout`: forgets the login of this user.
+//! `logout`: removes the login of this user.
 
 use std::io::ErrorKind;
 
@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
-/// Forget the login that `eggsctl login` has kept
+/// Remove the login that `eggsctl login` has saved
 ///
 /// Programs that are running keep their access. `eggsctl user rm` ends a login for good.
 #[derive(Debug, Args)]

@@ -10,7 +10,7 @@ use crate::failure::{Failure, Outcome};
 /// Write manual pages, one per command, into a directory
 #[derive(Debug, Args)]
 pub struct Man {
-    /// Directory to write to; made when absent
+    /// Directory to write to; created if missing
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }

@@ -12,13 +12,13 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, table, table_text};
 
-/// Bring the metadata back from one host when most hosts are lost for good
+/// Recover the metadata from one host when most hosts are lost for good
 ///
 /// A cluster that has lost most of its hosts can neither read nor write, although the last host still has the metadata. This command
 /// lets that host continue alone.
 ///
 /// Stop the services of the host and run the command there. Without options it lists the hosts that the cluster had. With --lost it
-/// prints what would happen, and with --yes too it does that.
+/// prints what would happen; add --yes to do it.
 ///
 /// The last changes before the loss may be missing. Never start the lost hosts again with their old data.
 ///
@@ -110,8 +110,8 @@ fn print_hosts(out: &mut Out, hosts: &[JsonHost], entries: u64) -> Outcome {
         rows.add_row([name.to_owned(), host.groups.to_string()]);
     }
     out.line(table_text(&rows))?;
-    out.line(format_args!("The logs here have {entries} entries."))?;
-    out.line("Name the hosts that are lost for good with --lost, to see what can be brought back.")
+    out.line(format_args!("The logs here have {}.", count(entries, "entry", "entries")))?;
+    out.line("Name the hosts that are lost for good with --lost, to see what can be recovered.")
 }
 
 fn print_fates(
@@ -124,35 +124,35 @@ fn print_fates(
     let names = lost.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
     if fates.live > 0 {
         out.line(format_args!(
-            "{} have a majority without {names}. They stay as they are.",
-            groups(fates.live)
+            "{} a majority without {names}, and no need of recovery.",
+            groups_have(fates.live)
         ))?;
     }
     if fates.elsewhere > 0 {
         let others = fates.others.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         out.line(format_args!(
-            "{} have no majority, and {others} has them, too. They stay as they are, since only one host can bring them back, \
+            "{} no majority, and {others} has them, too. They stay as they are, since only one host can recover them, \
              and the other may have newer changes. Run this command on the other host as well, without --lost. Continue on the host \
              whose logs have more entries: put the data of the other host aside, and name that host with --lost, too.",
-            groups(fates.elsewhere)
+            groups_have(fates.elsewhere)
         ))?;
     }
     if fates.no_vote > 0 {
         out.line(format_args!(
-            "{} have no majority, and cannot be brought back from this host: it has no vote in them, or only a part of their data.",
-            groups(fates.no_vote)
+            "{} no majority, and cannot be recovered from this host: it has no vote in them, or only a part of their data.",
+            groups_have(fates.no_vote)
         ))?;
     }
     if recovered {
         out.line(format_args!(
-            "{} continue with the data of this host. Start its services, then run `eggsctl fsck`. Never start {names} with their old \
+            "Recovered {} from the data of this host. Start its services, then run `eggsctl fsck`. Never start {names} with their old \
              data.",
-            groups(fates.alone)
+            count(fates.alone as u64, "group", "groups")
         ))
     } else if fates.alone > 0 {
         out.line(format_args!(
-            "{} have no majority, and only this host still has them. With --yes they continue with the data in {}:",
-            groups(fates.alone),
+            "{} no majority, and only this host still has them. With --yes they continue with the data in {}:",
+            groups_have(fates.alone),
             data.display()
         ))?;
         out.line("- The last changes may be missing, if they had not reached this host.")?;
@@ -164,10 +164,10 @@ fn print_fates(
             "- {names} must never be started again with their old data: there would be two clusters that contradict each other."
         ))
     } else {
-        out.line("There is nothing to bring back here.")
+        out.line("There is nothing to recover here.")
     }
 }
 
-fn groups(number: usize) -> String {
-    count(number as u64, "group", "groups")
+fn groups_have(number: usize) -> String {
+    count(number as u64, "group has", "groups have")
 }

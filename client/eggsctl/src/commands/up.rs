@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
+use crate::output::count;
 use crate::paths::quoted;
 
 /// Start a whole cluster in one process
@@ -28,11 +29,11 @@ use crate::paths::quoted;
 /// data survives restarts.
 ///
 /// Disks are the folders disks/00, disks/01, … in the data directory. If such a folder is missing, its disk is lost.
-/// The cluster makes a new disk there at its next start only if the old one was given up and is empty (`eggsctl disk
-/// ls`), or was forgotten (`eggsctl disk forget`).
+/// The cluster creates a new disk there at its next start only if the old one was decommissioned and is empty (`eggsctl
+/// disk ls`), or was removed (`eggsctl disk forget`).
 #[derive(Debug, Args)]
 pub struct Up {
-    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, made when absent [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
+    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, created if missing [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
 
     /// Address and port to listen on; port 0 picks a free one
@@ -96,8 +97,8 @@ impl Up {
         let (needed, _) = eggs_proto::policy::default_blocks();
         if cluster.disks() < needed {
             eprintln!(
-                "eggsctl: up: {} disks: files over {} KiB need {needed} (RS(4,2)) and cannot be written; start with --disks {needed} or more",
-                cluster.disks(),
+                "eggsctl: up: {}: files over {} KiB need {needed} (RS(4,2)) and cannot be written; start with --disks {needed} or more",
+                count(cluster.disks() as u64, "disk", "disks"),
                 eggs_proto::policy::DEFAULT_MIRROR_BYTES >> 10,
             );
         }

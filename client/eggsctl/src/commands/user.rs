@@ -12,7 +12,7 @@ use crate::failure::Outcome;
 use crate::output::{complain, json_time, table, table_text};
 use crate::times;
 
-/// Say who may use a closed cluster
+/// Manage the users of a closed cluster
 ///
 /// A user is a person, or a program that needs a login of its own. Logins work in open clusters, too, so they can be given out before
 /// `eggsctl close`.

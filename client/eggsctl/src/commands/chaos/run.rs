@@ -13,7 +13,7 @@ use super::knobs::{KnobArgs, without_empty_variable};
 use super::{INTERRUPTED, signals, tell, warn};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::complain;
+use crate::output::{complain, count};
 use crate::paths::quoted;
 
 /// Longer than NFS keeps anything, so that a command may wait for that.
@@ -81,8 +81,9 @@ impl Run {
                 tell(
                     context,
                     format!(
-                        "nothing found: {} passed, with {stale} stale or failed answers",
-                        seeds(hunt.seeds)
+                        "nothing found: {} passed, with {}",
+                        seeds(hunt.seeds),
+                        count(stale, "stale or failed answer", "stale or failed answers")
                     ),
                 );
                 if stale == 0 {
@@ -101,11 +102,11 @@ impl Run {
 }
 
 fn parse_seeds(text: &str) -> Result<u64, &'static str> {
-    text.parse().ok().filter(|&count| count > 0).ok_or("a whole number from 1 on is expected")
+    text.parse().ok().filter(|&count| count > 0).ok_or("a whole number of at least 1 is expected")
 }
 
-fn seeds(count: u64) -> String {
-    if count == 1 { "1 seed".to_owned() } else { format!("{count} seeds") }
+fn seeds(number: u64) -> String {
+    count(number, "seed", "seeds")
 }
 
 fn report(context: &Context, hunt: &Hunt, event: Event<'_>) {
