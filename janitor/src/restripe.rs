@@ -2,6 +2,9 @@
 //!
 //! The cursor of a job is the path to its present place: for each directory on the way the id and the name that was
 //! reached. The registry gets it with every heartbeat, and a janitor that starts continues there.
+//!
+//! So this does not use the parallel walker of `eggs-trees`. That one has many directories half done and all their subdirectories
+//! waiting, which no cursor of bounded size describes.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +28,7 @@ const POLICIES_FRESH: Duration = Duration::from_secs(10);
 
 /// A directory on the way, and the last name in it that was done or is being done.
 #[derive(Clone, PartialEq, Message)]
-struct Step {
+struct Position {
     #[prost(fixed64, tag = "1")]
     directory: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -35,20 +38,20 @@ struct Step {
 #[derive(Clone, PartialEq, Message)]
 struct Cursor {
     #[prost(message, repeated, tag = "1")]
-    way: Vec<Step>,
+    way: Vec<Position>,
 }
 
 impl Cursor {
     /// The first part of the way, as far as there is room for it.
-    fn of(way: &[Step]) -> Cursor {
+    fn of(way: &[Position]) -> Cursor {
         let mut room = CURSOR_BYTES_MAX;
-        let fits = |step: &&Step| {
-            let bytes = step.encoded_len() + 4;
+        let fits = |position: &&Position| {
+            let bytes = position.encoded_len() + 4;
             let fits = bytes <= room;
             room = room.saturating_sub(bytes);
             fits
         };
-        let mut told: Vec<Step> = way.iter().take_while(fits).cloned().collect();
+        let mut told: Vec<Position> = way.iter().take_while(fits).cloned().collect();
         if told.len() < way.len()
             && let Some(last) = told.last_mut()
         {
@@ -70,14 +73,15 @@ struct Directories {
 
 impl Directories {
     /// The deepest directory.
-    async fn last_of(&mut self, way: &[Step], client: &Client) -> Result<&Directory, ClientError> {
+    async fn last_of(&mut self, way: &[Position], client: &Client) -> Result<&Directory, ClientError> {
         if self.since.take_if(|since| since.elapsed() > POLICIES_FRESH).is_some() {
             self.found.clear();
         }
-        let same = self.found.iter().zip(way).take_while(|(found, step)| found.inode().0 == step.directory);
+        let same =
+            self.found.iter().zip(way).take_while(|(found, position)| found.inode().0 == position.directory);
         self.found.truncate(same.count());
-        for step in &way[self.found.len()..] {
-            let directory = InodeId(step.directory);
+        for position in &way[self.found.len()..] {
+            let directory = InodeId(position.directory);
             let below = match self.found.last() {
                 Some(above) => above.below(directory).await,
                 None => client.directory_inode(directory).await,
@@ -111,7 +115,7 @@ async fn work(context: &Context, job: &pb::Job) {
     let cursor = Cursor::decode(progress.cursor.clone()).unwrap_or_default();
     let mut way = cursor.way;
     if way.is_empty() {
-        way.push(Step { directory: job.directory, after: Bytes::new() });
+        way.push(Position { directory: job.directory, after: Bytes::new() });
     }
     let mut directories = Directories::default();
     while !way.is_empty() {
@@ -152,11 +156,11 @@ async fn page(
     context: &Context,
     directories: &mut Directories,
     progress: &mut pb::JobProgress,
-    way: &mut Vec<Step>,
+    way: &mut Vec<Position>,
     job: &pb::Job,
 ) -> Result<(), ClientError> {
     let directory = directories.last_of(way, &context.client).await?;
-    let after = way.last().map(|step| step.after.clone()).unwrap_or_default();
+    let after = way.last().map(|position| position.after.clone()).unwrap_or_default();
     let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
     let Some(entries) = directory.list(options).next_page().await?.filter(|page| !page.is_empty()) else {
         way.pop();
@@ -167,7 +171,7 @@ async fn page(
             here.after = entry.name.clone();
         }
         if entry.target.is_directory() {
-            way.push(Step { directory: entry.target.0, after: Bytes::new() });
+            way.push(Position { directory: entry.target.0, after: Bytes::new() });
             return Ok(());
         }
         if entry.target.is_file() {
@@ -238,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_way_too_long_for_a_cursor_is_told_as_far_as_it_goes() {
-        let way: Vec<Step> = (0..5000).map(|directory| Step { directory, after: "name".into() }).collect();
+        let way: Vec<Position> =
+            (0..5000).map(|directory| Position { directory, after: "name".into() }).collect();
         let cursor = Cursor::of(&way);
         assert!(cursor.encoded_len() <= CURSOR_BYTES_MAX && cursor.way.len() > 500);
         let (last, before) = cursor.way.split_last().unwrap();
@@ -249,7 +254,10 @@ mod tests {
 
     #[test]
     fn golden_cursor() {
-        let way = vec![Step { directory: 1, after: "a".into() }, Step { directory: 2, after: Bytes::new() }];
+        let way = vec![
+            Position { directory: 1, after: "a".into() },
+            Position { directory: 2, after: Bytes::new() },
+        ];
         let cursor = Cursor { way };
         let bytes = cursor.encode_to_vec();
         assert_eq!(bytes, b"\x0a\x0c\x09\x01\0\0\0\0\0\0\0\x12\x01a\x0a\x09\x09\x02\0\0\0\0\0\0\0");

@@ -159,6 +159,7 @@ impl<S> From<Failed<S>> for Failure {
 fn advice(hint: &Hint) -> Option<String> {
     Some(match hint {
         Hint::RemoveRecursively => "-r removes directories".to_owned(),
+        Hint::VerifyRecursively => "-r verifies what is in it".to_owned(),
         Hint::ListSnapshots => "`eggsctl snapshot ls` lists them".to_owned(),
         _ => return None,
     })

@@ -12,6 +12,7 @@ use eggs_client::Metadata;
 use eggs_proto::{InodeId, InodeType, SpecialFile, Time};
 pub use eggs_shuckle_core::repairs::{bytes as size, count};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::failure::{Failure, Outcome};
 use crate::interrupt::Held;
@@ -159,6 +160,35 @@ impl JsonPath {
     pub fn of(path: &[u8]) -> JsonPath {
         let JsonName { name, name_hex } = JsonName::of(path);
         JsonPath { path: name, path_hex: name_hex }
+    }
+}
+
+/// The target of a symbolic link.
+#[derive(Debug, Serialize)]
+pub struct JsonLink {
+    pub target: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_hex: Option<String>,
+}
+
+impl JsonLink {
+    pub fn of(target: &[u8]) -> JsonLink {
+        let JsonName { name, name_hex } = JsonName::of(target);
+        JsonLink { target: name, target_hex: name_hex }
+    }
+}
+
+/// A JSON object with the fields of [`JsonPath`] and others.
+pub fn with_path(path: &[u8], fields: Value) -> Value {
+    let mut document = json!(JsonPath::of(path));
+    extend(&mut document, fields);
+    document
+}
+
+/// Adds the fields of one JSON object to another.
+pub fn extend(document: &mut Value, fields: Value) {
+    if let (Value::Object(document), Value::Object(fields)) = (document, fields) {
+        document.extend(fields);
     }
 }
 

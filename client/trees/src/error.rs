@@ -41,6 +41,8 @@ pub enum Hint {
     RemoveRecursively,
     /// Look the name up in the list of snapshots.
     ListSnapshots,
+    /// Use [`VerifyOptions::recursive`](crate::VerifyOptions::recursive).
+    VerifyRecursively,
 }
 
 impl Error {

@@ -5,8 +5,13 @@
 //! Like `cp -r`, an operation continues after a path that is refused. It reports each one to the [`Observer`] at once, and fails at
 //! the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation still has its summary.
 
+mod checksum;
 mod error;
+mod find;
 pub mod glob;
+mod in_order;
+mod inspect;
+mod list;
 pub mod moment;
 mod observer;
 pub mod path;
@@ -14,8 +19,11 @@ mod progress;
 mod remove;
 mod run;
 pub mod sizes;
+mod spread;
 pub mod times;
+mod totals;
 mod tree_path;
+mod verify;
 mod walk;
 
 use std::fmt;
@@ -23,13 +31,22 @@ use std::sync::Arc;
 
 use eggs_client::Client;
 
+pub use checksum::{Algorithm, Checksum, ChecksumOptions};
+pub use eggs_glob::Pattern;
 pub use error::{Error, ErrorKind, Failed, Hint, Result, posix_words};
+pub use find::FindOptions;
+pub use in_order::WalkOptions;
+pub use inspect::{Details, Inspection, rebuilt_blocks};
+pub use list::{ListedEntry, ListingOptions, Order};
 pub use moment::Moment;
 pub use observer::{Event, Observer};
 pub use path::ClusterPath;
 pub use progress::{Counts, Progress};
 pub use remove::{RemoveOptions, Removed};
+pub use spread::Disks;
+pub use totals::{Totals, TotalsOptions};
 pub use tree_path::TreePath;
+pub use verify::{Verification, VerifyOptions};
 
 /// Runs operations on trees with one client. Clones are cheap.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
 use std::str::FromStr;
 
-use eggs_client::View;
+use eggs_client::{Metadata, View};
 use eggs_proto::names::{self, NameError};
 
 use crate::{Error, Result};
@@ -114,6 +114,12 @@ pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath
         Ok(real) => ClusterPath::parse(&real).map_err(|error| Error::refused(path, error)),
         Err(error) => Err(Error::of(path, error)),
     }
+}
+
+/// The attributes of what a path leads to, behind links.
+pub(crate) async fn stat_behind_links(view: &View, path: &ClusterPath) -> Result<Metadata> {
+    let real = behind_links(view, path).await?;
+    view.stat(real.as_bytes()).await.map_err(|error| Error::of(path, error))
 }
 
 impl FromStr for ClusterPath {

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use crate::path::{ClusterPath, escape};
 
 #[derive(Clone)]
-pub struct TreePath(Arc<Step>);
+pub struct TreePath(Arc<Component>);
 
-struct Step {
+struct Component {
     above: Option<TreePath>,
     /// A name. The first one has nothing above it, and is the whole path where the walk began.
     name: Box<[u8]>,
@@ -21,7 +21,7 @@ impl TreePath {
     /// The path of `name` in this directory.
     #[must_use]
     pub fn join(&self, name: &[u8]) -> TreePath {
-        TreePath(Arc::new(Step { above: Some(self.clone()), name: name.into() }))
+        TreePath(Arc::new(Component { above: Some(self.clone()), name: name.into() }))
     }
 
     /// The last name; `None` for the root.
@@ -45,7 +45,7 @@ impl TreePath {
 
 impl From<&ClusterPath> for TreePath {
     fn from(path: &ClusterPath) -> TreePath {
-        TreePath(Arc::new(Step { above: None, name: path.as_bytes().into() }))
+        TreePath(Arc::new(Component { above: None, name: path.as_bytes().into() }))
     }
 }
 
@@ -61,7 +61,7 @@ impl fmt::Debug for TreePath {
     }
 }
 
-impl Drop for Step {
+impl Drop for Component {
     /// Drops the steps above in a loop. If each one dropped the next, the stack would be as deep as the tree.
     fn drop(&mut self) {
         let mut above = self.above.take();

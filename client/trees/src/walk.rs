@@ -136,10 +136,14 @@ enum Job {
 /// the first final error ends it.
 pub(crate) async fn visit<V: Visitor>(visitor: Arc<V>, roots: Vec<V::Node>, run: &Run) -> Result {
     let roots = roots.into_iter().map(|node| VisitBy::boxed(&visitor, node)).collect();
-    visit_all(roots, run).await
+    let run = run.clone();
+    visit_all(roots, Arc::new(move |error| run.tolerate(error))).await
 }
 
-async fn visit_all(roots: Vec<Box<dyn Visit>>, run: &Run) -> Result {
+/// As [`Run::tolerate`].
+type Tolerate = Arc<dyn Fn(Error) -> Result + Send + Sync>;
+
+async fn visit_all(roots: Vec<Box<dyn Visit>>, tolerate: Tolerate) -> Result {
     let mut waiting: Vec<Job> =
         roots.into_iter().rev().map(|visit| Job::Enter(Arc::new(Item::new(visit, None)))).collect();
     let mut running = JoinSet::new();
@@ -148,7 +152,7 @@ async fn visit_all(roots: Vec<Box<dyn Visit>>, run: &Run) -> Result {
         while running.len() < DIRECTORIES_AT_ONCE
             && let Some(job) = waiting.pop()
         {
-            running.spawn(work(job, run.clone()));
+            running.spawn(work(job, tolerate.clone()));
         }
         let Some(done) = running.join_next().await else { break };
         match done {
@@ -168,13 +172,13 @@ struct Done {
     broken: bool,
 }
 
-async fn work(job: Job, run: Run) -> Result<Done> {
+async fn work(job: Job, tolerate: Tolerate) -> Result<Done> {
     match job {
         Job::Enter(item) => {
             let entered = match item.visit.enter().await {
                 Ok(entered) => entered,
                 Err(error) => {
-                    run.tolerate(error)?;
+                    tolerate(error)?;
                     // It was not entered, so it is not left either. Only the directories above learn of it.
                     return Ok(Done { jobs: item.over(true), broken: true });
                 }
@@ -194,7 +198,7 @@ async fn work(job: Job, run: Run) -> Result<Done> {
         Job::Leave(item) => {
             let mut broken = item.broken.load(Ordering::Acquire);
             if let Err(error) = item.visit.leave(broken).await {
-                run.tolerate(error)?;
+                tolerate(error)?;
                 broken = true;
             }
             Ok(Done { jobs: item.over(broken), broken })
@@ -228,5 +232,110 @@ impl Drop for Item {
         while let Some(item) = above {
             above = Arc::into_inner(item).and_then(|mut item| item.parent.take());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ErrorKind;
+    use parking_lot::Mutex;
+
+    async fn visit<V: Visitor>(visitor: Arc<V>, root: V::Node) -> Result<(), ErrorKind> {
+        let tolerate = Arc::new(|error: Error| if error.is_final() { Err(error) } else { Ok(()) });
+        visit_all(vec![VisitBy::boxed(&visitor, root)], tolerate).await.map_err(|error| error.kind())
+    }
+
+    /// Nodes are "depth/width" trees named by their path; what happens is written down.
+    #[derive(Default)]
+    struct Recorder {
+        log: Mutex<Vec<String>>,
+        refuse_enter: Option<&'static str>,
+        finally_refuse: Option<&'static str>,
+    }
+
+    impl Visitor for Recorder {
+        type Node = String;
+
+        async fn enter(&self, node: &String) -> Result<Entered<String>> {
+            if self.refuse_enter == Some(node) {
+                return Err(Error::refused(node, "no"));
+            }
+            if self.finally_refuse == Some(node) {
+                return Err(Error::stopped());
+            }
+            self.log.lock().push(format!("enter {node}"));
+            let children = if node.len() < 3 { vec![format!("{node}a"), format!("{node}b")] } else { vec![] };
+            Ok(Entered { children, broken: false })
+        }
+
+        async fn leave(&self, node: &String, broken: bool) -> Result {
+            self.log.lock().push(format!("leave {node} {broken}"));
+            Ok(())
+        }
+    }
+
+    fn position(log: &[String], line: &str) -> usize {
+        log.iter().position(|at| at == line).unwrap_or_else(|| panic!("no '{line}' in {log:?}"))
+    }
+
+    #[tokio::test]
+    async fn directories_are_left_after_what_is_in_them() {
+        let recorder = Arc::new(Recorder::default());
+        visit(recorder.clone(), "r".into()).await.unwrap();
+        let log = recorder.log.lock();
+        assert_eq!(log.len(), 14);
+        for node in ["ra", "rb", "raa", "rab", "rba", "rbb"] {
+            let parent = &node[..node.len() - 1];
+            assert!(position(&log, &format!("enter {parent}")) < position(&log, &format!("enter {node}")));
+            assert!(
+                position(&log, &format!("leave {node} false"))
+                    < position(&log, &format!("leave {parent} false"))
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_breaks_those_above_and_nobody_else() {
+        let recorder = Arc::new(Recorder { refuse_enter: Some("rab"), ..Recorder::default() });
+        let outcome = visit(recorder.clone(), "r".into()).await;
+        assert_eq!(outcome, Err(ErrorKind::Incomplete));
+        let log = recorder.log.lock();
+        for line in ["leave raa false", "leave ra true", "leave rb false", "leave r true"] {
+            position(&log, line);
+        }
+        assert!(!log.iter().any(|line| line.contains("rab")));
+    }
+
+    #[tokio::test]
+    async fn a_final_failure_ends_it() {
+        let recorder = Arc::new(Recorder { finally_refuse: Some("ra"), ..Recorder::default() });
+        let outcome = visit(recorder.clone(), "r".into()).await;
+        assert_eq!(outcome, Err(ErrorKind::Stopped));
+        assert!(!recorder.log.lock().iter().any(|line| line.starts_with("leave r ")));
+    }
+
+    /// A directory in each directory, as deep as it says.
+    struct Deep(usize);
+
+    impl Visitor for Deep {
+        type Node = usize;
+
+        async fn enter(&self, &depth: &usize) -> Result<Entered<usize>> {
+            match depth {
+                depth if depth == self.0 => Err(Error::stopped()),
+                depth => Ok(Entered { children: vec![depth + 1], broken: false }),
+            }
+        }
+
+        async fn leave(&self, _: &usize, _: bool) -> Result {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failure_deep_down_needs_no_stack() {
+        let outcome = visit(Arc::new(Deep(200_000)), 0).await;
+        assert_eq!(outcome, Err(ErrorKind::Stopped));
     }
 }

@@ -6,6 +6,7 @@ use eggs_proto::Time;
 
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
+use crate::modes::octal_mode;
 use crate::paths::{ClusterPath, behind_links};
 
 /// Change permissions; links are followed
@@ -33,27 +34,5 @@ impl Chmod {
         let path = behind_links(&client.at(Time::ZERO), path).await?;
         let changes = AttributeChanges { mode: Some(self.mode), ..AttributeChanges::default() };
         client.set_attributes(path.as_bytes(), changes).await.map_err(|error| failure(path, error))
-    }
-}
-
-/// `644`, `0755`, `1777`.
-pub fn octal_mode(text: &str) -> Result<u32, String> {
-    match u32::from_str_radix(text, 8) {
-        Ok(mode) if mode <= 0o7777 && !text.starts_with('+') => Ok(mode),
-        _ => Err("an octal number up to 7777 is expected, as in 0755".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn modes_are_octal() {
-        assert_eq!(octal_mode("0755"), Ok(0o755));
-        assert_eq!(octal_mode("7777"), Ok(0o7777));
-        for text in ["", "8", "u+x", "10000", "+7", "-1"] {
-            assert!(octal_mode(text).is_err(), "{text}");
-        }
     }
 }

@@ -3,27 +3,22 @@
 //! They are printed page by page, so a directory of millions needs no memory here. Names come in the order of their
 //! bytes, also those that begin with a dot.
 
-mod deaths;
-
 use clap::{ArgGroup, Args, ValueEnum};
-use eggs_client::{Client, ClientError, Entry, ListOptions, Listing, Resolved, View, system_time};
-use eggs_proto::{InodeId, Time};
-use futures_util::StreamExt as _;
+use eggs_client::Entry;
+use eggs_proto::Time;
+use eggs_trees::{ClusterPath, Event, ListedEntry, ListingOptions, Order, TreePath, glob};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::context::Context;
+use crate::failure::Outcome;
 use crate::moment::Moment;
-use crate::output::{JsonAttributes, JsonName, JsonPath, Out, device, json_time, known, permissions, size};
-use crate::paths::ClusterPath;
-use crate::{times, tree};
-use eggs_trees::TreePath;
-use eggs_trees::glob;
-
-/// Symbolic links read at the same time for `-l`.
-const LINKS_AT_ONCE: usize = 16;
+use crate::output::{
+    JsonAttributes, JsonLink, JsonName, JsonPath, Out, device, json_time, known, permissions, size,
+};
+use crate::printer::Printer;
+use crate::times;
 
 /// List directories
 #[derive(Debug, Args)]
@@ -54,15 +49,11 @@ pub struct Ls {
     #[arg(long)]
     deleted: bool,
     /// Only what died at this time or later
-    #[arg(long = "since", value_name = "TIME", requires = "past", value_parser = Moment::parse)]
-    typed_since: Option<Moment>,
-    #[arg(skip)]
-    since: Option<Time>,
+    #[arg(long, value_name = "TIME", requires = "past", value_parser = Moment::parse)]
+    since: Option<Moment>,
     /// Only what died before this time
-    #[arg(long = "until", value_name = "TIME", requires = "past", value_parser = Moment::parse)]
-    typed_until: Option<Moment>,
-    #[arg(skip)]
-    until: Option<Time>,
+    #[arg(long, value_name = "TIME", requires = "past", value_parser = Moment::parse)]
+    until: Option<Moment>,
     #[command(flatten)]
     at: AtArg,
     /// Sort by this; the whole directory is then held in memory
@@ -95,15 +86,6 @@ enum Sort {
     Time,
 }
 
-/// One line of output.
-#[derive(Debug)]
-struct Row {
-    path: TreePath,
-    name: Vec<u8>,
-    entry: Entry,
-    link: Option<Vec<u8>>,
-}
-
 #[derive(Debug, Serialize)]
 struct JsonRow {
     #[serde(flatten)]
@@ -130,276 +112,114 @@ struct JsonDeath {
     owned: bool,
 }
 
-/// The target of a symbolic link.
-#[derive(Debug, Serialize)]
-pub struct JsonLink {
-    pub target: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub target_hex: Option<String>,
-}
-
-impl JsonLink {
-    pub fn of(target: &[u8]) -> JsonLink {
-        let JsonName { name, name_hex } = JsonName::of(target);
-        JsonLink { target: name, target_hex: name_hex }
-    }
-}
-
 impl Ls {
-    pub async fn run(mut self, context: &Context) -> Outcome {
-        self.dead |= self.deleted;
+    pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
-        for (typed, limit) in [(&self.typed_since, &mut self.since), (&self.typed_until, &mut self.until)] {
+        let mut died = [None, None];
+        for (typed, limit) in [&self.since, &self.until].into_iter().zip(&mut died) {
             if let Some(typed) = typed {
                 *limit = Some(typed.limit(view.client(), &self.paths).await?);
             }
         }
-        let (out, zone, command) = (context.out(), TimeZone::system(), context.command);
-        let mut printer = Printer { out, ls: &self, zone, lines: 0, command };
-        let mut operands = Operands::new(context.command);
-        let paths = match self.dead {
+        let (dead, json) = (self.dead || self.deleted, self.json.json);
+        let paths = match dead {
             true => glob::expand_dead(&view, &self.paths).await?,
             false => glob::expand(&view, &self.paths).await?,
         };
-        let titled = self.recursive || paths.len() > 1;
+        let form = match (json, self.long, dead) {
+            (true, ..) => Form::Json,
+            (_, false, _) => Form::Names,
+            (_, true, false) => Form::Long,
+            (_, true, true) => Form::Dead,
+        };
+        let options = ListingOptions::new()
+            .itself(self.directory)
+            // Like `ls`, this follows a link unless an option asks about the link itself.
+            .follow_link(!(self.long || self.directory || json))
+            .recursive(self.recursive)
+            .details(!matches!(form, Form::Names | Form::Dead))
+            .dead(dead)
+            .only_deleted(self.deleted)
+            .died(died[0], died[1])
+            .order(self.order(), self.reverse);
+        let titled = !json && (self.recursive || paths.len() > 1);
+        let mut lines = Lines { form, human: self.human.human, zone: TimeZone::system(), is_first: true };
+        let mut printer = Printer::new(context, view.client(), move |out, event| match event {
+            Event::Listing(path) if titled => lines.title(out, path),
+            Event::Listed(page) => lines.page(out, page),
+            _ => Ok(()),
+        });
         for path in &paths {
-            let listed = self.operand(&view, path, titled, &mut printer).await;
-            printer.out.flush()?;
-            operands.note(listed)?;
+            printer.note(printer.trees.list(&view, path, &options).await)?;
         }
-        if self.json.json {
-            printer.out.json_end()?;
-        }
-        printer.out.finish()?;
-        operands.finish()
+        printer.finish(|out| if json { out.json_end() } else { Ok(()) })
     }
 
-    async fn operand(
-        &self,
-        view: &View,
-        path: &ClusterPath,
-        titled: bool,
-        printer: &mut Printer<'_>,
-    ) -> Outcome {
-        let found = view.lookup(path.as_bytes()).await;
-        let is_gone = found.as_ref().is_err_and(ClientError::is_not_found);
-        if self.dead && is_gone && self.deaths(view, path, printer).await? {
-            return Ok(());
+    fn order(&self) -> Order {
+        match (self.sort, self.by_size, self.by_time) {
+            (Some(Sort::Size), ..) | (_, true, _) => Order::LargestFirst,
+            (Some(Sort::Time), ..) | (.., true) => Order::LastModifiedFirst,
+            _ => Order::Name,
         }
-        let found = found.map_err(|error| failure(path, error))?;
-        let inode = self.behind_link(view, path, &found).await;
-        if self.dead && !inode.is_directory() {
-            return self.deaths(view, path, printer).await.map(drop);
-        }
-        if self.directory || !inode.is_directory() {
-            if path.means_directory() && !inode.is_directory() {
-                return Err(Failure::refused(path, "not a directory"));
-            }
-            let row = row_of(path, found);
-            return printer.page(view.client(), vec![row]).await;
-        }
-        let (mut waiting, mut outcome) = (vec![(TreePath::from(path), inode)], Ok(()));
-        while let Some((path, inode)) = waiting.pop() {
-            if titled {
-                printer.title(&path)?;
-            }
-            let mut directories = Vec::new();
-            let mut listing = view.list_inode(inode, self.options());
-            match self.pages(view.client(), &path, &mut listing, printer, &mut directories).await {
-                // The other directories can be listed all the same.
-                Err(failure) if self.recursive && !failure.is_final() => {
-                    printer.out.flush()?;
-                    failure.print(printer.command);
-                    outcome = Err(Failure::Reported);
-                }
-                listed => listed?,
-            }
-            if self.recursive {
-                waiting.extend(directories.into_iter().rev());
-            }
-        }
-        outcome
-    }
-
-    /// The directory behind a link. Like `ls`, this follows a link that was typed with a `/` at its end, or if no
-    /// option asks about the link itself.
-    async fn behind_link(&self, view: &View, path: &ClusterPath, found: &Resolved) -> InodeId {
-        let follow = path.means_directory() || !(self.long || self.directory || self.json.json);
-        if !found.inode.is_symlink() || !follow {
-            return found.inode;
-        }
-        view.directory(path.as_bytes()).await.map_or(found.inode, |directory| directory.inode())
-    }
-
-    async fn pages(
-        &self,
-        client: &Client,
-        path: &TreePath,
-        listing: &mut Listing,
-        printer: &mut Printer<'_>,
-        directories: &mut Vec<(TreePath, InodeId)>,
-    ) -> Outcome {
-        let (mut all, mut outcome) = (Vec::new(), Ok(()));
-        loop {
-            let page = listing.next_page().await.map_err(|error| failure(path, error));
-            let entries = match page {
-                Ok(Some(entries)) => entries,
-                Ok(None) => break,
-                // Some names have lost their versions of then. The others are printed before that is said.
-                Err(failure) if tree::is_over(listing, &failure) => {
-                    outcome = Err(failure);
-                    break;
-                }
-                Err(failure) => return Err(failure),
-            };
-            let mut rows: Vec<Row> = entries
-                .into_iter()
-                .filter(|entry| entry.owned || !self.deleted)
-                .map(|entry| Row {
-                    path: path.join(&entry.name),
-                    name: entry.name.to_vec(),
-                    entry,
-                    link: None,
-                })
-                .collect();
-            if self.recursive {
-                let below = rows.iter().filter(|row| row.entry.target.is_directory());
-                directories.extend(below.map(|row| (row.path.clone(), row.entry.target)));
-            }
-            if self.order().is_some() {
-                all.append(&mut rows);
-            } else {
-                printer.page(client, rows).await?;
-            }
-        }
-        let Some(order) = self.order() else { return outcome };
-        let found = |row: &Row| {
-            row.entry.metadata.as_ref().map_or((0, None), |found| (found.size, system_time(found.mtime)))
-        };
-        match order {
-            Sort::Name => {}
-            Sort::Size => all.sort_by_key(|row| std::cmp::Reverse(found(row).0)),
-            Sort::Time => all.sort_by_key(|row| std::cmp::Reverse(found(row).1)),
-        }
-        if self.reverse {
-            all.reverse();
-        }
-        printer.page(client, all).await?;
-        outcome
-    }
-
-    /// The order, if it is not that in which entries come.
-    fn order(&self) -> Option<Sort> {
-        let typed = match (self.by_size, self.by_time) {
-            (true, _) => Some(Sort::Size),
-            (_, true) => Some(Sort::Time),
-            _ => self.sort,
-        };
-        typed.or(self.reverse.then_some(Sort::Name))
-    }
-
-    fn options(&self) -> ListOptions {
-        ListOptions {
-            dead: self.dead,
-            since: self.since.unwrap_or(Time::ZERO),
-            until: self.until.unwrap_or(Time::ZERO),
-            attributes: self.detailed() || matches!(self.order(), Some(Sort::Size | Sort::Time)),
-            ..ListOptions::default()
-        }
-    }
-
-    fn detailed(&self) -> bool {
-        self.json.json || (self.long && !self.dead)
-    }
-
-    fn size(&self, bytes: u64) -> String {
-        if self.human.human { size(bytes) } else { bytes.to_string() }
     }
 }
 
-/// The row of a path that is listed itself.
-fn row_of(path: &ClusterPath, found: Resolved) -> Row {
-    let entry = Entry {
-        name: path.name().unwrap_or(b"/").to_vec().into(),
-        target: found.inode,
-        created_at: found.created_at,
-        died_at: None,
-        owned: true,
-        metadata: Some(found.metadata),
-    };
-    Row { path: path.into(), name: path.as_bytes().to_vec(), entry, link: None }
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Names,
+    Long,
+    Dead,
+    Json,
 }
 
-struct Printer<'a> {
-    out: Out,
-    ls: &'a Ls,
+struct Lines {
+    form: Form,
+    human: bool,
     zone: TimeZone,
-    lines: u64,
-    command: &'static str,
+    is_first: bool,
 }
 
-impl Printer<'_> {
-    fn title(&mut self, path: &TreePath) -> Outcome {
-        if self.ls.json.json {
-            return Ok(());
-        }
-        if self.lines > 0 {
-            self.out.bytes(b"\n")?;
-        }
-        self.lines += 1;
-        self.out.named_line("", &path.to_bytes(), None, b":")
+impl Lines {
+    fn title(&mut self, out: &mut Out, path: &TreePath) -> Outcome {
+        let gap = if std::mem::take(&mut self.is_first) { "" } else { "\n" };
+        out.named_line(gap, &path.to_bytes(), None, b":")
     }
 
-    async fn page(&mut self, client: &Client, mut rows: Vec<Row>) -> Outcome {
-        if self.ls.detailed() {
-            read_links(client, &mut rows).await?;
-        }
-        if self.ls.json.json {
-            return rows.iter().try_for_each(|row| self.out.json_row(&json_row(row)));
-        }
-        let before = match (self.ls.long, self.ls.dead) {
-            (false, _) => vec![String::new(); rows.len()],
-            (true, false) => long_lines(&rows, &self.zone, |bytes| self.ls.size(bytes)),
-            (true, true) => dead_lines(&rows),
+    fn page(&mut self, out: &mut Out, page: &[ListedEntry]) -> Outcome {
+        let entries = page.iter().map(|row| &row.entry);
+        let before = match self.form {
+            Form::Json => {
+                return page
+                    .iter()
+                    .try_for_each(|row| out.json_row(&json_row(&row.path, &row.entry, row.link.as_deref())));
+            }
+            Form::Names => vec![String::new(); page.len()],
+            Form::Long => {
+                long_lines(entries, &self.zone, if self.human { size } else { |bytes| bytes.to_string() })
+            }
+            Form::Dead => entries.map(dead_line).collect(),
         };
-        for (row, before) in rows.iter().zip(before) {
-            self.lines += 1;
-            let after = match &row.link {
-                Some(target) => [b" -> ", target.as_slice()].concat(),
-                None => Vec::new(),
-            };
-            self.out.named_line(&before, &row.name, Some(row.entry.kind()), &after)?;
+        self.is_first = false;
+        for (row, before) in page.iter().zip(before) {
+            let name = if row.is_itself { row.path.to_bytes().into() } else { row.entry.name.clone() };
+            let after = row.link.as_deref().map(|target| [b" -> ", target].concat());
+            out.named_line(&before, &name, Some(row.entry.kind()), &after.unwrap_or_default())?;
         }
         Ok(())
     }
 }
 
-async fn read_links(client: &Client, rows: &mut [Row]) -> Outcome {
-    let links = rows.iter_mut().filter(|row| row.entry.target.is_symlink());
-    let mut reads = futures_util::stream::iter(links)
-        .map(|row| async move {
-            match client.read_link_inode(row.entry.target).await {
-                Ok(target) => row.link = Some(target.to_vec()),
-                // It was removed since it was listed.
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(failure(&row.path, error)),
-            }
-            Ok(())
-        })
-        .buffer_unordered(LINKS_AT_ONCE);
-    while let Some(read) = reads.next().await {
-        read?;
-    }
-    Ok(())
-}
-
 /// The columns before the names, aligned within the page.
-fn long_lines(rows: &[Row], zone: &TimeZone, size: impl Fn(u64) -> String) -> Vec<String> {
-    let columns: Vec<[String; 5]> = rows
-        .iter()
-        .map(|row| {
-            let inode = row.entry.target;
-            match &row.entry.metadata {
+fn long_lines<'a>(
+    entries: impl IntoIterator<Item = &'a Entry>,
+    zone: &TimeZone,
+    size: fn(u64) -> String,
+) -> Vec<String> {
+    let columns: Vec<[String; 5]> = entries
+        .into_iter()
+        .map(|entry| {
+            let inode = entry.target;
+            match &entry.metadata {
                 Some(found) => {
                     let unknown = || "?".to_owned();
                     let mtime = known(found, found.mtime).filter(|mtime| !mtime.is_unset());
@@ -430,28 +250,22 @@ fn long_lines(rows: &[Row], zone: &TimeZone, size: impl Fn(u64) -> String) -> Ve
         .collect()
 }
 
-fn dead_lines(rows: &[Row]) -> Vec<String> {
-    rows.iter()
-        .map(|row| {
-            let died = times::rfc3339(row.entry.died_at.unwrap_or(Time::ZERO));
-            let created = times::rfc3339(row.entry.created_at);
-            let fate = if row.entry.owned { "deleted" } else { "moved" };
-            format!("{died} {created} {fate:<7} {} ", row.entry.target)
-        })
-        .collect()
+fn dead_line(entry: &Entry) -> String {
+    let [died, created] = [entry.died_at.unwrap_or(Time::ZERO), entry.created_at].map(times::rfc3339);
+    let fate = if entry.owned { "deleted" } else { "moved" };
+    format!("{died} {created} {fate:<7} {} ", entry.target)
 }
 
-fn json_row(row: &Row) -> JsonRow {
-    let entry = &row.entry;
+fn json_row(path: &TreePath, entry: &Entry, link: Option<&[u8]>) -> JsonRow {
     JsonRow {
         name: JsonName::of(&entry.name),
-        path: JsonPath::of(&row.path.to_bytes()),
+        path: JsonPath::of(&path.to_bytes()),
         inode: entry.target.to_string(),
         kind: entry.target.type_name(),
         created_at_ns: entry.created_at.0,
         created_at: json_time(entry.created_at),
         attributes: entry.metadata.as_ref().map(JsonAttributes::of),
-        link: row.link.as_deref().map(JsonLink::of),
+        link: link.map(JsonLink::of),
         death: entry.died_at.map(|died_at| JsonDeath {
             died_at_ns: died_at.0,
             died_at: json_time(died_at),
@@ -464,9 +278,9 @@ fn json_row(row: &Row) -> JsonRow {
 mod tests {
     use super::*;
     use eggs_client::Metadata;
-    use eggs_proto::{Device, InodeType, ShardId, SpecialFile};
+    use eggs_proto::{Device, InodeId, InodeType, ShardId, SpecialFile};
 
-    fn row(name: &str, kind: InodeType, size: u64) -> Row {
+    fn row(name: &str, kind: InodeType, size: u64) -> Entry {
         let inode = InodeId::new(kind, ShardId(1), 3);
         let metadata = Metadata {
             inode,
@@ -488,23 +302,26 @@ mod tests {
             device: Device(0x0103),
             is_later: false,
         };
-        let entry = Entry {
+        Entry {
             name: name.as_bytes().to_vec().into(),
             target: inode,
             created_at: Time(1_700_000_000_000_000_001),
             died_at: None,
             owned: true,
             metadata: Some(metadata),
-        };
-        let path = TreePath::from(&ClusterPath::parse(b"/d").unwrap()).join(name.as_bytes());
-        Row { path, name: name.as_bytes().to_vec(), entry, link: None }
+        }
     }
 
-    fn special(mut row: Row, special: SpecialFile) -> Row {
-        let inode = row.entry.target.of_special_file(special);
-        row.entry.target = inode;
-        row.entry.metadata.iter_mut().for_each(|found| found.inode = inode);
-        row
+    fn special(mut entry: Entry, special: SpecialFile) -> Entry {
+        let inode = entry.target.of_special_file(special);
+        entry.target = inode;
+        entry.metadata.iter_mut().for_each(|found| found.inode = inode);
+        entry
+    }
+
+    fn json(entry: &Entry, link: Option<&[u8]>) -> String {
+        let path = TreePath::from(&ClusterPath::parse(b"/d").unwrap()).join(&entry.name);
+        serde_json::to_string(&json_row(&path, entry, link)).unwrap()
     }
 
     #[test]
@@ -524,21 +341,20 @@ mod tests {
     #[test]
     fn golden_dead_listing() {
         let mut dead = row("b", InodeType::File, 1);
-        dead.entry.died_at = Some(Time(1_700_000_001_000_000_000));
-        dead.entry.owned = false;
+        dead.died_at = Some(Time(1_700_000_001_000_000_000));
+        dead.owned = false;
         assert_eq!(
-            dead_lines(&[dead]),
-            ["2023-11-14T22:13:21.000000000Z 2023-11-14T22:13:20.000000001Z moved   0x2020000000000003 "]
+            dead_line(&dead),
+            "2023-11-14T22:13:21.000000000Z 2023-11-14T22:13:20.000000001Z moved   0x2020000000000003 "
         );
     }
 
     #[test]
     fn golden_json_row() {
         let mut link = row("l", InodeType::Symlink, 4);
-        link.link = Some(b"b\xff".to_vec());
-        link.entry.died_at = Some(Time(7));
+        link.died_at = Some(Time(7));
         assert_eq!(
-            serde_json::to_string(&json_row(&link)).unwrap(),
+            json(&link, Some(b"b\xff")),
             concat!(
                 r#"{"name":"l","path":"/d/l","inode":"0x4020000000000003","type":"SYMLINK","#,
                 r#""created_at_ns":1700000000000000001,"created_at":"2023-11-14T22:13:20.000000001Z","#,
@@ -547,10 +363,10 @@ mod tests {
                 r#""died_at_ns":7,"died_at":"1970-01-01T00:00:00.000000007Z","owned":true}"#
             )
         );
-        let file = serde_json::to_string(&json_row(&row("f", InodeType::File, 4))).unwrap();
+        let file = json(&row("f", InodeType::File, 4), None);
         assert!(file.ends_with(r#""uid":0,"gid":1000,"crc":"0x00000abc"}"#), "{file}");
         let disk = special(row("disk", InodeType::File, 0), SpecialFile::BlockDevice);
-        let disk = serde_json::to_string(&json_row(&disk)).unwrap();
+        let disk = json(&disk, None);
         assert!(disk.contains(r#""type":"BLOCK_DEVICE""#) && disk.ends_with(r#""device":[1,3]}"#), "{disk}");
     }
 }

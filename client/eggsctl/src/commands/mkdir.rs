@@ -6,9 +6,9 @@ use eggs_client::{AttributeChanges, Client, NewAttributes, Refusal};
 use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
 
-use super::chmod::octal_mode;
 use crate::context::{Context, attributes, failure};
 use crate::failure::{Failure, Operands, Outcome};
+use crate::modes::octal_mode;
 use crate::paths::ClusterPath;
 use crate::xattrs::{self, Xattrs};
 

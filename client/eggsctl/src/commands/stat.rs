@@ -1,24 +1,22 @@
 //! `stat`: prints everything about an inode: the policies of a directory, how a file is stored.
 
 use clap::Args;
-use eggs_client::{Client, ClientError, DirectoryPolicies, Metadata, Span, View};
+use eggs_client::{Client, ClientError, Metadata, Span, View};
 use eggs_janitor_core::collect::Verdict;
-use eggs_proto::pb::Block;
 use eggs_proto::{BlockServiceId, InodeType, Time};
+use eggs_trees::{Details, Disks, Inspection, Trees, glob};
 use serde_json::{Value, json};
 
-use super::ls::JsonLink;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Operands, Outcome};
-use crate::output::{JsonPath, device, hex, json_crc, json_time, known, octal};
+use crate::failure::{Operands, Outcome};
+use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
 use crate::past::Past;
 use crate::paths::{ClusterPath, escape};
 use crate::policies;
 use crate::policy_text;
-use crate::spread::Disks;
+use crate::spans::{disk_words, json_span};
 use crate::times;
-use eggs_trees::glob;
 
 /// Print everything about files and directories
 ///
@@ -38,32 +36,25 @@ pub struct Stat {
 
 /// Everything that is printed.
 #[derive(Debug)]
-struct Found {
+struct Description {
     path: ClusterPath,
     metadata: Metadata,
-    more: More,
+    details: Details,
     /// How long it is kept, if it is not there any more.
     kept: Option<String>,
     /// It is as it was at an instant.
     is_past: bool,
 }
 
-#[derive(Debug)]
-enum More {
-    Directory(Box<DirectoryPolicies>),
-    File(Vec<Span>, Disks),
-    Symlink(Vec<u8>),
-}
-
 impl Stat {
     pub async fn run(self, context: &Context) -> Outcome {
-        let mut out = context.out();
+        let (trees, mut out) = (context.trees().await?, context.out());
         let mut operands = Operands::new(context.command);
         let mut documents = Vec::new();
         let view = self.at.view(context, &self.paths).await?;
         let paths = glob::expand(&view, &self.paths).await?;
         for (index, path) in paths.iter().enumerate() {
-            match find(&view, path).await {
+            match describe(&trees, &view, path).await {
                 Ok(found) if self.json.json => documents.push(json(&found)),
                 Ok(found) => {
                     if index > 0 {
@@ -91,38 +82,14 @@ impl Stat {
     }
 }
 
-async fn find(view: &View, path: &ClusterPath) -> Outcome<Found> {
-    let client = view.client();
-    let on_path = |error| failure(path, error);
-    let resolved = view.lookup(path.as_bytes()).await.map_err(on_path)?;
-    let metadata = resolved.metadata;
-    if path.means_directory() && !metadata.is_directory() {
-        return Err(Failure::refused(path, "not a directory"));
-    }
-    let more = match metadata.kind {
-        InodeType::Directory => More::Directory(Box::new(DirectoryPolicies {
-            own: metadata.policies.clone().unwrap_or_default(),
-            effective: eggs_proto::policy::inherit(resolved.policies, &eggs_proto::policy::defaults()),
-        })),
-        InodeType::File => {
-            let spans = client.spans(resolved.inode).await.map_err(on_path)?;
-            let in_blocks = spans.iter().any(|span| span.blocks.is_some());
-            let disks = match in_blocks {
-                true => Disks::of(client.cluster_map().await.map_err(on_path)?),
-                false => Disks::default(),
-            };
-            More::File(spans, disks)
-        }
-        InodeType::Symlink => {
-            More::Symlink(client.read_link_inode(resolved.inode).await.map_err(on_path)?.to_vec())
-        }
-    };
-    let kept = match view.time().is_unset() {
-        true => None,
-        false => kept(client, path, view.time()).await.map_err(on_path)?,
-    };
+async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Description> {
+    let Inspection { metadata, details, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
-    Ok(Found { path: path.clone(), metadata, more, kept, is_past })
+    let kept = match is_past {
+        true => kept(view.client(), path, view.time()).await.map_err(|error| failure(path, error))?,
+        false => None,
+    };
+    Ok(Description { path: path.clone(), metadata, details, kept, is_past })
 }
 
 /// How long the cluster keeps what had the path at that time, by the rule of the collector. `None` if it still has the
@@ -150,7 +117,7 @@ async fn kept(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<St
 }
 
 /// The first four lines are those of the source document.
-fn text(found: &Found) -> String {
+fn text(found: &Description) -> String {
     let metadata = &found.metadata;
     let told = |attribute: String| known(metadata, attribute).unwrap_or_else(|| "unknown".to_owned());
     // What the time of a directory was before its last change is not kept.
@@ -184,18 +151,18 @@ fn text(found: &Found) -> String {
     for (name, value) in known(metadata, &metadata.xattrs).into_iter().flatten() {
         lines.push(format!("xattr.{}={}", escape(name), escape(value)));
     }
-    match &found.more {
-        More::Directory(found) => {
+    match &found.details {
+        Details::Directory(found) => {
             lines.push(format!("shard={}", metadata.inode.shard()));
             for (name, text, own) in policies::lines(found) {
                 lines.push(format!("policy.{name}={text}{}", if own { "" } else { " (inherited)" }));
             }
         }
-        More::File(spans, disks) => {
+        Details::File(spans, disks) => {
             lines.push(format!("spans={}", spans.len()));
             lines.extend(spans.iter().flat_map(|span| span_lines(span, disks)));
         }
-        More::Symlink(target) => lines.push(format!("target={}", escape(target))),
+        Details::Symlink(target) => lines.push(format!("target={}", escape(target))),
     }
     lines.join("\n")
 }
@@ -224,17 +191,15 @@ fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
             block.block,
             BlockServiceId(block.block_service),
             block.crc,
-            disks.words(block.block_service)
+            disk_words(disks, block.block_service)
         )
     };
     std::iter::once(first).chain(blocks.blocks.iter().enumerate().map(block)).collect()
 }
 
-fn json(found: &Found) -> Value {
+fn json(found: &Description) -> Value {
     let metadata = &found.metadata;
-    let JsonPath { path, path_hex } = JsonPath::of(found.path.as_bytes());
     let mut document = json!({
-        "path": path,
         "inode": metadata.inode.to_string(),
         "type": metadata.inode.type_name(),
         "mtime_ns": known(metadata, metadata.mtime.0.cast_signed()).unwrap_or(0),
@@ -249,9 +214,6 @@ fn json(found: &Found) -> Value {
             "value_hex": hex(value),
         })).collect::<Vec<_>>()),
     });
-    if let Some(hex) = path_hex {
-        document["path_hex"] = hex.into();
-    }
     if let Some(kept) = &found.kept {
         document["kept"] = kept.as_str().into();
     }
@@ -261,70 +223,35 @@ fn json(found: &Found) -> Value {
     if let Some(numbers) = device(metadata) {
         document["device"] = json!(numbers);
     }
-    match &found.more {
-        More::Directory(found) => {
+    match &found.details {
+        Details::Directory(found) => {
             document["parent"] = metadata.parent.map(|parent| parent.to_string()).into();
             document["shard"] = metadata.inode.shard().0.into();
             document["policies"] =
                 json!({ "own": policies::json(&found.own), "effective": policies::json(&found.effective) });
         }
-        More::File(spans, disks) => {
+        Details::File(spans, disks) => {
             document["size"] = metadata.size.into();
             document["spans"] = spans.iter().map(|span| json_span(span, disks)).collect();
         }
-        More::Symlink(target) => {
+        Details::Symlink(target) => {
             document["size"] = metadata.size.into();
-            let JsonLink { target, target_hex } = JsonLink::of(target);
-            document["target"] = target.into();
-            if let Some(hex) = target_hex {
-                document["target_hex"] = hex.into();
-            }
+            extend(&mut document, json!(JsonLink::of(target)));
         }
     }
-    document
-}
-
-pub fn json_span(span: &Span, disks: &Disks) -> Value {
-    let mut document = json!({
-        "offset": span.offset,
-        "size": span.size,
-        "crc": json_crc(span.crc),
-        "storage_class": span.storage_class,
-        "class": policies::class_name(span.storage_class),
-    });
-    if let Some(blocks) = &span.blocks {
-        document["data"] = blocks.data.into();
-        document["parity"] = blocks.parity.into();
-        document["stripes"] = blocks.stripes.into();
-        document["cell_size"] = blocks.cell_size.into();
-        let why = disks.under_spread(blocks);
-        document["under_spread"] = why.is_some().into();
-        document["under_spread_why"] = why.into();
-        document["spread"] = disks.word(blocks).unwrap_or("well").into();
-        let block = |block: &Block| {
-            let mut document = json!({
-                "id": format!("{:#018x}", block.block),
-                "block_service": BlockServiceId(block.block_service).to_string(),
-                "crc": json_crc(block.crc),
-            });
-            disks.describe(block.block_service, &mut document);
-            document
-        };
-        document["blocks"] = blocks.blocks.iter().map(block).collect();
-    }
-    document
+    with_path(found.path.as_bytes(), document)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use eggs_client::Policies;
-    use eggs_proto::pb::{BlockServiceInfo, Blocks, ClusterMapReply, StripePolicy};
+    use eggs_client::{DirectoryPolicies, Policies};
+    use eggs_proto::pb::{Block, BlockServiceInfo, Blocks, ClusterMapReply, StripePolicy};
     use eggs_proto::{Device, InodeId, ShardId};
 
-    fn found(kind: InodeType, more: More) -> Found {
+    fn found(kind: InodeType, details: Details) -> Description {
         let file = kind != InodeType::Directory;
-        Found {
+        Description {
             is_past: true,
             path: ClusterPath::parse(b"/x").unwrap(),
             metadata: Metadata {
@@ -347,7 +274,7 @@ mod tests {
                 device: Device::default(),
                 is_later: false,
             },
-            more,
+            details,
             kept: None,
         }
     }
@@ -390,7 +317,7 @@ mod tests {
     #[test]
     fn golden_file() {
         assert_eq!(
-            text(&found(InodeType::File, More::File(spans(), disks()))),
+            text(&found(InodeType::File, Details::File(spans(), disks()))),
             "inode=0x2020000000000003\n\
              type=FILE\n\
              mtime=84558235023282121\n\
@@ -413,9 +340,9 @@ mod tests {
     fn golden_directory() {
         let own = Policies { stripe: Some(StripePolicy { cell_size: 8192 }), ..Policies::default() };
         let effective = eggs_proto::policy::inherit(own.clone(), &eggs_proto::policy::defaults());
-        let more = More::Directory(Box::new(DirectoryPolicies { own, effective }));
+        let details = Details::Directory(Box::new(DirectoryPolicies { own, effective }));
         assert_eq!(
-            text(&found(InodeType::Directory, more)),
+            text(&found(InodeType::Directory, details)),
             "inode=0x0020000000000003\n\
              type=DIRECTORY\n\
              mtime=84558235023282121\n\
@@ -434,7 +361,7 @@ mod tests {
 
     #[test]
     fn attributes_of_a_later_time_are_not_shown() {
-        let mut found = found(InodeType::File, More::File(Vec::new(), Disks::default()));
+        let mut found = found(InodeType::File, Details::File(Vec::new(), Disks::default()));
         found.metadata.is_later = true;
         let text = text(&found);
         for line in ["mtime=unknown", "size=22", "mode=unknown", "uid=unknown", "crc=0x00000abc"] {
@@ -447,7 +374,7 @@ mod tests {
     #[test]
     fn the_time_that_a_directory_had_before_it_changed_is_unknown() {
         let policies = DirectoryPolicies { own: Policies::default(), effective: Policies::default() };
-        let mut found = found(InodeType::Directory, More::Directory(Box::new(policies)));
+        let mut found = found(InodeType::Directory, Details::Directory(Box::new(policies)));
         found.metadata.mtime = Time::ZERO;
         let text = text(&found);
         assert!(text.lines().any(|line| line == "mtime=unknown"), "{text}");
@@ -456,7 +383,7 @@ mod tests {
 
     #[test]
     fn golden_json() {
-        let document = json(&found(InodeType::File, More::File(spans()[1..2].to_vec(), disks())));
+        let document = json(&found(InodeType::File, Details::File(spans()[1..2].to_vec(), disks())));
         let expected = json!({
             "path": "/x",
             "inode": "0x2020000000000003",
@@ -507,7 +434,7 @@ mod tests {
             }],
         });
         assert_eq!(document, expected);
-        let link = json(&found(InodeType::Symlink, More::Symlink(b"t\xff".to_vec())));
+        let link = json(&found(InodeType::Symlink, Details::Symlink(b"t\xff".to_vec().into())));
         assert_eq!(link["target_hex"], "74ff");
         assert_eq!(link["type"], "SYMLINK");
     }

@@ -1,17 +1,15 @@
 //! `tree`: directories and what is in them, drawn.
 
 use clap::Args;
-use eggs_client::{Entry, ListOptions, Listing, View};
+use eggs_client::Entry;
 use eggs_proto::InodeType;
+use eggs_trees::{ClusterPath, Event, WalkOptions, glob};
 
 use crate::cli::{AtArg, HumanFlag};
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::context::Context;
+use crate::failure::Outcome;
 use crate::output::{Out, size};
-use crate::paths::{ClusterPath, behind_links};
-use crate::tree::is_over;
-use eggs_trees::TreePath;
-use eggs_trees::glob;
+use crate::printer::Printer;
 
 /// Draw directories and what is in them
 ///
@@ -37,113 +35,37 @@ pub struct Tree {
     paths: Vec<ClusterPath>,
 }
 
-/// A directory that is being drawn.
-struct Level {
-    listing: Listing,
-    path: TreePath,
-    /// The last entry is drawn differently, so one entry is read ahead.
-    next: Option<Entry>,
-}
-
-#[derive(Default)]
-struct Counts {
-    directories: u64,
-    files: u64,
-    /// Some names are missing, and that was printed.
-    broken: bool,
-    command: &'static str,
-}
-
 impl Tree {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
-        let (mut out, mut counts) = (context.out(), Counts { command: context.command, ..Counts::default() });
-        let mut operands = Operands::new(context.command);
-        for path in glob::expand(&view, &self.paths).await? {
-            let drawn = self.draw(&view, &path, &mut out, &mut counts).await;
-            out.flush()?;
-            operands.note(drawn)?;
+        let human = self.human.human;
+        let options = WalkOptions::new()
+            .only_directories(self.directories)
+            .attributes(self.size || human)
+            .max_depth(self.level);
+        let mut printer = Printer::new(context, view.client(), move |out, event| match event {
+            Event::Listing(path) => out.named_line("", &path.to_bytes(), Some(InodeType::Directory), b""),
+            Event::Walked { entry, has_more, .. } => draw(out, entry, has_more, human),
+            _ => Ok(()),
+        });
+        let (mut directories, mut files) = (0, 0);
+        for path in &glob::expand(&view, &self.paths).await? {
+            let drawn = printer.note(printer.trees.walk(&view, path, &options).await)?;
+            directories += drawn.directories;
+            files += drawn.files + drawn.links;
         }
-        if counts.broken {
-            operands.note(Err(Failure::Reported))?;
-        }
-        let Counts { directories, files, .. } = counts;
         let files = if self.directories { String::new() } else { format!(", {files} files") };
-        out.line(format_args!("\n{directories} directories{files}"))?;
-        out.finish()?;
-        operands.finish()
+        printer.finish(|out| out.line(format_args!("\n{directories} directories{files}")))
     }
+}
 
-    async fn draw(&self, view: &View, path: &ClusterPath, out: &mut Out, counts: &mut Counts) -> Outcome {
-        let real = behind_links(view, path).await?;
-        let root = view.directory(real.as_bytes()).await.map_err(|error| failure(path, error))?;
-        out.named_line("", path.as_bytes(), Some(InodeType::Directory), b"")?;
-        let mut levels = vec![self.level(view, root.inode(), path.into(), counts).await?];
-        while let Some(level) = levels.last_mut() {
-            let Some(entry) = level.next.take() else {
-                levels.pop();
-                continue;
-            };
-            level.next = self.next(&mut level.listing, &level.path, counts).await?;
-            let below = level.path.join(&entry.name);
-            self.line(&levels, &entry, out)?;
-            let counter =
-                if entry.target.is_directory() { &mut counts.directories } else { &mut counts.files };
-            *counter += 1;
-            if entry.target.is_directory() && self.level.is_none_or(|most| levels.len() < most as usize) {
-                levels.push(self.level(view, entry.target, below, counts).await?);
-            }
-        }
-        Ok(())
+/// Draws one line, with the size of a file if the entry has attributes.
+fn draw(out: &mut Out, entry: &Entry, has_more: &[bool], human: bool) -> Outcome {
+    let Some((&has_more, above)) = has_more.split_last() else { return Ok(()) };
+    let mut before: String = above.iter().map(|&more| if more { "│   " } else { "    " }).collect();
+    before += if has_more { "├── " } else { "└── " };
+    if let Some(file) = entry.metadata.as_ref().filter(|found| found.is_file()) {
+        before += &format!("[{}]  ", if human { size(file.size) } else { file.size.to_string() });
     }
-
-    async fn level(
-        &self,
-        view: &View,
-        inode: eggs_proto::InodeId,
-        path: TreePath,
-        counts: &mut Counts,
-    ) -> Outcome<Level> {
-        let options = ListOptions { attributes: self.size || self.human.human, ..ListOptions::default() };
-        let mut listing = view.list_inode(inode, options);
-        let next = self.next(&mut listing, &path, counts).await?;
-        Ok(Level { listing, path, next })
-    }
-
-    async fn next(
-        &self,
-        listing: &mut Listing,
-        path: &TreePath,
-        counts: &mut Counts,
-    ) -> Outcome<Option<Entry>> {
-        loop {
-            let next = listing.next().await.map_err(|error| failure(path, error));
-            let next = match next {
-                // The past may lack names whose old versions were collected. The others are drawn.
-                Err(failure) if is_over(listing, &failure) => {
-                    failure.print(counts.command);
-                    counts.broken = true;
-                    None
-                }
-                next => next?,
-            };
-            if next.as_ref().is_none_or(|entry| !self.directories || entry.target.is_directory()) {
-                return Ok(next);
-            }
-        }
-    }
-
-    fn line(&self, levels: &[Level], entry: &Entry, out: &mut Out) -> Outcome {
-        let Some((level, above)) = levels.split_last() else { return Ok(()) };
-        for level in above {
-            out.bytes(if level.next.is_some() { "│   " } else { "    " }.as_bytes())?;
-        }
-        let branch = if level.next.is_some() { "├── " } else { "└── " };
-        let size = match &entry.metadata {
-            Some(found) if found.is_file() && self.human.human => format!("[{}]  ", size(found.size)),
-            Some(found) if found.is_file() && self.size => format!("[{}]  ", found.size),
-            _ => String::new(),
-        };
-        out.named_line(&format!("{branch}{size}"), &entry.name, Some(entry.kind()), b"")
-    }
+    out.named_line(&before, &entry.name, Some(entry.kind()), b"")
 }

@@ -1,25 +1,22 @@
 //! `why`: reads a file and explains which hosts were asked, which blocks came from where, what was rebuilt, and how
 //! long it took.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Span};
 use eggs_proto::Time;
-use eggs_proto::pb::Blocks;
+use eggs_trees::{Disks, glob, rebuilt_blocks};
 use serde_json::{Value, json};
 
-use super::stat::json_span;
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::output::{JsonPath, Out, json_crc, size};
+use crate::output::{Out, extend, json_crc, size, with_path};
 use crate::paths::ClusterPath;
 use crate::policies::class_name;
 use crate::policy_text::layout;
-use crate::spread::Disks;
-use eggs_trees::glob;
+use crate::spans::{disk_words, json_block, json_span};
 
 /// Read a file and explain how that went
 ///
@@ -87,10 +84,6 @@ impl Why {
         failed.map_or(Ok(()), Err)
     }
 
-    fn end(&self, told: &Explanation) -> u64 {
-        self.offset.saturating_add(told.bytes)
-    }
-
     fn lines(&self, told: &Explanation, failed: bool, disks: &Disks) -> Vec<String> {
         let found = &told.metadata;
         let mut lines = vec![
@@ -148,11 +141,11 @@ impl Why {
                 fetch.offset,
                 u64::from(fetch.offset) + u64::from(fetch.length),
                 fetch.service,
-                disks.words(fetch.service.0),
+                disk_words(disks, fetch.service.0),
                 end_words(fetch)
             ));
         }
-        let rebuilt = rebuilt(told, span, blocks, self.offset..self.end(told));
+        let rebuilt = rebuilt_blocks(told, self.offset, span);
         if !rebuilt.is_empty() {
             let rebuilt: Vec<String> = rebuilt.iter().map(usize::to_string).collect();
             lines.push(format!("  rebuilt from the others: data blocks {}", rebuilt.join(", ")));
@@ -161,12 +154,11 @@ impl Why {
     }
 
     fn document(&self, path: &ClusterPath, told: &Explanation, disks: &Disks) -> Value {
-        let JsonPath { path, path_hex } = JsonPath::of(path.as_bytes());
         let spans = told.spans.iter().map(|span| {
             let mut document = json_span(span, disks);
             document["fetches"] = of_span(told, span).map(|fetch| json_fetch(fetch, disks)).collect();
-            if let Some(blocks) = &span.blocks {
-                document["rebuilt"] = json!(rebuilt(told, span, blocks, self.offset..self.end(told)));
+            if span.blocks.is_some() {
+                document["rebuilt"] = json!(rebuilt_blocks(told, self.offset, span));
             }
             document
         });
@@ -179,8 +171,7 @@ impl Why {
                 "ms": millis(hop.took),
             })
         };
-        let mut document = json!({
-            "path": path,
+        let document = json!({
             "inode": told.metadata.inode.to_string(),
             "size": told.metadata.size,
             "crc": told.metadata.crc.map(json_crc),
@@ -197,33 +188,13 @@ impl Why {
                 "crc_right": told.crc_right,
             },
         });
-        if let Some(hex) = path_hex {
-            document["path_hex"] = hex.into();
-        }
-        document
+        with_path(path.as_bytes(), document)
     }
 }
 
 fn of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
     let offset = span.offset;
     told.fetches.iter().filter(move |fetch| fetch.span == offset)
-}
-
-/// The data blocks that the range needed and that did not arrive, or arrived damaged.
-fn rebuilt(told: &Explanation, span: &Span, blocks: &Blocks, range: std::ops::Range<u64>) -> Vec<usize> {
-    let data = blocks.data as usize;
-    let from = range.start.saturating_sub(span.offset);
-    let to = range.end.saturating_sub(span.offset).min(span.size.into());
-    let cell = u64::from(blocks.cell_size.max(1));
-    if data < 2 || from >= to {
-        return Vec::new();
-    }
-    let cells = from / cell..to.div_ceil(cell);
-    let needed = cells.take(data * blocks.stripes as usize).map(|n| (n % data as u64) as usize);
-    let needed: BTreeSet<usize> = needed.collect();
-    let came: BTreeSet<usize> =
-        of_span(told, span).filter(|fetch| fetch.end == FetchEnd::Came).map(|fetch| fetch.index).collect();
-    needed.difference(&came).copied().collect()
 }
 
 fn end_words(fetch: &FetchTold) -> String {
@@ -248,8 +219,6 @@ fn json_fetch(fetch: &FetchTold, disks: &Disks) -> Value {
     };
     let mut document = json!({
         "index": fetch.index,
-        "id": format!("{:#018x}", fetch.block.0),
-        "block_service": fetch.service.to_string(),
         "offset": fetch.offset,
         "length": fetch.length,
         "started_ms": millis(fetch.started),
@@ -258,7 +227,7 @@ fn json_fetch(fetch: &FetchTold, disks: &Disks) -> Value {
         "end": end,
         "why": why,
     });
-    disks.describe(fetch.service.0, &mut document);
+    extend(&mut document, json_block(disks, fetch.service.0, fetch.block.0));
     document
 }
 

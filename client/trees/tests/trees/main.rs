@@ -1,5 +1,6 @@
 //! The operations against a whole cluster in this process.
 
+mod read;
 mod remove;
 
 use std::sync::Arc;

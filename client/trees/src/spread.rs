@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use eggs_janitor_core::spread::{Place, shared};
 use eggs_proto::pb::{BlockServiceInfo, Blocks, ClusterMapReply, Span};
-use eggs_proto::{BlockServiceId, flags, spread};
-use serde_json::{Value, json};
+use eggs_proto::{BlockServiceId, spread};
 
 /// The disks of a cluster by id.
 #[derive(Debug, Default)]
@@ -18,26 +17,6 @@ impl Disks {
 
     pub fn get(&self, service: u64) -> Option<&BlockServiceInfo> {
         self.0.get(&service)
-    }
-
-    /// ` domain=… path=… flags=…`, or a note that the disk is unknown.
-    pub fn words(&self, service: u64) -> String {
-        let Some(disk) = self.get(service) else { return " (not in the cluster)".to_owned() };
-        let mut words =
-            format!(" domain={} address={} path={}", disk.failure_domain, disk.address, disk.path);
-        if disk.flags != 0 {
-            words += &format!(" flags={}", flags::names(disk.flags).join(","));
-        }
-        words
-    }
-
-    /// Adds the disk's fields to a block in JSON.
-    pub fn describe(&self, service: u64, document: &mut Value) {
-        let disk = self.get(service);
-        document["address"] = disk.map(|disk| disk.address.clone()).into();
-        document["failure_domain"] = disk.map(|disk| disk.failure_domain.clone()).into();
-        document["path"] = disk.map(|disk| disk.path.clone()).into();
-        document["flags"] = json!(disk.map(|disk| flags::names(disk.flags)));
     }
 
     /// `crowded` or `exposed`, if the span is under-spread.

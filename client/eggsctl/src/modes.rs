@@ -1,0 +1,23 @@
+//! Permissions as people type them.
+
+/// `644`, `0755`, `1777`.
+pub fn octal_mode(text: &str) -> Result<u32, String> {
+    match u32::from_str_radix(text, 8) {
+        Ok(mode) if mode <= 0o7777 && !text.starts_with('+') => Ok(mode),
+        _ => Err("an octal number up to 7777 is expected, as in 0755".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modes_are_octal() {
+        assert_eq!(octal_mode("0755"), Ok(0o755));
+        assert_eq!(octal_mode("7777"), Ok(0o7777));
+        for text in ["", "8", "u+x", "10000", "+7", "-1"] {
+            assert!(octal_mode(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Checksums of files in the formats that other tools print.
+
+use eggs_client::{Metadata, View};
+use futures_util::future::BoxFuture;
+use sha2::Digest as _;
+
+use crate::{ClusterPath, Error, Result, Trees};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Algorithm {
+    /// CRC-32 (ISO-HDLC) as in gzip and zip. The metadata has it, so the file is not read.
+    #[default]
+    Crc32,
+    Sha256,
+    Blake3,
+}
+
+/// Options of [`Trees::checksum`].
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct ChecksumOptions {
+    algorithm: Algorithm,
+    always_read: bool,
+}
+
+impl ChecksumOptions {
+    pub fn new() -> ChecksumOptions {
+        ChecksumOptions::default()
+    }
+
+    pub fn algorithm(self, algorithm: Algorithm) -> ChecksumOptions {
+        ChecksumOptions { algorithm, ..self }
+    }
+
+    /// Reads the file even for its CRC-32.
+    pub fn always_read(self, always_read: bool) -> ChecksumOptions {
+        ChecksumOptions { always_read, ..self }
+    }
+}
+
+/// The result of [`Trees::checksum`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Checksum {
+    /// In lower case, as `sha256sum` and `b3sum` print it.
+    pub hex: String,
+    /// The attributes of the version that has this checksum.
+    pub metadata: Metadata,
+}
+
+impl Trees {
+    /// The checksum of a file. Links are followed, and what is read is verified.
+    pub fn checksum<'a>(
+        &'a self,
+        view: &'a View,
+        path: &'a ClusterPath,
+        options: &'a ChecksumOptions,
+    ) -> BoxFuture<'a, Result<Checksum>> {
+        Box::pin(async move {
+            let file = view.open(path.as_bytes()).await.map_err(|error| Error::of(path, error))?;
+            let metadata = file.metadata().clone();
+            if let Some(crc) =
+                metadata.crc.filter(|_| options.algorithm == Algorithm::Crc32 && !options.always_read)
+            {
+                return Ok(Checksum { hex: format!("{crc:08x}"), metadata });
+            }
+            let (mut sum, mut stream) = (Sum::new(options.algorithm), file.stream(0));
+            while let Some(bytes) = stream.next().await.map_err(|error| Error::of(path, error))? {
+                // Computing takes longer than reading, so it runs on a thread where no other task waits.
+                let summed = tokio::task::spawn_blocking(move || {
+                    sum.update(&bytes);
+                    sum
+                });
+                sum = summed.await.map_err(|error| Error::refused(path, error))?;
+            }
+            Ok(Checksum { hex: sum.finish(), metadata })
+        })
+    }
+}
+
+/// A checksum that is being computed.
+enum Sum {
+    Crc32(crc32fast::Hasher),
+    Sha256(Box<sha2::Sha256>),
+    Blake3(Box<blake3::Hasher>),
+}
+
+impl Sum {
+    fn new(algorithm: Algorithm) -> Sum {
+        match algorithm {
+            Algorithm::Crc32 => Sum::Crc32(crc32fast::Hasher::new()),
+            Algorithm::Sha256 => Sum::Sha256(Box::default()),
+            Algorithm::Blake3 => Sum::Blake3(Box::default()),
+        }
+    }
+
+    fn update(&mut self, bytes: &[u8]) {
+        match self {
+            Sum::Crc32(sum) => sum.update(bytes),
+            Sum::Sha256(sum) => sum.update(bytes),
+            Sum::Blake3(sum) => drop(sum.update(bytes)),
+        }
+    }
+
+    fn finish(self) -> String {
+        match self {
+            Sum::Crc32(sum) => format!("{:08x}", sum.finalize()),
+            Sum::Sha256(sum) => sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect(),
+            Sum::Blake3(sum) => sum.finalize().to_string(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_sums() {
+        for (algorithm, expected) in [
+            (Algorithm::Crc32, "352441c2"),
+            (Algorithm::Sha256, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
+            (Algorithm::Blake3, "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85"),
+        ] {
+            let mut sum = Sum::new(algorithm);
+            sum.update(b"a");
+            sum.update(b"bc");
+            assert_eq!(sum.finish(), expected);
+        }
+    }
+}

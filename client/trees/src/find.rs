@@ -1,0 +1,157 @@
+//! Finds entries in a directory and below it.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use eggs_client::{ListOptions, Metadata, View, system_time};
+use eggs_glob::Pattern;
+use eggs_proto::{InodeId, InodeType, SpecialFile};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::path::stat_behind_links;
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
+
+/// The conditions of [`Trees::find`]. Without any, everything matches.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct FindOptions {
+    names: Vec<Pattern>,
+    kind: Option<(InodeType, Option<SpecialFile>)>,
+    size: (Option<u64>, Option<u64>),
+    modified: (Option<SystemTime>, Option<SystemTime>),
+    max_depth: Option<u32>,
+}
+
+impl FindOptions {
+    pub fn new() -> FindOptions {
+        FindOptions::default()
+    }
+
+    /// Only names that match this pattern, and those of earlier calls.
+    pub fn name(mut self, pattern: Pattern) -> FindOptions {
+        self.names.push(pattern);
+        self
+    }
+
+    /// Only regular files, directories or symbolic links.
+    pub fn kind(self, kind: InodeType) -> FindOptions {
+        FindOptions { kind: Some((kind, None)), ..self }
+    }
+
+    /// Only special files of this kind. It replaces [`FindOptions::kind`].
+    pub fn special_file(self, kind: SpecialFile) -> FindOptions {
+        FindOptions { kind: Some((InodeType::File, Some(kind))), ..self }
+    }
+
+    /// Only files of at least `min` and at most `max` bytes.
+    pub fn size(self, min: Option<u64>, max: Option<u64>) -> FindOptions {
+        FindOptions { size: (min, max), ..self }
+    }
+
+    /// Only what was modified at `since` or later, and before `until`.
+    pub fn modified(self, since: Option<SystemTime>, until: Option<SystemTime>) -> FindOptions {
+        FindOptions { modified: (since, until), ..self }
+    }
+
+    /// Only what is at most this far below the path.
+    pub fn max_depth(self, max_depth: Option<u32>) -> FindOptions {
+        FindOptions { max_depth, ..self }
+    }
+
+    fn matches(&self, name: &[u8], found: &Metadata) -> bool {
+        let ((min, max), (since, until), modified) = (self.size, self.modified, system_time(found.mtime));
+        self.names.iter().all(|pattern| pattern.matches(name))
+            && self.kind.is_none_or(|kind| kind == (found.kind, found.special_file()))
+            && min.is_none_or(|min| found.is_file() && found.size >= min)
+            && max.is_none_or(|max| found.is_file() && found.size <= max)
+            && since.is_none_or(|since| modified.is_some_and(|modified| modified >= since))
+            && until.is_none_or(|until| modified.is_some_and(|modified| modified < until))
+    }
+}
+
+impl Trees {
+    /// Reports `path` and everything below it that meets all conditions as [`Event::Matched`], and returns the totals of that.
+    ///
+    /// It lists many directories at once, so it is the fastest way to visit a tree, in no particular order. [`Trees::walk`] keeps the
+    /// order of names. A link at the end of `path` is followed.
+    pub fn find<'a>(
+        &'a self,
+        view: &'a View,
+        path: &'a ClusterPath,
+        options: &'a FindOptions,
+    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+        Box::pin(async move {
+            let (run, view, options) = (Run::new(self), view.clone(), options.clone());
+            let finder = Arc::new(FindTree { run, view, options, matched: Mutex::default() });
+            let result = async {
+                let found = stat_behind_links(&finder.view, path).await?;
+                let root = Node { path: path.into(), inode: found.inode, depth: 0 };
+                if finder.options.matches(path.name().unwrap_or(b"/"), &found) {
+                    finder.report(&root.path, &found)?;
+                }
+                let roots = Some(root).filter(|_| finder.enters(found.inode, 0));
+                walk::visit(finder.clone(), roots.into_iter().collect(), &finder.run).await
+            };
+            finder.run.finish(result.await, *finder.matched.lock())
+        })
+    }
+}
+
+struct FindTree {
+    run: Run,
+    view: View,
+    options: FindOptions,
+    matched: Mutex<Totals>,
+}
+
+struct Node {
+    path: TreePath,
+    inode: InodeId,
+    depth: u32,
+}
+
+impl FindTree {
+    fn enters(&self, inode: InodeId, depth: u32) -> bool {
+        inode.is_directory() && self.options.max_depth.is_none_or(|max| depth < max)
+    }
+
+    fn report(&self, path: &TreePath, metadata: &Metadata) -> Result {
+        self.matched.lock().count(metadata.inode, Some(metadata));
+        self.run.report(Event::Matched { path, metadata })
+    }
+}
+
+impl Visitor for FindTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let options = ListOptions { attributes: true, ..ListOptions::default() };
+        let (mut listing, depth) = (self.view.list_inode(node.inode, options), node.depth + 1);
+        while let Some(page) =
+            walk::next_page(&mut listing, &node.path, &self.run, &mut entered.broken).await?
+        {
+            for entry in page {
+                // An entry without metadata was removed after it was listed.
+                if let Some(found) = entry.metadata.filter(|found| self.options.matches(&entry.name, found)) {
+                    self.report(&node.path.join(&entry.name), &found)?;
+                }
+                if self.enters(entry.target, depth) {
+                    entered.children.push(Node {
+                        path: node.path.join(&entry.name),
+                        inode: entry.target,
+                        depth,
+                    });
+                }
+            }
+        }
+        Ok(entered)
+    }
+
+    async fn leave(&self, _: &Node, _: bool) -> Result {
+        Ok(())
+    }
+}

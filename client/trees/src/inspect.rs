@@ -1,0 +1,77 @@
+//! What the cluster knows about one path: the policies of a directory, and how a file is stored and was read.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use eggs_client::{DirectoryPolicies, Explanation, FetchEnd, Metadata, Span, View};
+use eggs_proto::{InodeType, policy};
+use futures_util::future::BoxFuture;
+
+use crate::{ClusterPath, Disks, Error, Result, Trees};
+
+/// The result of [`Trees::inspect`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Inspection {
+    pub metadata: Metadata,
+    pub details: Details,
+}
+
+/// What only one kind of inode has.
+#[derive(Debug)]
+pub enum Details {
+    Directory(Box<DirectoryPolicies>),
+    /// The spans, and the disks that their blocks name.
+    File(Vec<Span>, Disks),
+    /// The target.
+    Symlink(Bytes),
+}
+
+impl Trees {
+    /// Everything about a path. A link at its end is not followed.
+    pub fn inspect<'a>(&'a self, view: &'a View, path: &'a ClusterPath) -> BoxFuture<'a, Result<Inspection>> {
+        Box::pin(async move {
+            let (client, on_path) = (view.client(), |error| Error::of(path, error));
+            let resolved = view.lookup(path.as_bytes()).await.map_err(on_path)?;
+            let metadata = resolved.metadata;
+            if path.means_directory() && !metadata.is_directory() {
+                return Err(Error::refused(path, "not a directory"));
+            }
+            let details = match metadata.kind {
+                InodeType::Directory => Details::Directory(Box::new(DirectoryPolicies {
+                    own: metadata.policies.clone().unwrap_or_default(),
+                    effective: policy::inherit(resolved.policies, &policy::defaults()),
+                })),
+                InodeType::File => {
+                    let spans = client.spans(resolved.inode).await.map_err(on_path)?;
+                    let disks = match spans.iter().any(|span| span.blocks.is_some()) {
+                        true => Disks::of(client.cluster_map().await.map_err(on_path)?),
+                        false => Disks::default(),
+                    };
+                    Details::File(spans, disks)
+                }
+                InodeType::Symlink => {
+                    Details::Symlink(client.read_link_inode(resolved.inode).await.map_err(on_path)?)
+                }
+            };
+            Ok(Inspection { metadata, details })
+        })
+    }
+}
+
+/// The data blocks of a span that a read from `offset` needed, and that did not arrive or arrived damaged.
+pub fn rebuilt_blocks(read: &Explanation, offset: u64, span: &Span) -> Vec<usize> {
+    let from = offset.saturating_sub(span.offset);
+    let to = offset.saturating_add(read.bytes).saturating_sub(span.offset).min(span.size.into());
+    let Some(blocks) = span.blocks.as_ref().filter(|blocks| blocks.data >= 2 && from < to) else {
+        return Vec::new();
+    };
+    let (data, cell) = (blocks.data as usize, u64::from(blocks.cell_size.max(1)));
+    let cells = (from / cell..to.div_ceil(cell)).take(data * blocks.stripes as usize);
+    let mut needed: BTreeSet<usize> = cells.map(|n| (n % data as u64) as usize).collect();
+    for fetch in read.fetches.iter().filter(|fetch| fetch.span == span.offset && fetch.end == FetchEnd::Came)
+    {
+        needed.remove(&fetch.index);
+    }
+    needed.into_iter().collect()
+}

@@ -1,0 +1,265 @@
+//! Lists a path as `ls` does: living or dead entries, page by page, so that a directory of millions needs no memory.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use eggs_client::{ClientError, Entry, ListOptions, View, system_time};
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use crate::run::Run;
+use crate::{ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees, walk};
+
+/// Symbolic links read at the same time.
+const LINKS_AT_ONCE: usize = 16;
+
+/// Options of [`Trees::list`]. All are off at first.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct ListingOptions {
+    itself: bool,
+    follow_link: bool,
+    recursive: bool,
+    details: bool,
+    dead: bool,
+    only_deleted: bool,
+    died: (Option<Time>, Option<Time>),
+    order: Order,
+    reverse: bool,
+}
+
+/// The order of a listing. Any but the default holds a whole directory in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Order {
+    /// By the bytes of names.
+    #[default]
+    Name,
+    LargestFirst,
+    LastModifiedFirst,
+}
+
+impl ListingOptions {
+    pub fn new() -> ListingOptions {
+        ListingOptions::default()
+    }
+
+    /// Lists a directory itself instead of its contents.
+    pub fn itself(self, itself: bool) -> ListingOptions {
+        ListingOptions { itself, ..self }
+    }
+
+    /// If the path is a link to a directory, lists that directory. A path that ends with `/` always does.
+    pub fn follow_link(self, follow_link: bool) -> ListingOptions {
+        ListingOptions { follow_link, ..self }
+    }
+
+    /// After a directory, lists each directory in it.
+    pub fn recursive(self, recursive: bool) -> ListingOptions {
+        ListingOptions { recursive, ..self }
+    }
+
+    /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
+    pub fn details(self, details: bool) -> ListingOptions {
+        ListingOptions { details, ..self }
+    }
+
+    /// Lists what was deleted, replaced or moved away. If the path is not a directory now, lists the deaths of that name.
+    pub fn dead(self, dead: bool) -> ListingOptions {
+        ListingOptions { dead, ..self }
+    }
+
+    /// Of dead entries, lists only those that can be undeleted.
+    pub fn only_deleted(self, only_deleted: bool) -> ListingOptions {
+        ListingOptions { only_deleted, ..self }
+    }
+
+    /// Of dead entries, lists only those that died at `since` or later, and before `until`.
+    pub fn died(self, since: Option<Time>, until: Option<Time>) -> ListingOptions {
+        ListingOptions { died: (since, until), ..self }
+    }
+
+    pub fn order(self, order: Order, reverse: bool) -> ListingOptions {
+        ListingOptions { order, reverse, ..self }
+    }
+
+    fn wants(&self, entry: &Entry) -> bool {
+        let (since, until) = self.died;
+        let is_then = |at| since.is_none_or(|since| since <= at) && until.is_none_or(|until| at < until);
+        (entry.owned || !self.only_deleted) && entry.died_at.is_none_or(is_then)
+    }
+}
+
+/// One entry of a listing.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ListedEntry {
+    pub path: TreePath,
+    pub entry: Entry,
+    /// The target of a symbolic link, if [details](ListingOptions::details) were asked for.
+    pub link: Option<Bytes>,
+    /// Whether this is the path that was given, and not an entry in it.
+    pub is_itself: bool,
+}
+
+impl Trees {
+    /// Reports [`Event::Listing`] for a directory and then its pages as [`Event::Listed`]. For any other path it reports one page.
+    pub fn list<'a>(
+        &'a self,
+        view: &'a View,
+        path: &'a ClusterPath,
+        options: &'a ListingOptions,
+    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+        Box::pin(async move {
+            let mut lister = Lister { run: Run::new(self), view, options, totals: Totals::default() };
+            let result = lister.path(path).await;
+            lister.run.finish(result, lister.totals)
+        })
+    }
+}
+
+struct Lister<'a> {
+    run: Run,
+    view: &'a View,
+    options: &'a ListingOptions,
+    totals: Totals,
+}
+
+impl Lister<'_> {
+    async fn path(&mut self, path: &ClusterPath) -> Result {
+        let found = self.view.lookup(path.as_bytes()).await;
+        let is_gone = found.as_ref().is_err_and(ClientError::is_not_found);
+        if self.options.dead && is_gone && self.deaths(path).await? {
+            return Ok(());
+        }
+        let found = found.map_err(|error| Error::of(path, error))?;
+        let mut inode = found.inode;
+        if inode.is_symlink() && (path.means_directory() || self.options.follow_link) {
+            inode = self.view.directory(path.as_bytes()).await.map_or(inode, |directory| directory.inode());
+        }
+        if self.options.dead && !inode.is_directory() {
+            return self.deaths(path).await.map(drop);
+        }
+        if path.means_directory() && !inode.is_directory() {
+            return Err(Error::refused(path, "not a directory"));
+        }
+        if self.options.itself || !inode.is_directory() {
+            let entry = Entry {
+                name: path.name().unwrap_or(b"/").to_vec().into(),
+                target: found.inode,
+                created_at: found.created_at,
+                died_at: None,
+                owned: true,
+                metadata: Some(found.metadata),
+            };
+            return self.report(vec![itself(path, entry)]).await;
+        }
+        let mut waiting = vec![(TreePath::from(path), inode)];
+        while let Some((path, inode)) = waiting.pop() {
+            self.run.report(Event::Listing(&path))?;
+            let mut below = Vec::new();
+            if let Err(error) = self.directory(&path, inode, &mut below).await {
+                self.run.tolerate(error)?;
+            }
+            waiting.extend(below.into_iter().rev());
+        }
+        Ok(())
+    }
+
+    /// Lists one directory, and adds those that must be listed after it to `below`.
+    async fn directory(
+        &mut self,
+        path: &TreePath,
+        inode: InodeId,
+        below: &mut Vec<(TreePath, InodeId)>,
+    ) -> Result {
+        let ListingOptions { dead, died: (since, until), details, order, reverse, recursive, .. } =
+            *self.options;
+        let (since, until) = (since.unwrap_or_default(), until.unwrap_or_default());
+        let attributes = details || order != Order::Name;
+        let options = ListOptions { dead, since, until, attributes, ..ListOptions::default() };
+        let (mut listing, mut all) = (self.view.list_inode(inode, options), Vec::new());
+        let end = loop {
+            let page = match listing.next_page().await.map_err(|error| Error::of(path, error)) {
+                Ok(Some(page)) => page,
+                Ok(None) => break Ok(()),
+                // Some names have lost their versions of then. The others are reported before that error.
+                Err(error) if walk::is_over(&listing, &error) => break Err(error),
+                Err(error) => return Err(error),
+            };
+            for entry in page.into_iter().filter(|entry| self.options.wants(entry)) {
+                let path = path.join(&entry.name);
+                if recursive && !dead && entry.target.is_directory() {
+                    below.push((path.clone(), entry.target));
+                }
+                all.push(ListedEntry { path, entry, link: None, is_itself: false });
+            }
+            if order == Order::Name && !reverse {
+                self.report(std::mem::take(&mut all)).await?;
+            }
+        };
+        let keys = |listed: &ListedEntry| {
+            listed.entry.metadata.as_ref().map_or((0, None), |found| (found.size, system_time(found.mtime)))
+        };
+        match order {
+            Order::Name => {}
+            Order::LargestFirst => all.sort_by_key(|listed| Reverse(keys(listed).0)),
+            Order::LastModifiedFirst => all.sort_by_key(|listed| Reverse(keys(listed).1)),
+        }
+        if reverse {
+            all.reverse();
+        }
+        self.report(all).await.and(end)
+    }
+
+    /// Lists the deaths of one name. Returns false if it has none.
+    async fn deaths(&mut self, path: &ClusterPath) -> Result<bool> {
+        let Some(name) = path.name() else { return Ok(false) };
+        // The cluster gets no period, so that a name that died at another time is not called missing.
+        let (prefix, attributes) = (name.to_vec().into(), self.options.details);
+        let options = ListOptions { dead: true, prefix, attributes, ..ListOptions::default() };
+        let on_path = |error| Error::of(path, error);
+        let mut listing = self.view.list(path.parent().as_bytes(), options).await.map_err(on_path)?;
+        let mut has_died = false;
+        while let Some(page) = listing.next_page().await.map_err(on_path)? {
+            // Longer names that begin with this one come after it.
+            let count = page.iter().take_while(|entry| entry.name[..] == *name).count();
+            let is_last = count < page.len();
+            has_died |= count > 0;
+            let wanted = page.into_iter().take(count).filter(|entry| self.options.wants(entry));
+            let wanted = wanted.map(|entry| itself(path, entry)).collect();
+            self.report(wanted).await?;
+            if is_last {
+                break;
+            }
+        }
+        Ok(has_died)
+    }
+
+    async fn report(&mut self, mut page: Vec<ListedEntry>) -> Result {
+        let mut reads = Vec::new();
+        for listed in &mut page {
+            self.totals.count(listed.entry.target, listed.entry.metadata.as_ref());
+            if self.options.details && listed.entry.target.is_symlink() {
+                reads.push(read_link(self.view, listed));
+            }
+        }
+        stream::iter(reads).buffer_unordered(LINKS_AT_ONCE).try_collect::<()>().await?;
+        if page.is_empty() { Ok(()) } else { self.run.report(Event::Listed(&page)) }
+    }
+}
+
+fn itself(path: &ClusterPath, entry: Entry) -> ListedEntry {
+    ListedEntry { path: path.into(), entry, link: None, is_itself: true }
+}
+
+async fn read_link(view: &View, listed: &mut ListedEntry) -> Result {
+    match view.client().read_link_inode(listed.entry.target).await {
+        Ok(target) => listed.link = Some(target),
+        // It was removed after it was listed.
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(Error::of(&listed.path, error)),
+    }
+    Ok(())
+}

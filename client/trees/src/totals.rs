@@ -1,0 +1,143 @@
+//! Adds up the sizes of directories.
+
+use std::sync::Arc;
+
+use eggs_client::{ListOptions, Metadata, View};
+use eggs_proto::InodeId;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::path::stat_behind_links;
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Event, Failed, Result, TreePath, Trees};
+
+/// How much there is in a tree, or how much of it an operation has reported.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The sizes of files as they are read, without redundancy.
+    pub bytes: u64,
+    /// Everything but directories and symbolic links.
+    pub files: u64,
+    pub links: u64,
+    pub directories: u64,
+}
+
+impl Totals {
+    pub(crate) fn count(&mut self, inode: InodeId, metadata: Option<&Metadata>) {
+        self.bytes += metadata.filter(|found| found.is_file()).map_or(0, |found| found.size);
+        match inode {
+            _ if inode.is_directory() => self.directories += 1,
+            _ if inode.is_symlink() => self.links += 1,
+            _ => self.files += 1,
+        }
+    }
+
+    /// Adds a directory with its contents.
+    fn add_directory(&mut self, below: Totals) {
+        self.bytes += below.bytes;
+        self.files += below.files;
+        self.links += below.links;
+        self.directories += below.directories + 1;
+    }
+}
+
+/// Options of [`Trees::totals`].
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct TotalsOptions {
+    report_depth: u32,
+}
+
+impl TotalsOptions {
+    pub fn new() -> TotalsOptions {
+        TotalsOptions::default()
+    }
+
+    /// Also reports the directories that are at most this far below the path. The default is 0: only the path itself.
+    pub fn report_depth(self, report_depth: u32) -> TotalsOptions {
+        TotalsOptions { report_depth }
+    }
+}
+
+impl Trees {
+    /// Adds up what is below a directory, like `du`. A link at the end of `path` is followed, and a file counts as itself.
+    ///
+    /// Reports [`Event::Summed`] for a directory after those in it.
+    pub fn totals<'a>(
+        &'a self,
+        view: &'a View,
+        path: &'a ClusterPath,
+        options: &'a TotalsOptions,
+    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+        Box::pin(async move {
+            let (run, totals) = (Run::new(self), Arc::<Mutex<Totals>>::default());
+            let result = async {
+                let (found, path) = (stat_behind_links(view, path).await?, TreePath::from(path));
+                if !found.is_directory() {
+                    totals.lock().count(found.inode, Some(&found));
+                    return run.report(Event::Summed { path: &path, totals: *totals.lock() });
+                }
+                let root = Node { path, inode: found.inode, depth: 0, totals: totals.clone(), above: None };
+                let visitor =
+                    SumTree { run: run.clone(), view: view.clone(), report_depth: options.report_depth };
+                walk::visit(Arc::new(visitor), vec![root], &run).await
+            };
+            run.finish(result.await, *totals.lock())
+        })
+    }
+}
+
+struct SumTree {
+    run: Run,
+    view: View,
+    report_depth: u32,
+}
+
+struct Node {
+    path: TreePath,
+    inode: InodeId,
+    depth: u32,
+    totals: Arc<Mutex<Totals>>,
+    above: Option<Arc<Mutex<Totals>>>,
+}
+
+impl Visitor for SumTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let options = ListOptions { attributes: true, ..ListOptions::default() };
+        let mut listing = self.view.list_inode(node.inode, options);
+        while let Some(page) =
+            walk::next_page(&mut listing, &node.path, &self.run, &mut entered.broken).await?
+        {
+            for entry in page {
+                if entry.target.is_directory() {
+                    entered.children.push(Node {
+                        path: node.path.join(&entry.name),
+                        inode: entry.target,
+                        depth: node.depth + 1,
+                        totals: Arc::default(),
+                        above: Some(node.totals.clone()),
+                    });
+                } else if let Some(found) = &entry.metadata {
+                    node.totals.lock().count(found.inode, Some(found));
+                }
+            }
+        }
+        Ok(entered)
+    }
+
+    async fn leave(&self, node: &Node, _: bool) -> Result {
+        let totals = *node.totals.lock();
+        if let Some(above) = &node.above {
+            above.lock().add_directory(totals);
+        }
+        if node.depth > self.report_depth {
+            return Ok(());
+        }
+        self.run.report(Event::Summed { path: &node.path, totals })
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads every block of files, with parity, and reports everything that is not as it was written.
+
+use std::sync::Arc;
+
+use eggs_client::{ListOptions, Verified};
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::path::stat_behind_links;
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Error, Event, Failed, Hint, Result, TreePath, Trees};
+
+/// The most memory for one file: a round of a span's blocks, decoded.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+
+/// Options of [`Trees::verify`].
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct VerifyOptions {
+    recursive: bool,
+    no_repair: bool,
+}
+
+impl VerifyOptions {
+    pub fn new() -> VerifyOptions {
+        VerifyOptions::default()
+    }
+
+    /// Verifies directories with everything in them. Off at first.
+    pub fn recursive(self, recursive: bool) -> VerifyOptions {
+        VerifyOptions { recursive, ..self }
+    }
+
+    /// Reports missing and damaged blocks to the registry, so that they are repaired. On at first.
+    pub fn repair(self, repair: bool) -> VerifyOptions {
+        VerifyOptions { no_repair: !repair, ..self }
+    }
+}
+
+/// What [`Trees::verify`] has read and found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Verification {
+    pub files: u64,
+    /// The files that have faults.
+    pub files_damaged: u64,
+    /// The files that cannot be read whole.
+    pub files_lost: u64,
+    /// Whether one of those has blocks on unreachable disks.
+    pub may_come_back: bool,
+    pub faults: u64,
+    pub bytes: u64,
+    pub spans: u64,
+    pub blocks: u64,
+    /// Includes parity.
+    pub block_bytes: u64,
+    /// The paths that could not be verified.
+    pub refused: u64,
+}
+
+impl Verification {
+    fn add(&mut self, file: &Verified) {
+        self.files += 1;
+        self.files_damaged += u64::from(!file.findings.is_empty());
+        self.files_lost += u64::from(file.lost);
+        self.may_come_back |= file.lost && file.findings.iter().any(|found| found.kind == "unreachable");
+        self.faults += file.findings.len() as u64;
+        self.bytes += file.bytes;
+        self.spans += file.spans;
+        self.blocks += file.blocks;
+        self.block_bytes += file.block_bytes;
+    }
+}
+
+impl Trees {
+    /// Reads all blocks of files, and checks their CRCs and their parity. Reports [`Event::Verified`] for each file.
+    ///
+    /// Damage is not an error: see [`Verification::faults`]. Links at the end of `paths` are followed.
+    pub fn verify<'a>(
+        &'a self,
+        paths: &'a [ClusterPath],
+        options: &'a VerifyOptions,
+    ) -> BoxFuture<'a, Result<Verification, Failed<Verification>>> {
+        Box::pin(async move {
+            let (run, options) = (Run::new(self), options.clone());
+            let verifier =
+                Arc::new(VerifyTree { run, options, budget: Budget::new(), sum: Mutex::default() });
+            let result = verifier.paths(paths).await;
+            verifier.run.finish(result, *verifier.sum.lock())
+        })
+    }
+}
+
+struct VerifyTree {
+    run: Run,
+    options: VerifyOptions,
+    budget: Budget,
+    sum: Mutex<Verification>,
+}
+
+struct Node {
+    path: TreePath,
+    inode: InodeId,
+    size: u64,
+}
+
+impl VerifyTree {
+    async fn paths(self: &Arc<Self>, paths: &[ClusterPath]) -> Result {
+        let (view, mut files, mut trees) = (self.run.client().at(Time::ZERO), Vec::new(), Vec::new());
+        for path in paths {
+            match stat_behind_links(&view, path).await {
+                Ok(found) if found.is_directory() && !self.options.recursive => {
+                    let error = Error::refused(path, "is a directory").with_hint(Hint::VerifyRecursively);
+                    self.run.tolerate(self.refused(&path.into(), error))?;
+                }
+                Ok(found) => {
+                    let nodes = if found.is_directory() { &mut trees } else { &mut files };
+                    nodes.push(Node { path: path.into(), inode: found.inode, size: found.size });
+                }
+                Err(error) => self.run.tolerate(self.refused(&path.into(), error))?,
+            }
+        }
+        self.files(files).await?;
+        walk::visit(self.clone(), trees, &self.run).await
+    }
+
+    /// Counts and reports a path that could not be verified.
+    fn refused(&self, path: &TreePath, error: Error) -> Error {
+        self.sum.lock().refused += 1;
+        self.run.report(Event::NotVerified { path, error: &error }).err().unwrap_or(error)
+    }
+
+    /// Returns true if a file was refused.
+    async fn files(&self, files: Vec<Node>) -> Result<bool> {
+        self.run.progress().expect_bytes(files.iter().map(|file| file.size).sum());
+        each(files, &self.run, |file| self.file(file)).await
+    }
+
+    async fn file(&self, Node { path, inode, size }: Node) -> Result {
+        let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await?;
+        let mut counter = self.run.progress().counter();
+        let verified = match self.run.client().verify(inode, !self.options.no_repair, &mut counter).await {
+            // It was removed after it was listed.
+            Err(error) if error.is_not_found() => return Ok(()),
+            verified => verified.map_err(|error| self.refused(&path, Error::of(&path, error)))?,
+        };
+        self.run.progress().files(1);
+        self.sum.lock().add(&verified);
+        self.run.report(Event::Verified { path: &path, verified: &verified })
+    }
+}
+
+impl Visitor for VerifyTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let options = ListOptions { attributes: true, ..ListOptions::default() };
+        let mut listing = self.run.client().list_inode(node.inode, options);
+        let refused = |error| self.refused(&node.path, Error::of(&node.path, error));
+        while let Some(page) = listing.next_page().await.map_err(refused)? {
+            let mut files = Vec::with_capacity(page.len());
+            for entry in page {
+                let size = entry.metadata.map_or(0, |found| found.size);
+                let below = Node { path: node.path.join(&entry.name), inode: entry.target, size };
+                if entry.target.is_directory() {
+                    entered.children.push(below);
+                } else if entry.target.is_file() {
+                    files.push(below);
+                }
+            }
+            entered.broken |= self.files(files).await?;
+        }
+        Ok(entered)
+    }
+
+    async fn leave(&self, _: &Node, _: bool) -> Result {
+        Ok(())
+    }
+}
+
+/// Bounds the memory of files in flight to 256 MiB.
+struct Budget(Semaphore);
+
+impl Budget {
+    fn new() -> Budget {
+        Budget(Semaphore::new(256))
+    }
+
+    async fn room(&self, bytes: u64) -> Result<tokio::sync::SemaphorePermit<'_>> {
+        let mib = (2 * bytes.div_ceil(1 << 20)).clamp(4, 192) as u32;
+        self.0.acquire_many(mib).await.map_err(|_| Error::stopped())
+    }
+}
+
+/// Does `work` for many files at once. Returns true if one was refused.
+async fn each<F: Future<Output = Result>>(
+    files: Vec<Node>,
+    run: &Run,
+    work: impl Fn(Node) -> F,
+) -> Result<bool> {
+    let (mut running, mut refused) = (stream::iter(files).map(work).buffer_unordered(32), false);
+    while let Some(done) = running.next().await {
+        refused |= done.is_err();
+        done.or_else(|error| run.tolerate(error))?;
+    }
+    Ok(refused)
+}
