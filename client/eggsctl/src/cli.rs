@@ -7,7 +7,7 @@ use eggs_proto::Time;
 use crate::context::Context;
 use crate::failure::Outcome;
 pub use crate::global::{SecretArgs, shuckle_address};
-use crate::moment::Moment;
+use crate::moment::{self, Moment};
 use crate::paths::ClusterPath;
 
 /// Prints JSON instead of text.
@@ -36,7 +36,9 @@ impl AtArg {
     /// By the cluster's clock; unset is now. `paths` are what the command reads: they tell snapshots of one name apart.
     pub async fn time(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
         let Some(at) = &self.at else { return Ok(Time::ZERO) };
-        at.past(client, paths).await
+        let time = at.past(client, paths).await?;
+        moment::note_missing(&client.at(time), paths).await;
+        Ok(time)
     }
 
     /// The tree as it was then.

@@ -2,13 +2,16 @@
 //!
 //! A message is one line: `eggsctl: COMMAND: SUBJECT: REASON`, the reason in POSIX words.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_client::{ClientError, Refusal};
+use eggs_proto::Time;
 pub use eggs_trees::posix_words;
-use eggs_trees::{ErrorKind, Failed, Hint};
+use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, times};
+use parking_lot::Mutex;
 
 /// Everything went as asked.
 pub const DONE: u8 = 0;
@@ -31,6 +34,15 @@ pub fn is_cluster_full() -> bool {
 
 pub fn was_denied() -> bool {
     IS_DENIED.load(Relaxed)
+}
+
+/// For paths that were missing at the time of `--at`: what to print instead of "no such file or directory".
+static CREATED_LATER: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+
+/// `missing` is `path`, or a directory above it. The library may name either.
+pub fn note_created_later(path: &ClusterPath, missing: &ClusterPath, at: Time) {
+    let words = format!("{missing} did not exist then; it was created at {}", times::readable(at));
+    CREATED_LATER.lock().extend([path, missing].map(|subject| (subject.to_string(), words.clone())));
 }
 
 /// A signal has ended the command.
@@ -134,6 +146,12 @@ impl From<eggs_trees::Error> for Failure {
         if let Some(ClientError::Refused { kind, reason, .. }) = error.client_error() {
             IS_CLUSTER_FULL.fetch_or(says_full(*kind, reason), Relaxed);
             IS_DENIED.fetch_or(*kind == Refusal::PermissionDenied, Relaxed);
+        }
+        if error.refusal() == Some(Refusal::NotFound)
+            && error.kind() == ErrorKind::Refused
+            && let Some(words) = CREATED_LATER.lock().get(error.subject())
+        {
+            return Failure::refused("", words);
         }
         let reason = match error.hint().and_then(advice) {
             Some(advice) => format!("{}; {advice}", error.reason()),

@@ -1,13 +1,17 @@
 //! A moment on the command line: the library's, with a warning about a number without a unit.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use eggs_client::Client;
+use eggs_client::{Client, View};
 use eggs_proto::Time;
+use eggs_trees::moment::created_later;
 
-use crate::failure::Outcome;
+use crate::failure::{Outcome, note_created_later};
 use crate::paths::{ClusterPath, quoted};
 use crate::times::warn_of_number;
+
+/// The most time that a command spends on a better message about missing paths.
+const EXPLAINING_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct Moment(eggs_trees::Moment);
@@ -42,6 +46,18 @@ impl Moment {
         self.0.time().inspect(|time| warn_of_number(time));
         &self.0
     }
+}
+
+/// Finds the operands that were created after the time of `view`, so that a refusal of them can say so. Some commands accept them.
+pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
+    let noting = async {
+        for path in paths {
+            if let Ok(Some((missing, at))) = created_later(view, path).await {
+                note_created_later(path, &missing, at);
+            }
+        }
+    };
+    let _ = tokio::time::timeout(EXPLAINING_MAX, noting).await;
 }
 
 /// The warning about a snapshot whose name reads as a time.

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use eggs_client::Client;
+use eggs_client::{Client, ClientError, ListOptions, View};
 use eggs_proto::Time;
 
 use crate::path::quoted;
@@ -93,4 +93,34 @@ impl Moment {
             Err(error) => Err(Error::of(format_args!("snapshot {}", quoted(name)), error)),
         }
     }
+}
+
+/// If `path` was missing at the time of `view`: the first name on the way that was missing, and when it was created after that.
+/// `None` if it was there, or has not been created since.
+pub async fn created_later(
+    view: &View,
+    path: &ClusterPath,
+) -> Result<Option<(ClusterPath, Time)>, ClientError> {
+    if !view.resolve(path).await.is_err_and(|error| error.is_not_found()) {
+        return Ok(None);
+    }
+    let mut missing = path.clone();
+    let above = loop {
+        match view.directory(missing.parent()).await {
+            Err(error) if error.is_not_found() && !missing.is_root() => missing = missing.parent(),
+            above => break above?.inode(),
+        }
+    };
+    let (name, then) = (missing.name().unwrap_or_default(), view.time());
+    // A version that has died since is older than the living one. Longer names that begin with this one come after it.
+    for (dead, since) in [(true, then), (false, Time::ZERO)] {
+        let options =
+            ListOptions { dead, since, prefix: name.to_vec().into(), page: 1, ..ListOptions::default() };
+        if let Some(first) =
+            view.client().list_inode(above, options).next().await?.filter(|entry| entry.name == name)
+        {
+            return Ok((first.created_at > then).then_some((missing, first.created_at)));
+        }
+    }
+    Ok(None)
 }
