@@ -308,6 +308,13 @@ fn the_dead_map_between_two_times() {
     for path in ["/d/hello", "/d/h*", "/*/hello"] {
         assert_eq!(ctl.ok(&format!("ls --dead {path}")).text(), "/d/hello\n".repeat(3), "{path}");
     }
+    // Scripts get no heading, and exact times.
+    let long = ctl.ok("ls --dead -l /d/hello").text();
+    let columns: Vec<Vec<&str>> = long.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert!(
+        columns.len() == 3 && columns.iter().all(|row| row.len() == 5 && row[0].ends_with('Z')),
+        "{long}"
+    );
     assert_eq!(ctl.ok("ls --deleted /d/hello").text().lines().count(), 2);
     assert_eq!(ctl.ok("ls --dead --since now /d/hello").text(), "");
     ctl.refused("ls --dead /d/hell", &["/d/hell:", "no such file or directory"]);

@@ -3,6 +3,8 @@
 //! They are printed page by page, so a directory of millions needs no memory here. Names come in the order of their
 //! bytes, also those that begin with a dot.
 
+use std::io::IsTerminal as _;
+
 use clap::{ArgGroup, Args, ValueEnum};
 use eggs_client::Entry;
 use eggs_proto::Time;
@@ -24,9 +26,9 @@ use crate::times;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("past").args(["dead", "deleted"]).multiple(true))]
 #[command(disable_help_flag = true, after_help = format!(
-    "Times are {}.\n--dead prints what died: the name, and with -l when it died, when it was made, whether it was deleted \
-     (`eggsctl undelete` brings it back) or not (it was moved away, or undeleted since), and the inode. The same name may have \
-     died many times.",
+    "Times are {}.\n--dead -l prints since when each name is gone, when it was created, and whether it was deleted \
+     (`eggsctl undelete` restores it) or moved (away, or undeleted since). A terminal gets a heading, local times and sizes; other \
+     output has exact times and the inode. One name may be listed many times.",
     times::FORMS
 ))]
 pub struct Ls {
@@ -130,6 +132,7 @@ impl Ls {
             (true, ..) => Form::Json,
             (_, false, _) => Form::Names,
             (_, true, false) => Form::Long,
+            (_, true, true) if std::io::stdout().is_terminal() => Form::DeadForPeople,
             (_, true, true) => Form::Dead,
         };
         let options = ListingOptions::new()
@@ -143,7 +146,13 @@ impl Ls {
             .died(died[0], died[1])
             .order(self.order(), self.reverse);
         let titled = !json && (self.recursive || paths.len() > 1);
-        let mut lines = Lines { form, human: self.human.human, zone: TimeZone::system(), is_first: true };
+        let mut lines = Lines {
+            form,
+            human: self.human.human,
+            zone: TimeZone::system(),
+            is_first: true,
+            has_heading: false,
+        };
         let mut printer = Printer::new(context, view.client(), move |out, event| match event {
             Event::Listing(path) if titled => lines.title(out, path),
             Event::Listed(page) => lines.page(out, page),
@@ -168,7 +177,9 @@ impl Ls {
 enum Form {
     Names,
     Long,
+    /// Exact times and the inode, without a heading. Scripts parse this.
     Dead,
+    DeadForPeople,
     Json,
 }
 
@@ -177,10 +188,12 @@ struct Lines {
     human: bool,
     zone: TimeZone,
     is_first: bool,
+    has_heading: bool,
 }
 
 impl Lines {
     fn title(&mut self, out: &mut Out, path: &TreePath) -> Outcome {
+        self.has_heading = false;
         let gap = if std::mem::take(&mut self.is_first) { "" } else { "\n" };
         out.named_line(gap, &path.to_bytes(), None, b":")
     }
@@ -198,6 +211,12 @@ impl Lines {
                 long_lines(entries, &self.zone, if self.human { size } else { |bytes| bytes.to_string() })
             }
             Form::Dead => entries.map(dead_line).collect(),
+            Form::DeadForPeople => {
+                if !std::mem::replace(&mut self.has_heading, true) {
+                    out.line(DEAD_HEADING)?;
+                }
+                entries.map(|entry| dead_line_for_people(entry, &self.zone)).collect()
+            }
         };
         self.is_first = false;
         for (row, before) in page.iter().zip(before) {
@@ -252,8 +271,22 @@ fn long_lines<'a>(
 
 fn dead_line(entry: &Entry) -> String {
     let [died, created] = [entry.died_at.unwrap_or(Time::ZERO), entry.created_at].map(times::rfc3339);
-    let fate = if entry.owned { "deleted" } else { "moved" };
-    format!("{died} {created} {fate:<7} {} ", entry.target)
+    format!("{died} {created} {:<7} {} ", fate(entry), entry.target)
+}
+
+/// The columns have fixed widths, so that all pages are aligned.
+const DEAD_HEADING: &str = "GONE SINCE           CREATED              HOW            SIZE  NAME";
+
+fn dead_line_for_people(entry: &Entry, zone: &TimeZone) -> String {
+    let [died, created] =
+        [entry.died_at.unwrap_or(Time::ZERO), entry.created_at].map(|at| times::local(at, zone));
+    let file = entry.metadata.as_ref().filter(|found| !found.is_directory());
+    let size = file.map_or_else(|| "-".to_owned(), |file| size(file.size));
+    format!("{died}  {created}  {:<7}  {size:>10}  ", fate(entry))
+}
+
+fn fate(entry: &Entry) -> &'static str {
+    if entry.owned { "deleted" } else { "moved" }
 }
 
 fn json_row(path: &TreePath, entry: &Entry, link: Option<&[u8]>) -> JsonRow {
@@ -346,6 +379,23 @@ mod tests {
         assert_eq!(
             dead_line(&dead),
             "2023-11-14T22:13:21.000000000Z 2023-11-14T22:13:20.000000001Z moved   0x2020000000000003 "
+        );
+    }
+
+    #[test]
+    fn golden_dead_listing_on_a_terminal() {
+        let lines =
+            [row("f", InodeType::File, 3 << 29), row("d", InodeType::Directory, 0)].map(|mut dead| {
+                dead.died_at = Some(Time(1_700_000_001_000_000_000));
+                dead_line_for_people(&dead, &TimeZone::UTC) + &dead.name_lossy()
+            });
+        assert_eq!(
+            [DEAD_HEADING, &lines[0], &lines[1]],
+            [
+                "GONE SINCE           CREATED              HOW            SIZE  NAME",
+                "2023-11-14 22:13:21  2023-11-14 22:13:20  deleted     1.5 GiB  f",
+                "2023-11-14 22:13:21  2023-11-14 22:13:20  deleted           -  d",
+            ]
         );
     }
 
