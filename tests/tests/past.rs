@@ -139,7 +139,7 @@ fn times_that_make_no_sense_are_refused_with_examples() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
     for (time, words) in
-        [("2999-01-01", "yet to come"), ("blue", "'blue'"), ("yesterday 25:00", "not a valid time")]
+        [("2999-01-01", "in the future"), ("blue", "'blue'"), ("yesterday 25:00", "not a valid time")]
     {
         let outcome = ctl.run(["ls", "--at", time, "/"]).code(2);
         for word in [words, "10min", "'yesterday 18:00'", "2026-12-01"] {

@@ -64,7 +64,7 @@ fn verify_finds_what_is_wrong_and_reports_it() {
         prints(&refused, &["0 files", "NOT VERIFIED: 1 refused"]);
         assert!(!refused.text().contains("nothing is wrong"), "{}", refused.text());
     }
-    prints(&ctl.ok("verify /d/link"), &["1 files", "nothing is wrong"]);
+    prints(&ctl.ok("verify /d/link"), &["1 file,", "nothing is wrong"]);
     let part = ctl.run(["verify", "/nope", "/d/coded", "--json"]).refused(&["/nope"]).json();
     assert_eq!((&part["files"], &part["faults"], &part["not_verified"]), (&1.into(), &0.into(), &1.into()));
     assert_eq!(part["refused"][0]["path"], "/nope");
@@ -94,7 +94,7 @@ fn verify_finds_what_is_wrong_and_reports_it() {
     }
     wait_for_lost(&up, 2);
     let lost = ctl.run(["verify", "/d/coded"]).code(1);
-    prints(&lost, &["too few blocks are right", "1 of them have lost data"]);
+    prints(&lost, &["too few blocks are right", "in 1 file, data lost in 1 file"]);
     up.stop();
 }
 

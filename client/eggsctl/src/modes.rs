@@ -4,7 +4,7 @@
 pub fn octal_mode(text: &str) -> Result<u32, String> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 && !text.starts_with('+') => Ok(mode),
-        _ => Err("an octal number up to 7777 is expected, as in 0755".to_owned()),
+        _ => Err(format!("'{text}' is not a valid mode; use an octal number up to 7777, as in 0755")),
     }
 }
 

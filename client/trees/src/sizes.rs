@@ -4,7 +4,7 @@ const UNITS: [(&str, u32); 5] = [("K", 10), ("M", 20), ("G", 30), ("T", 40), ("P
 
 /// Parses a size into bytes.
 pub fn typed(text: &str) -> Result<u64, String> {
-    let wrong = || format!("'{text}' is no size; use 100, 10K, 1.5G");
+    let wrong = || format!("'{text}' is not a valid size; use 100, 10K or 1.5G");
     let upper = text.trim().to_ascii_uppercase();
     let number = upper.trim_end_matches('B').trim_end_matches('I').trim_end();
     let unit = UNITS.iter().find_map(|(unit, shift)| Some((number.strip_suffix(unit)?, *shift)));

@@ -75,7 +75,7 @@ impl Typed {
         // little ahead.
         if at > now.saturating_add(CLOCK_OFFSET_MAX).max(self::now()) {
             let text = &self.text;
-            return Err(format!("'{text}' is yet to come; try 10min, 'yesterday 18:00' or 2026-12-01"));
+            return Err(format!("'{text}' is in the future; try 10min, 'yesterday 18:00' or 2026-12-01"));
         }
         Ok(at)
     }
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_times_are_refused() {
         for text in [
             "",
             "yesterdayish",
@@ -413,7 +413,7 @@ mod tests {
         let past = |text: &str, now| Typed::parse(text).unwrap().past(now);
         assert_eq!(past("10min", NOW), Ok(Time(NOW.0 - 600_000_000_000)));
         let error = past("2999-01-01", NOW).unwrap_err();
-        assert!(error.contains("yet to come") && error.contains("10min"), "{error}");
+        assert!(error.contains("in the future") && error.contains("10min"), "{error}");
         // A cluster whose time is ahead of this host's clock.
         let ahead = Time(now().0 + 3_600_000_000_000);
         assert_eq!(past("now", ahead), Ok(ahead));

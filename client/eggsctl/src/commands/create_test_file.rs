@@ -6,13 +6,13 @@ use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::paths::ClusterPath;
 
-/// Make a small file of three spans, each stored in another way
+/// Create a small file of three spans, each stored in a different way
 ///
 /// It contains `hello, world` and ten zero bytes: one span in the metadata, one in blocks, one empty. Use it to try
 /// `eggsctl stat`, and for tests.
 #[derive(Debug, Args)]
 pub struct CreateTestFile {
-    /// The file to make
+    /// The file to create
     #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
     path: ClusterPath,
 }

@@ -10,10 +10,10 @@ use crate::context::{Context, create_options, failure};
 use crate::failure::{Failure, Outcome};
 use crate::paths::{ClusterPath, marked};
 
-/// Make a symbolic link
+/// Create a symbolic link
 #[derive(Debug, Args)]
 pub struct Ln {
-    /// Make a symbolic link (there are no others)
+    /// Create a symbolic link; hard links are not supported
     #[arg(short, long, required = true)]
     symbolic: bool,
     /// Replace a file or link of that name

@@ -50,10 +50,10 @@ pub struct Ls {
     /// The same, but only what was deleted and can be undeleted; not what was moved away, or undeleted since
     #[arg(long)]
     deleted: bool,
-    /// Only what died at this time or later
+    /// Only what was deleted or moved at this time or later
     #[arg(long, value_name = "TIME", requires = "past", value_parser = Moment::parse)]
     since: Option<Moment>,
-    /// Only what died before this time
+    /// Only what was deleted or moved before this time
     #[arg(long, value_name = "TIME", requires = "past", value_parser = Moment::parse)]
     until: Option<Moment>,
     #[command(flatten)]

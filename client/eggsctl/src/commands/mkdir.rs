@@ -12,25 +12,25 @@ use crate::modes::octal_mode;
 use crate::paths::ClusterPath;
 use crate::xattrs::{self, Xattrs};
 
-/// Make directories
+/// Create directories
 #[derive(Debug, Args)]
 pub struct Mkdir {
-    /// Also make missing directories above, all at once; an existing directory is no error
+    /// Also create missing directories above, all at once; an existing directory is no error
     #[arg(short, long)]
     parents: bool,
     /// Permissions of the new directories, octal
     #[arg(short, long, value_name = "MODE", default_value = "0755", value_parser = octal_mode)]
     mode: u32,
-    /// Spread what is made in the new directory: each directory in it goes to another shard, with all below it. Without
+    /// Spread what is created in the new directory: each directory in it goes to another shard, with all below it. Without
     /// this, a directory is on the shard of the one above as long as that has room, which is faster. Useful for
     /// directories such as /home. With -p this also marks an existing directory
     #[arg(long)]
     spread: bool,
-    /// With -p, end the effect of --spread on an existing directory: what is made in it from now on is on its shard. What is
+    /// With -p, end the effect of --spread on an existing directory: what is created in it from now on is on its shard. What is
     /// there already stays where it is
     #[arg(long, requires = "parents", conflicts_with = "spread")]
     no_spread: bool,
-    /// Directories to make
+    /// Directories to create
     #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
     paths: Vec<ClusterPath>,
 }

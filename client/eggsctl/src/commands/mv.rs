@@ -11,8 +11,8 @@ use eggs_trees::glob;
 
 /// Move or rename files, links and directories
 ///
-/// Moves into DST if that is a directory, else to exactly DST. A file with that name is replaced, and can be brought
-/// back. A directory is never replaced. --exchange swaps two names at one instant, so that both exist all the time.
+/// Moves into DST if that is a directory, else to exactly DST. A file with that name is replaced, and can be
+/// restored. A directory is never replaced. --exchange swaps two names at one instant, so that both exist all the time.
 #[derive(Debug, Args)]
 pub struct Mv {
     /// Refuse to replace a file

@@ -14,7 +14,7 @@ use eggs_trees::glob;
 
 /// Remove files, links and (with -r) directories
 ///
-/// Removed files can be brought back with `eggsctl undelete`, for as long as the policy `keep` of their directory says.
+/// Removed files can be restored with `eggsctl undelete`, for as long as the policy `keep` of their directory says.
 /// `eggsctl ls --dead` lists them.
 #[derive(Debug, Args)]
 pub struct Rm {

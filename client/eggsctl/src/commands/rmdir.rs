@@ -8,7 +8,7 @@ use crate::paths::ClusterPath;
 
 /// Remove empty directories
 ///
-/// They can be brought back: `eggsctl ls --dead` lists what was in the directory above.
+/// `eggsctl undelete` restores them. `eggsctl ls --dead` of the directory above lists them.
 #[derive(Debug, Args)]
 pub struct Rmdir {
     /// Remove the directories above too, as long as they are empty

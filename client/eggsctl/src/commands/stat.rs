@@ -116,7 +116,7 @@ async fn kept(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<St
     }))
 }
 
-/// The first four lines are those of the source document.
+/// Scripts rely on the order of the first four lines.
 fn text(found: &Description) -> String {
     let metadata = &found.metadata;
     let told = |attribute: String| known(metadata, attribute).unwrap_or_else(|| "unknown".to_owned());

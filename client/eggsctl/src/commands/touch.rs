@@ -12,10 +12,10 @@ use crate::failure::{Operands, Outcome};
 use crate::paths::{ClusterPath, behind_links};
 use crate::times;
 
-/// Set modification times, and make files that do not exist; links are followed
+/// Set modification times, and create files that do not exist; links are followed
 #[derive(Debug, Args)]
 pub struct Touch {
-    /// Do not make files
+    /// Do not create files
     #[arg(short = 'c', long)]
     no_create: bool,
     /// The time to set, instead of now

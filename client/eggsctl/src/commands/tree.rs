@@ -8,7 +8,7 @@ use eggs_trees::{ClusterPath, Event, WalkOptions, glob};
 use crate::cli::{AtArg, HumanFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{Out, size};
+use crate::output::{Out, count, size};
 use crate::printer::Printer;
 
 /// Draw directories and what is in them
@@ -54,8 +54,10 @@ impl Tree {
             directories += drawn.directories;
             files += drawn.files + drawn.links;
         }
-        let files = if self.directories { String::new() } else { format!(", {files} files") };
-        printer.finish(|out| out.line(format_args!("\n{directories} directories{files}")))
+        let directories = count(directories, "directory", "directories");
+        let files =
+            if self.directories { String::new() } else { format!(", {}", count(files, "file", "files")) };
+        printer.finish(|out| out.line(format_args!("\n{directories}{files}")))
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::output::{size, with_path};
+use crate::output::{count, size, with_path};
 use crate::printer::Printer;
 use crate::spans::{disk_words, json_block};
 
@@ -132,13 +132,13 @@ impl JsonLists {
 }
 
 fn last_line(sum: &Verification) -> String {
+    let files = |files| count(files, "file", "files");
+    let faults = format!("{} in {}", count(sum.faults, "fault", "faults"), files(sum.files_damaged));
     let mut end = match (sum.faults, sum.files_lost) {
         (0, _) if sum.files == 0 && sum.refused > 0 => String::new(),
         (0, _) => "nothing is wrong".to_owned(),
-        (faults, 0) => format!("{faults} faults in {} files, no data lost", sum.files_damaged),
-        (faults, lost) => {
-            format!("{faults} faults in {} files, {lost} of them have lost data", sum.files_damaged)
-        }
+        (_, 0) => format!("{faults}, no data lost"),
+        (_, lost) => format!("{faults}, data lost in {}", files(lost)),
     };
     if sum.may_come_back {
         end += ", unless the unreachable disks come back";
@@ -148,10 +148,8 @@ fn last_line(sum: &Verification) -> String {
         end += &format!("NOT VERIFIED: {} refused", sum.refused);
     }
     let (bytes, block_bytes) = (size(sum.bytes), size(sum.block_bytes));
-    format!(
-        "{} files, {bytes} in {} spans; {} blocks, {block_bytes} with parity: {end}",
-        sum.files, sum.spans, sum.blocks
-    )
+    let (spans, blocks) = (count(sum.spans, "span", "spans"), count(sum.blocks, "block", "blocks"));
+    format!("{}, {bytes} in {spans}; {blocks}, {block_bytes} with parity: {end}", files(sum.files))
 }
 
 fn words(finding: &Finding, disks: &Disks) -> String {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::output::{Out, extend, json_crc, size, with_path};
+use crate::output::{Out, count, extend, json_crc, size, with_path};
 use crate::paths::ClusterPath;
 use crate::policies::class_name;
 use crate::policy_text::layout;
@@ -124,9 +124,9 @@ impl Why {
         );
         let Some(blocks) = &span.blocks else { return vec![first] };
         first += &format!(
-            ", {}, {} stripes of cells of {}",
+            ", {}, {} with cells of {}",
             layout(blocks.data, blocks.parity),
-            blocks.stripes,
+            count(blocks.stripes.into(), "stripe", "stripes"),
             size(u64::from(blocks.cell_size))
         );
         if let Some((word, why)) = disks.word(blocks).zip(disks.under_spread(blocks)) {
@@ -201,8 +201,8 @@ fn end_words(fetch: &FetchTold) -> String {
     let late = if fetch.late { ", late: others were asked too" } else { "" };
     let end = match &fetch.end {
         FetchEnd::Came => format!("fetched in {}", ms(fetch.took)),
-        FetchEnd::GivenUp => format!("not waited for after {}", ms(fetch.took)),
-        FetchEnd::Missing => format!("MISSING, said after {}", ms(fetch.took)),
+        FetchEnd::GivenUp => format!("cancelled after {}", ms(fetch.took)),
+        FetchEnd::Missing => format!("MISSING, after {}", ms(fetch.took)),
         FetchEnd::Corrupt => format!("CORRUPT, after {}", ms(fetch.took)),
         FetchEnd::Failed(why) => format!("failed after {}: {why}", ms(fetch.took)),
     };
