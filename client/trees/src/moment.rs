@@ -114,8 +114,7 @@ pub async fn created_later(
     let (name, then) = (missing.name().unwrap_or_default(), view.time());
     // A version that has died since is older than the living one. Longer names that begin with this one come after it.
     for (dead, since) in [(true, then), (false, Time::ZERO)] {
-        let options =
-            ListOptions { dead, since, prefix: name.to_vec().into(), page: 1, ..ListOptions::default() };
+        let options = ListOptions { dead, since, prefix: name.to_vec().into(), ..ListOptions::default() };
         if let Some(first) =
             view.client().list_inode(above, options).next().await?.filter(|entry| entry.name == name)
         {
