@@ -7,7 +7,6 @@ use eggs_trees::Disks;
 use serde_json::{Value, json};
 
 use crate::output::json_crc;
-use crate::policies;
 
 /// ` domain=… path=… flags=…`, or a note that the disk is unknown.
 pub fn disk_words(disks: &Disks, service: u64) -> String {
@@ -38,7 +37,7 @@ pub fn json_span(span: &Span, disks: &Disks) -> Value {
         "size": span.size,
         "crc": json_crc(span.crc),
         "storage_class": span.storage_class,
-        "class": policies::class_name(span.storage_class),
+        "class": eggs_proto::policy::class_name(span.storage_class),
     });
     if let Some(blocks) = &span.blocks {
         document["data"] = blocks.data.into();

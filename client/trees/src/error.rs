@@ -43,6 +43,10 @@ pub enum Hint {
     ListSnapshots,
     /// Use [`VerifyOptions::recursive`](crate::VerifyOptions::recursive).
     VerifyRecursively,
+    /// Use [`PurgeOptions::only`](crate::PurgeOptions::only).
+    PurgeOnly,
+    /// If the directory was deleted, an instant before that finds it.
+    LookEarlier,
 }
 
 impl Error {
@@ -79,6 +83,14 @@ impl Error {
 
     pub(crate) fn stopped() -> Error {
         Error::new(ErrorKind::Stopped, "", "stopped by the observer")
+    }
+
+    /// Changes the words of a refusal. Other errors are not about the path, and stay as they are.
+    pub(crate) fn reworded(self, words: impl FnOnce(&str) -> String) -> Error {
+        match self.kind {
+            ErrorKind::Refused => Error { reason: words(&self.reason).into(), ..self },
+            _ => self,
+        }
     }
 
     pub(crate) fn with_hint(self, hint: Hint) -> Error {

@@ -1,6 +1,7 @@
 //! What operations report while they run.
 
 use eggs_client::{Entry, Metadata, Verified};
+use eggs_proto::{InodeId, Time};
 
 use crate::{Error, ListedEntry, Totals, TreePath};
 
@@ -25,6 +26,8 @@ pub enum Event<'a> {
     Verified { path: &'a TreePath, verified: &'a Verified },
     /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose subject may be above it.
     NotVerified { path: &'a TreePath, error: &'a Error },
+    /// The collector would remove this deleted name. `size` is that of the file, if the file goes with the name.
+    Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
 }
 
 /// Gets the events of operations. Every `Fn(Event)` is one.

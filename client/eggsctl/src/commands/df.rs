@@ -15,8 +15,8 @@ use crate::failure::Outcome;
 use crate::members::heard_map;
 use crate::output::{json_time, percent, size, table, table_text};
 use crate::paths::escape;
-use crate::policies::class_name;
 use crate::times;
+use eggs_proto::policy::class_name;
 
 /// Print space used and free, by storage class and by disk
 #[derive(Debug, Args)]

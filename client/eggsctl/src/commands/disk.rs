@@ -8,12 +8,12 @@ use serde::Serialize;
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::commands::df::{JsonDisk, disk_table, in_order};
-use crate::commands::policy::shortages;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::members::heard_map;
 use crate::output::complain;
 use crate::progress::Line;
+use eggs_trees::policy::shortages;
 
 /// List disks, empty them, and give them up
 #[derive(Debug, Args)]

@@ -1,25 +1,23 @@
 //! `gc`: shows and controls the collection of deleted files and old versions.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
-use eggs_proto::{InodeId, Time, pb};
+use eggs_proto::{InodeId, pb};
 use eggs_shuckle_core::repairs::{collection, left};
+use eggs_trees::{DirectoryPaths, Event};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 use serde::Serialize;
 
-use super::log::Places;
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::members::heard_map;
 use crate::output::{JsonPath, Out, count, json_time, size};
-use crate::past::{self, Past};
 use crate::paths::{ClusterPath, escape, quoted};
-use eggs_trees::TreePath;
+use crate::printer::Printer;
 
 /// What to do about a full cluster.
 pub const ADVICE: &str = "deleted files take space until they are collected (`eggsctl gc status`); \
@@ -167,7 +165,7 @@ impl JsonCollection {
 pub async fn old_policies(client: &Client, map: &pb::ClusterMapReply) -> Vec<String> {
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let old = tasks.filter(|task| task.kind() == Collect).flat_map(|task| &task.old_policies);
-    let (mut places, mut paths, began) = (Places::new(client), Vec::new(), Instant::now());
+    let (mut places, mut paths, began) = (DirectoryPaths::new(client), Vec::new(), Instant::now());
     for &inode in old {
         let left = SEARCH_MAX.saturating_sub(began.elapsed());
         let found = tokio::time::timeout(left, places.directory(InodeId(inode))).await;
@@ -262,48 +260,40 @@ impl GcRun {
     }
 
     async fn look(&self, context: &Context) -> Outcome {
-        let client = context.client().await?;
-        let on_path = |error| failure(&self.path, error);
-        let directory = client.directory(self.path.as_bytes()).await.map_err(on_path)?.inode();
-        let Some(past) = Past::read(client).await.map_err(on_path)? else {
-            return Err(Failure::refused(&self.path, "nothing is removed until all hosts are upgraded"));
-        };
-        let out = Arc::new(Mutex::new(context.out()));
-        let (shared, json) = (out.clone(), self.json.json);
-        let told = move |path: &TreePath, entry: &pb::Entry| {
-            print(&mut shared.lock().unwrap_or_else(PoisonError::into_inner), path, entry, json)
-        };
-        let sums = past::look(context.command, past, directory, &self.path, None, Box::new(told)).await?;
-        let Some(out) = Arc::into_inner(out) else {
-            return Err(Failure::refused(&self.path, "output is still in use"));
-        };
-        let mut out = out.into_inner().unwrap_or_else(PoisonError::into_inner);
-        if json {
-            out.json_end()?;
-        } else {
-            let (due, pinned) = (sums.due, sums.pinned);
-            let names = count(due.entries, "deleted name", "deleted names");
-            out.line(format_args!("{names} would be removed, with {}", size(due.bytes)))?;
-            if pinned.entries > 0 {
-                out.line(format_args!("{} are kept only by snapshots", size(pinned.bytes)))?;
+        let json = self.json.json;
+        let mut printer =
+            Printer::new(context, context.client().await?, move |out, event| print(out, event, json));
+        let found = printer.trees.collectable(&self.path).await;
+        let is_whole = found.is_ok();
+        let found = printer.note(found)?;
+        printer.finish(|out| {
+            if !is_whole {
+                return Ok(());
+            } else if json {
+                return out.json_end();
             }
-        }
-        out.finish()
+            let names = count(found.names, "deleted name", "deleted names");
+            out.line(format_args!("{names} would be removed, with {}", size(found.bytes)))?;
+            if found.pinned_names > 0 {
+                out.line(format_args!("{} are kept only by snapshots", size(found.pinned_bytes)))?;
+            }
+            Ok(())
+        })
     }
 }
 
-fn print(out: &mut Out, path: &TreePath, entry: &pb::Entry, json: bool) -> Outcome {
-    let bytes = eggs_janitor_core::collect::size(entry);
+fn print(out: &mut Out, event: Event<'_>, json: bool) -> Outcome {
+    let Event::Collectable { path, inode, died_at, size } = event else { return Ok(()) };
     if json {
         return out.json_row(&JsonDue {
             path: JsonPath::of(&path.to_bytes()),
-            inode: InodeId(entry.target).to_string(),
-            died_at_ns: entry.died_at,
-            died_at: json_time(Time(entry.died_at)),
-            size: bytes,
+            inode: inode.to_string(),
+            died_at_ns: died_at.0,
+            died_at: json_time(died_at),
+            size,
         });
     }
-    out.named_line(&format!("{bytes:>12} "), &path.to_bytes(), None, b"")
+    out.named_line(&format!("{size:>12} "), &path.to_bytes(), None, b"")
 }
 
 #[cfg(test)]

@@ -1,23 +1,18 @@
 //! `log`: the versions of a name.
-//!
-//! They are printed as they arrive, since a name may have had millions.
-
-mod places;
 
 use clap::Args;
-use eggs_client::{Came, Client, ClientError, OtherName, Version, View, Went};
-use eggs_proto::{InodeId, InodeType, Time};
+use eggs_client::{Came, OtherName, Version, Went};
+use eggs_proto::{InodeType, Time};
+use eggs_trees::{DirectoryPaths, Earlier, Revision, Trees, glob};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-pub use self::places::Places;
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Operands, Outcome};
 use crate::output::{JsonPath, Out, json_crc, json_time, size};
 use crate::paths::{ClusterPath, quoted};
 use crate::times;
-use eggs_trees::glob;
 
 /// Print the versions of a name, newest first
 ///
@@ -46,21 +41,10 @@ pub struct Log {
 /// A version with the paths that it came from and went to.
 struct Row {
     version: Version,
-    before: Before,
+    earlier: Earlier,
     from: Option<Vec<u8>>,
     to: Option<Vec<u8>>,
     command: Option<String>,
-}
-
-/// What is known of the name just before a version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Before {
-    /// Whether it was there, and what it led to.
-    All,
-    /// Nothing: the version before may have been removed for good.
-    NotKept,
-    /// Nothing: the cluster did not say.
-    Unread,
 }
 
 #[derive(Debug, Serialize)]
@@ -89,14 +73,15 @@ impl Log {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, std::slice::from_ref(&self.path)).await?;
         let paths = glob::expand(&view, std::slice::from_ref(&self.path)).await?;
-        let (mut out, mut places) = (context.out(), Places::new(view.client()));
+        let (mut out, mut places) = (context.out(), DirectoryPaths::new(view.client()));
+        let trees = context.trees().await?;
         let mut operands = Operands::new(context.command);
         for (index, path) in paths.iter().enumerate() {
             if paths.len() > 1 && !self.json.json {
                 out.bytes(if index > 0 { b"\n" } else { b"" })?;
                 out.named_line("", path.as_bytes(), None, b":")?;
             }
-            if let Err(error) = self.versions(&view, path, &mut places, &mut out).await {
+            if let Err(error) = self.versions(&trees, view.time(), path, &mut places, &mut out).await {
                 out.flush()?;
                 operands.note(Err(error))?;
             }
@@ -108,57 +93,35 @@ impl Log {
         operands.finish()
     }
 
-    async fn versions(&self, view: &View, path: &ClusterPath, places: &mut Places, out: &mut Out) -> Outcome {
+    async fn versions(
+        &self,
+        trees: &Trees,
+        at: Time,
+        path: &ClusterPath,
+        places: &mut DirectoryPaths,
+        out: &mut Out,
+    ) -> Outcome {
         let on_path = |error| failure(path, error);
-        if path.is_root() {
-            return Err(Failure::refused(path, "the root directory has no name, and so no versions"));
-        }
-        let mut versions = match view.versions(path.as_bytes()).await {
-            Err(error) if error.is_not_found() && view.time().is_unset() => {
-                let why =
-                    "no such file or directory; if it was deleted, --at with a time before that finds it";
-                return Err(Failure::refused(path.parent(), why));
-            }
-            versions => versions.map_err(on_path)?,
-        };
-        // Names in a directory that was deleted can be read, but not undeleted alone.
-        let is_there = view.time().is_unset() || {
-            let now = view.client().directory(path.parent().as_bytes()).await;
-            now.is_ok_and(|now| now.inode() == versions.directory())
-        };
-        let (client, directory) = (view.client(), versions.directory());
-        let (zone, mut printed, mut is_free) = (TimeZone::system(), 0, false);
-        let mut next = versions.next().await.map_err(on_path)?;
-        while self.number.is_none_or(|most| printed < most)
-            && let Some(version) = next.take()
-        {
-            next = versions.next().await.map_err(on_path)?;
-            let before = match next.is_none() && version.came == Came::Created {
-                true => before(client, directory, path, version.created_at).await,
-                false => Ok(Before::All),
-            };
-            let is_newest = printed == 0 && is_there;
-            is_free |= is_newest && version.died_at.is_some();
+        let (mut history, zone) = (trees.history(path, at).await?, TimeZone::system());
+        for _ in 0..self.number.unwrap_or(u64::MAX) {
+            let Some(Revision { version, earlier, can_undelete, .. }) = history.next().await? else { break };
             let [from, to] = other_names(&version);
             let row = Row {
                 from: places.path(from).await.map_err(on_path)?,
                 to: places.path(to).await.map_err(on_path)?,
-                command: command(path, &version, is_free, is_newest),
+                command: command(path, &version, can_undelete),
                 version,
-                before: *before.as_ref().unwrap_or(&Before::Unread),
+                earlier: earlier.clone(),
             };
             match self.json.json {
                 true => out.json_row(&json(path, row))?,
                 false => self.print(&row, &zone, out)?,
             }
-            printed += 1;
-            before?;
+            if let Earlier::Unread(error) = earlier {
+                return Err(error.into());
+            }
         }
-        if printed > 0 {
-            return Ok(());
-        }
-        check_kept(client, directory, path, Time::ZERO.next()).await.map_err(on_path)?;
-        Err(Failure::refused(path, "no such file or directory, and there never was one"))
+        Ok(())
     }
 
     fn print(&self, row: &Row, zone: &TimeZone, out: &mut Out) -> Outcome {
@@ -174,53 +137,14 @@ impl Log {
     }
 }
 
-/// Refuses an instant of which something in the directory was removed for good, so that nobody knows whether the name was there.
-async fn check_kept(
-    client: &Client,
-    directory: InodeId,
-    path: &ClusterPath,
-    at: Time,
-) -> eggs_client::Result<()> {
-    let directory = client.names_in(directory, path.parent().to_string())?;
-    match directory.at(at).lookup(path.name().unwrap_or_default()).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(()),
-    }
-}
-
-/// What is known of the name just before a version was created.
-async fn before(
-    client: &Client,
-    directory: InodeId,
-    path: &ClusterPath,
-    created_at: Time,
-) -> Outcome<Before> {
-    let before = Time(created_at.0.saturating_sub(1).max(1));
-    match check_kept(client, directory, path, before).await {
-        Ok(()) => Ok(Before::All),
-        Err(error) if error.is_not_kept() => Ok(Before::NotKept),
-        Err(error) => Err(unread(path, error)),
-    }
-}
-
-/// The failure to read what there was before the versions that were printed.
-fn unread(path: &ClusterPath, error: ClientError) -> Failure {
-    match failure(path, error) {
-        Failure::Refused { subject, reason } => {
-            Failure::refused(subject, format!("older versions could not be read: {reason}"))
-        }
-        other => other,
-    }
-}
-
-/// The command that reads a former version or brings it back. `is_free`: nothing has the name now.
-fn command(path: &ClusterPath, version: &Version, is_free: bool, is_newest: bool) -> Option<String> {
+/// The command that reads a former version or brings it back.
+fn command(path: &ClusterPath, version: &Version, can_undelete: bool) -> Option<String> {
     let path = quoted(path.as_bytes());
     let at = times::rfc3339(version.last_there()?);
     Some(match version.target.kind() {
         // The contents of the directory were deleted before it. `undelete -r` finds out when that began.
-        Some(InodeType::Directory) if is_newest && version.owned => format!("eggsctl undelete -r {path}"),
-        Some(InodeType::File) if is_free && version.owned => format!("eggsctl undelete --at {at} {path}"),
+        Some(InodeType::Directory) if can_undelete => format!("eggsctl undelete -r {path}"),
+        Some(InodeType::File) if can_undelete => format!("eggsctl undelete --at {at} {path}"),
         Some(InodeType::File) if version.target.is_file() => format!("eggsctl cat --at {at} {path}"),
         _ => format!("eggsctl ls -l --at {at} {path}"),
     })
@@ -242,10 +166,10 @@ fn other_names(version: &Version) -> [Option<&OtherName>; 2] {
 fn words(row: &Row, zone: &TimeZone) -> String {
     let path = |path: &Option<Vec<u8>>| crate::paths::escape(path.as_deref().unwrap_or_default());
     let came = match row.version.came {
-        Came::Created => match row.before {
-            Before::All => "created".to_owned(),
-            Before::NotKept => "oldest version that is kept".to_owned(),
-            Before::Unread => "oldest version that could be read".to_owned(),
+        Came::Created => match row.earlier {
+            Earlier::Known => "created".to_owned(),
+            Earlier::NotKept => "oldest version that is kept".to_owned(),
+            Earlier::Unread(_) => "oldest version that could be read".to_owned(),
         },
         Came::Replaced => "new version".to_owned(),
         Came::From(_) => format!("moved from {}", path(&row.from)),
@@ -276,7 +200,7 @@ fn json(path: &ClusterPath, row: Row) -> JsonVersion {
         died_at_ns: version.died_at.map_or(0, |died_at| died_at.0),
         died_at: version.died_at.and_then(json_time),
         came: match version.came {
-            Came::Created if row.before == Before::All => "created",
+            Came::Created if matches!(row.earlier, Earlier::Known) => "created",
             Came::Replaced => "replaced",
             Came::From(_) => "moved",
             Came::Undeleted => "undeleted",

@@ -1,7 +1,8 @@
-//! `publish`: a finished tree takes the place of another one at one instant ([`eggs_client::Client::publish`]).
+//! `publish`: a finished tree takes the place of another one at one instant.
 
 use clap::Args;
 use eggs_client::{DroppedPolicy, Publication, PublishError};
+use eggs_trees::Published;
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
@@ -59,22 +60,17 @@ struct JsonDropped {
 
 impl Publish {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (client, destination) = (context.client().await?, &self.destination);
-        // In a mount, a link with an absolute target would lead out of the past.
-        let above = client.real_path(destination.parent().as_bytes()).await;
-        let above = above.ok().and_then(|above| ClusterPath::parse(&above).ok());
-        let real = above.zip(destination.name()).map(|(above, name)| above.join(name));
-        let published = client.publish(self.staging.as_bytes(), destination.as_bytes()).await;
-        let published = published.map_err(|error| self.refusal(error))?;
-        self.print(context, &published, real.as_ref().unwrap_or(destination))?;
-        let Some(error) = published.not_removed else { return Ok(()) };
+        let destination = &self.destination;
+        let published = context.trees().await?.publish(&self.staging, destination).await;
+        let Published { publication, fixed_path, .. } = published.map_err(|error| self.refusal(error))?;
+        self.print(context, &publication, &fixed_path)?;
+        let Some(error) = publication.not_removed else { return Ok(()) };
         let what = "is published, but the old one could not be removed";
         complain(&format!("eggsctl: {}: {destination}: {what}", context.command));
         Err(failure(&self.staging, error))
     }
 
-    /// `real`: the destination without links.
-    fn print(&self, context: &Context, published: &Publication, real: &ClusterPath) -> Outcome {
+    fn print(&self, context: &Context, published: &Publication, fixed_path: &[u8]) -> Outcome {
         for DroppedPolicy { path, policy, reason, .. } in &published.dropped {
             let (command, path) = (context.command, escape(path));
             complain(&format!(
@@ -86,7 +82,6 @@ impl Publish {
             let what = "policies may be dropped, since a part of the old tree could not be read";
             complain(&format!("eggsctl: {}: warning: {destination}: {what}: {error}", context.command));
         }
-        let fixed_path = [b".eggs/at/", at.as_bytes(), real.as_bytes()].concat();
         let mut out = context.out();
         if !self.json.json {
             let fixed = quoted(fixed_path);
@@ -105,7 +100,7 @@ impl Publish {
             inode: published.inode.to_string(),
             at_ns: published.at.0,
             at: json_time(published.at),
-            fixed_path: String::from_utf8_lossy(&fixed_path).into_owned(),
+            fixed_path: String::from_utf8_lossy(fixed_path).into_owned(),
             replaced: published.replaced.map(|inode| inode.to_string()),
             dropped_policies: published.dropped.iter().map(dropped).collect(),
         })?;

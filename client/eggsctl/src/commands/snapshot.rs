@@ -1,28 +1,21 @@
 //! `snapshot`: keeps directories readable as they were at an instant.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use eggs_client::{Client, ListOptions};
-use eggs_proto::{InodeId, Time};
+use eggs_proto::InodeId;
+use eggs_trees::{SnapshotOf, SnapshotOptions, Trees};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use super::log::Places;
 use crate::cli::{AtArg, JsonFlag};
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::moment::{self, Moment};
 use crate::output::{json_time, table, table_text, warn};
-use crate::past;
 use crate::paths::{ClusterPath, escape, quoted};
 use crate::times::{self, Typed};
-
-/// The most directories that a refusal names.
-const NAMED_MAX: usize = 8;
 
 /// Keep directories readable as they are now
 ///
@@ -77,8 +70,8 @@ struct SnapshotRemove {
     #[arg(value_name = "SNAPSHOT")]
     name: String,
     /// The directory, as `snapshot ls` prints it, or the path under which it was deleted
-    #[arg(value_name = "PATH", value_parser = Place::parser(), default_value = "/")]
-    path: Place,
+    #[arg(value_name = "PATH", value_parser = DirectoryArg::parser(), default_value = "/")]
+    path: DirectoryArg,
     /// The second word of `inode 0x…`, if it was typed without quotes
     #[arg(hide = true)]
     inode: Option<InodeId>,
@@ -86,25 +79,25 @@ struct SnapshotRemove {
 
 /// A directory, as `snapshot ls` prints it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Place {
+enum DirectoryArg {
     Path(ClusterPath),
     /// `inode 0x…`: the directory of a snapshot without a path was deleted. `None`: the number is the next argument.
     Inode(Option<InodeId>),
 }
 
-impl Place {
-    fn parser() -> impl clap::builder::TypedValueParser<Value = Place> {
+impl DirectoryArg {
+    fn parser() -> impl clap::builder::TypedValueParser<Value = DirectoryArg> {
         use clap::builder::TypedValueParser as _;
-        clap::builder::OsStringValueParser::new().try_map(|typed| Place::typed(&typed))
+        clap::builder::OsStringValueParser::new().try_map(|typed| DirectoryArg::typed(&typed))
     }
 
-    fn typed(typed: &OsStr) -> Result<Place, String> {
+    fn typed(typed: &OsStr) -> Result<DirectoryArg, String> {
         let text = typed.to_str().unwrap_or_default();
         let number = text.strip_prefix("inode").unwrap_or(text).trim();
         match number.parse() {
-            Ok(inode) if number.starts_with("0x") => Ok(Place::Inode(Some(inode))),
-            _ if text == "inode" => Ok(Place::Inode(None)),
-            _ => ClusterPath::typed(typed).map(Place::Path),
+            Ok(inode) if number.starts_with("0x") => Ok(DirectoryArg::Inode(Some(inode))),
+            _ if text == "inode" => Ok(DirectoryArg::Inode(None)),
+            _ => ClusterPath::typed(typed).map(DirectoryArg::Path),
         }
     }
 }
@@ -140,33 +133,28 @@ impl JsonSnapshot {
 
 impl Snapshot {
     pub async fn run(self, context: &Context) -> Outcome {
-        let client = context.client().await?;
+        let trees = &context.trees().await?;
         match self.command {
-            SnapshotCommand::Create(create) => create.run(context, client).await,
-            SnapshotCommand::Ls(list) => list.run(context, client).await,
-            SnapshotCommand::Rm(remove) => remove.run(client).await,
+            SnapshotCommand::Create(create) => create.run(context, trees).await,
+            SnapshotCommand::Ls(list) => list.run(context, trees).await,
+            SnapshotCommand::Rm(remove) => remove.run(trees).await,
         }
     }
 }
 
 impl SnapshotRemove {
-    async fn run(self, client: &Client) -> Outcome {
-        let SnapshotRemove { name, path, inode } = self;
-        let (place, found) = match (path, inode) {
-            (Place::Path(path), None) => (path.to_string(), Found::by(client, &path, Some(&name)).await?),
-            (Place::Inode(Some(inode)), None) | (Place::Inode(None), Some(inode)) => {
-                let mut snapshots = client.snapshots().await.map_err(|error| failure("", error))?;
-                snapshots.retain(|snapshot| snapshot.directory == inode && snapshot.name == name);
-                (format!("inode {inode}"), Found { there: None, snapshots })
+    async fn run(self, trees: &Trees) -> Outcome {
+        let of = match (self.path, self.inode) {
+            (DirectoryArg::Path(path), None) => SnapshotOf::Path(path),
+            (DirectoryArg::Inode(Some(inode)), None) | (DirectoryArg::Inode(None), Some(inode)) => {
+                SnapshotOf::Inode(inode)
             }
             _ => {
                 let words = "PATH is a path or `inode 0x…`, as `snapshot ls` prints it";
                 return Err(Failure::Usage(words.to_owned()));
             }
         };
-        let directory = found.only_one(&name).map_err(|reason| Failure::refused(&place, reason))?;
-        client.remove_snapshot(directory, &name).await.map_err(|error| failure(&place, error))?;
-        past::collect_soon(client, directory, &place).await
+        Ok(trees.remove_snapshot(&self.name, &of).await?)
     }
 }
 
@@ -180,144 +168,11 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// The snapshots that a path stands for.
-struct Found {
-    /// The directory that has the path now.
-    there: Option<InodeId>,
-    snapshots: Vec<eggs_client::Snapshot>,
-}
-
-impl Found {
-    /// Finds the snapshots of the directory that has the path now, and of others that had it: a directory may have been moved or deleted
-    /// since, and its snapshots still take space. With a name, finds only those that `snapshot rm` can remove.
-    async fn by(client: &Client, path: &ClusterPath, name: Option<&str>) -> Outcome<Found> {
-        let directory = match client.directory(path.as_bytes()).await {
-            // It is not known what is there.
-            Err(error) if error.refusal().is_none() => return Err(failure(path, error)),
-            directory => directory.map(|directory| directory.inode()),
-        };
-        let there = directory.as_ref().ok().copied();
-        let mut all = client.snapshots().await.map_err(|error| failure("", error))?;
-        all.retain(|snapshot| name.is_none_or(|name| snapshot.name == name));
-        let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
-        // `snapshot rm` takes what `snapshot ls` prints with this path, if there is any. `snapshot ls` prints the inodes of deleted
-        // directories whose snapshots have no path.
-        if snapshots.is_empty() || name.is_none() {
-            snapshots.extend(of_deleted(client, path, others).await?);
-        }
-        match directory {
-            Err(error) if snapshots.is_empty() && error.is_not_found() => {
-                let which = name.map(|name| format!(" {name}")).unwrap_or_default();
-                let why = format!(
-                    "no such file or directory, and none that was deleted there has a snapshot{which}"
-                );
-                Err(Failure::refused(path, why))
-            }
-            Err(error) if snapshots.is_empty() => Err(failure(path, error)),
-            _ => Ok(Found { there, snapshots }),
-        }
-    }
-
-    /// The directory whose snapshot `name` is removed. If several directories have one, the user must say which, because nothing brings
-    /// back what only a snapshot has kept.
-    fn only_one(mut self, name: &str) -> Result<InodeId, String> {
-        match &self.snapshots[..] {
-            [] => return Err(format!("the directory has no snapshot {name}")),
-            [snapshot] if self.there.is_none_or(|there| there == snapshot.directory) => {
-                return Ok(snapshot.directory);
-            }
-            _ => self.snapshots.sort_by_key(|snapshot| Reverse(snapshot.instant)),
-        }
-        let words = |snapshot: &eggs_client::Snapshot| {
-            let there = if self.there == Some(snapshot.directory) { "there now, " } else { "" };
-            format!("{} ({there}snapshot of {})", snapshot.directory, times::rfc3339(snapshot.instant))
-        };
-        let named: Vec<String> = self.snapshots.iter().take(NAMED_MAX).map(words).collect();
-        Err(format!(
-            "which snapshot {name}? Directories that have or had this path have {}; type the inode of one instead of the path: {}",
-            self.snapshots.len(),
-            named.join(", ")
-        ))
-    }
-}
-
-/// Separates the snapshots of the directory that has a path now, and those that were made under the path, from all others.
-fn by_path(
-    snapshots: Vec<eggs_client::Snapshot>,
-    there: Option<InodeId>,
-    path: &str,
-) -> (Vec<eggs_client::Snapshot>, Vec<eggs_client::Snapshot>) {
-    snapshots.into_iter().partition(|snapshot| there == Some(snapshot.directory) || snapshot.path == path)
-}
-
-/// Those of the snapshots whose directories were deleted under a path.
-async fn of_deleted(
-    client: &Client,
-    path: &ClusterPath,
-    mut snapshots: Vec<eggs_client::Snapshot>,
-) -> Outcome<Vec<eggs_client::Snapshot>> {
-    let on_path = |error| failure(path, error);
-    let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|snapshot| snapshot.directory).collect();
-    // The directories above may have been deleted, too. They were there at the instant of the snapshot. All snapshots together have at
-    // most `PINS_MAX` instants.
-    let instants: BTreeSet<Time> =
-        snapshots.iter().map(|snapshot| snapshot.instant).chain([Time::ZERO]).collect();
-    let mut looked_at = BTreeSet::new();
-    for at in instants {
-        if missing.is_empty() {
-            break;
-        }
-        let mut deaths = match client.list_deaths(path.as_bytes(), at).await {
-            // There was no such directory then.
-            Err(error) if error.refusal().is_some() => continue,
-            deaths => deaths.map_err(on_path)?,
-        };
-        if !looked_at.insert(deaths.directory()) {
-            continue;
-        }
-        while !missing.is_empty()
-            && let Some(death) = deaths.next().await.map_err(on_path)?
-        {
-            if death.owned {
-                missing.remove(&death.target);
-            }
-        }
-    }
-    snapshots.retain(|snapshot| !missing.contains(&snapshot.directory));
-    Ok(snapshots)
-}
-
 impl SnapshotCreate {
-    async fn run(self, context: &Context, client: &Client) -> Outcome {
-        // With --at it is the directory that was there then, which may have been deleted since.
-        let view = client.at(self.at.time(client, std::slice::from_ref(&self.path)).await?);
-        let directory =
-            view.directory(self.path.as_bytes()).await.map_err(|error| failure(&self.path, error))?;
-        if !view.time().is_unset() {
-            // No snapshot brings back what was purged. The first page is refused if the directory lacks names. Single names cannot lack
-            // their versions, since the collector takes nothing that died as recently as the oldest instant of a new snapshot.
-            // Directories below are not checked: there may be millions, and a snapshot is made at once. Commands that read them at this
-            // instant say which ones are not whole.
-            let options = ListOptions { page: 1, ..ListOptions::default() };
-            directory.list(options).next_page().await.map_err(|error| failure(&self.path, error))?;
-        }
-        let instant = match view.time() {
-            // The answer of a shard has just brought the cluster's time up to date, so all earlier changes are in it.
-            Time::ZERO => client.now(),
-            at => at,
-        };
-        let new = eggs_client::Snapshot {
-            name: self.name,
-            directory: directory.inode(),
-            instant,
-            until: self.lasts.map(|lasts| client.now().saturating_add(lasts)),
-            made_by: match client.login() {
-                Some(login) => login.name.clone(),
-                None => format!("uid {}", rustix::process::geteuid().as_raw()),
-            },
-            path: escape(self.path.as_bytes()),
-        };
-        let made = client.create_snapshot(new).await.map_err(|error| failure(&self.path, error))?;
+    async fn run(self, context: &Context, trees: &Trees) -> Outcome {
+        let at = self.at.time(trees.client(), std::slice::from_ref(&self.path)).await?;
+        let options = SnapshotOptions::new().at(at).lifetime(self.lasts);
+        let made = trees.create_snapshot(&self.name, &self.path, &options).await?;
         if Typed::parse(&made.name).is_ok() {
             warn(&moment::is_a_time(&made.name));
         }
@@ -336,18 +191,8 @@ impl SnapshotCreate {
 }
 
 impl SnapshotList {
-    async fn run(&self, context: &Context, client: &Client) -> Outcome {
-        let mut snapshots = match &self.path {
-            Some(path) => Found::by(client, path, None).await?.snapshots,
-            None => client.snapshots().await.map_err(|error| failure("", error))?,
-        };
-        let mut places = Places::new(client);
-        // Snapshots that policies make have no path, since the janitor knows only the inode.
-        for snapshot in snapshots.iter_mut().filter(|snapshot| snapshot.path.is_empty()) {
-            let path = places.directory(snapshot.directory).await.map_err(|error| failure("", error))?;
-            snapshot.path = escape(&path);
-        }
-        snapshots.sort_by(|a, b| (&a.path, a.instant).cmp(&(&b.path, b.instant)));
+    async fn run(&self, context: &Context, trees: &Trees) -> Outcome {
+        let snapshots = trees.snapshots(self.path.as_ref()).await?;
         let mut out = context.out();
         if self.json.json {
             out.json(&snapshots.iter().map(JsonSnapshot::of).collect::<Vec<_>>())?;
@@ -386,61 +231,19 @@ mod tests {
     fn directories_can_be_typed_as_they_are_printed() {
         let inode = InodeId(0x1ee0_0000_0000_0002);
         for typed in [format!("inode {inode}"), format!("{inode}")] {
-            assert_eq!(Place::typed(OsStr::new(&typed)), Ok(Place::Inode(Some(inode))), "{typed}");
+            assert_eq!(
+                DirectoryArg::typed(OsStr::new(&typed)),
+                Ok(DirectoryArg::Inode(Some(inode))),
+                "{typed}"
+            );
         }
-        assert_eq!(Place::typed(OsStr::new("inode")), Ok(Place::Inode(None)));
-        assert_eq!(Place::typed(OsStr::new("/inode")), ClusterPath::parse(b"/inode").map(Place::Path));
+        assert_eq!(DirectoryArg::typed(OsStr::new("inode")), Ok(DirectoryArg::Inode(None)));
+        assert_eq!(
+            DirectoryArg::typed(OsStr::new("/inode")),
+            ClusterPath::parse(b"/inode").map(DirectoryArg::Path)
+        );
         for wrong in ["", "12", "data", "inode x", "0x"] {
-            assert!(Place::typed(OsStr::new(wrong)).is_err(), "{wrong}");
+            assert!(DirectoryArg::typed(OsStr::new(wrong)).is_err(), "{wrong}");
         }
-    }
-
-    fn snapshot(name: &str, directory: u64, path: &str) -> eggs_client::Snapshot {
-        eggs_client::Snapshot {
-            name: name.to_owned(),
-            directory: InodeId(directory),
-            path: path.to_owned(),
-            ..eggs_client::Snapshot::default()
-        }
-    }
-
-    #[test]
-    fn snapshots_of_directories_that_are_gone_are_found_by_their_path() {
-        let all = vec![
-            snapshot("old", 7, "/d"),
-            snapshot("other", 8, "/e"),
-            snapshot("moved", 9, "/f"),
-            snapshot("new", 9, "/d"),
-            snapshot("daily", 10, ""),
-        ];
-        let names = |directory: Option<u64>| -> Vec<String> {
-            let (found, others) = by_path(all.clone(), directory.map(InodeId), "/d");
-            assert_eq!(found.len() + others.len(), all.len());
-            found.into_iter().map(|snapshot| snapshot.name).collect()
-        };
-        assert_eq!(names(None), ["old", "new"]);
-        assert_eq!(names(Some(9)), ["old", "moved", "new"]);
-    }
-
-    /// `snapshot ls` prints the same path for both.
-    #[test]
-    fn of_several_directories_with_a_path_one_must_be_named() {
-        let found = |directories: &[u64]| Found {
-            there: Some(InodeId(8)),
-            snapshots: directories.iter().map(|&directory| snapshot("before", directory, "/d")).collect(),
-        };
-        assert_eq!(found(&[8]).only_one("before"), Ok(InodeId(8)));
-        let asked = found(&[7]).only_one("before").unwrap_err();
-        assert!(
-            asked.contains(&InodeId(7).to_string()),
-            "typed twice, it removes no other directory's: {asked}"
-        );
-        assert!(found(&[]).only_one("before").unwrap_err().contains("no snapshot before"));
-        let asked = found(&[7, 8]).only_one("before").unwrap_err();
-        let there = format!("{} (there now, ", InodeId(8));
-        assert!(
-            asked.contains(&there) && asked.contains(&format!("{} (snapshot of ", InodeId(7))),
-            "{asked}"
-        );
     }
 }

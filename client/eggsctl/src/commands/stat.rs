@@ -1,20 +1,18 @@
 //! `stat`: prints everything about an inode: the policies of a directory, how a file is stored.
 
 use clap::Args;
-use eggs_client::{Client, ClientError, Metadata, Span, View};
-use eggs_janitor_core::collect::Verdict;
-use eggs_proto::{BlockServiceId, InodeType, Time};
-use eggs_trees::{Details, Disks, Inspection, Trees, glob};
+use eggs_client::{Metadata, Span, View};
+use eggs_proto::policy::{class_name, layout_name};
+use eggs_proto::{BlockServiceId, InodeType};
+use eggs_trees::policy::{self, Line};
+use eggs_trees::{Details, Disks, Inspection, KeptUntil, Trees, glob};
 use serde_json::{Value, json};
 
 use crate::cli::{AtArg, JsonFlag};
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Operands, Outcome};
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
-use crate::past::Past;
 use crate::paths::{ClusterPath, escape};
-use crate::policies;
-use crate::policy_text;
 use crate::spans::{disk_words, json_span};
 use crate::times;
 
@@ -86,34 +84,19 @@ async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Des
     let Inspection { metadata, details, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
     let kept = match is_past {
-        true => kept(view.client(), path, view.time()).await.map_err(|error| failure(path, error))?,
+        true => trees.kept_until(path, view.time()).await?.map(kept_words),
         false => None,
     };
     Ok(Description { path: path.clone(), metadata, details, kept, is_past })
 }
 
-/// How long the cluster keeps what had the path at that time, by the rule of the collector. `None` if it still has the
-/// path.
-async fn kept(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<String>, ClientError> {
-    if path.is_root() {
-        return Ok(None);
+fn kept_words(kept: KeptUntil) -> String {
+    match kept {
+        KeptUntil::Expired => "no longer: it may be removed at any time".to_owned(),
+        KeptUntil::Forever => "forever".to_owned(),
+        KeptUntil::Time(until) => format!("until {}", times::rfc3339(until)),
+        KeptUntil::SnapshotEnds(name) => format!("by snapshot {}", escape(name.as_bytes())),
     }
-    let mut deaths = client.list_deaths(path.as_bytes(), at).await?;
-    let (mut found, mut newer) = (None, 0u32);
-    while let Some(death) = deaths.next().await? {
-        newer = newer.saturating_add(1);
-        if death.was_there(at) {
-            (found, newer) = (Some(death), 0);
-        }
-    }
-    let Some(death) = found else { return Ok(None) };
-    let Some(past) = Past::read(client).await? else { return Ok(None) };
-    Ok(Some(match past.judge(&death, newer).await? {
-        Verdict::Goes => "no longer: it may be removed at any time".to_owned(),
-        Verdict::Stays(Time::MAX) => "forever".to_owned(),
-        Verdict::Stays(until) => format!("until {}", times::rfc3339(until)),
-        Verdict::Pinned(pin) => format!("by snapshot {}", escape(pin.name.as_bytes())),
-    }))
 }
 
 /// Scripts rely on the order of the first four lines.
@@ -154,7 +137,7 @@ fn text(found: &Description) -> String {
     match &found.details {
         Details::Directory(found) => {
             lines.push(format!("shard={}", metadata.inode.shard()));
-            for (name, text, own) in policies::lines(found) {
+            for Line { name, text, is_own: own, .. } in policy::lines(found) {
                 lines.push(format!("policy.{name}={text}{}", if own { "" } else { " (inherited)" }));
             }
         }
@@ -173,12 +156,12 @@ fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
         span.offset,
         span.size,
         span.crc,
-        policies::class_name(span.storage_class)
+        class_name(span.storage_class)
     );
     let Some(blocks) = &span.blocks else { return vec![first] };
     first += &format!(
         " layout={} stripes={} cell={}",
-        policy_text::layout(blocks.data, blocks.parity),
+        layout_name(blocks.data, blocks.parity),
         blocks.stripes,
         blocks.cell_size
     );
@@ -228,7 +211,7 @@ fn json(found: &Description) -> Value {
             document["parent"] = metadata.parent.map(|parent| parent.to_string()).into();
             document["shard"] = metadata.inode.shard().0.into();
             document["policies"] =
-                json!({ "own": policies::json(&found.own), "effective": policies::json(&found.effective) });
+                json!({ "own": policy::json(&found.own), "effective": policy::json(&found.effective) });
         }
         Details::File(spans, disks) => {
             document["size"] = metadata.size.into();
@@ -244,6 +227,8 @@ fn json(found: &Description) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use eggs_proto::Time;
+
     use super::*;
     use eggs_client::{DirectoryPolicies, Policies};
     use eggs_proto::pb::{Block, BlockServiceInfo, Blocks, ClusterMapReply, StripePolicy};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Span};
 use eggs_proto::Time;
+use eggs_proto::policy::{class_name, layout_name as layout};
 use eggs_trees::{Disks, glob, rebuilt_blocks};
 use serde_json::{Value, json};
 
@@ -14,8 +15,6 @@ use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::output::{Out, count, extend, json_crc, size, with_path};
 use crate::paths::ClusterPath;
-use crate::policies::class_name;
-use crate::policy_text::layout;
 use crate::spans::{disk_words, json_block, json_span};
 
 /// Read a file and explain how that went

@@ -13,8 +13,8 @@ use futures_util::StreamExt as _;
 use tokio::time::Instant;
 
 use super::findings::{Finding, keeps_from_writing, named, problem};
-use crate::commands::policy::shortages;
 use crate::paths::escape;
+use eggs_trees::policy::shortages;
 
 /// How long the search may take.
 const SEARCH_MAX: Duration = Duration::from_secs(3);

@@ -10,9 +10,9 @@ use serde::Serialize;
 use super::probe::Probed;
 use super::{draining, steps, upgrade};
 use crate::commands::close;
-use crate::commands::policy::shortages;
 use crate::output::count;
-use crate::policies::class_name;
+use eggs_proto::policy::class_name;
+use eggs_trees::policy::shortages;
 
 /// Beyond this a clock is not synchronised; a host whose clock is off by half a second does not lead.
 const CLOCK_OFF_MS: i64 = 100;

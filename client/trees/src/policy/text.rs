@@ -9,14 +9,11 @@ use std::time::Duration;
 use eggs_client::{Policies, PolicyKind};
 use eggs_proto::limits::BLOCK_BYTES_MAX;
 use eggs_proto::pb::{BlockPolicy, BlockRule, Kept, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy};
-use eggs_proto::policy;
-pub use eggs_proto::policy::layout_name as layout;
+use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Word};
 
-use crate::policies::class_name;
-
 /// All kinds, with their names.
-pub const KINDS: [(&str, PolicyKind); 4] = [
+pub(super) const KINDS: [(&str, PolicyKind); 4] = [
     ("snapshot", PolicyKind::PolicySnapshot),
     ("span", PolicyKind::PolicySpan),
     ("block", PolicyKind::PolicyBlock),
@@ -25,7 +22,7 @@ pub const KINDS: [(&str, PolicyKind); 4] = [
 
 /// One policy to be set.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Setting {
+pub(super) enum Parsed {
     Stored {
         kind: PolicyKind,
         value: Policies,
@@ -35,13 +32,13 @@ pub enum Setting {
 }
 
 /// Parses `span=…`, `block=…`, `stripe=…`, `snapshot=…`, or a word on how long the past is kept.
-pub fn setting(text: &str) -> Result<Setting, String> {
+pub(super) fn parse(text: &str) -> Result<Parsed, String> {
     let (name, rest) =
         text.split_once('=').ok_or("KIND=RULES is expected, as in span=64K:mirror3,64M:4+2")?;
     if let Some(word) = word(name) {
         let kept = kept(word, rest)?;
         retention::validate(&kept)?;
-        return Ok(Setting::Kept(kept));
+        return Ok(Parsed::Kept(kept));
     }
     let kind = kind(name)?;
     let mut value = Policies::default();
@@ -49,14 +46,14 @@ pub fn setting(text: &str) -> Result<Setting, String> {
         PolicyKind::PolicySpan => value.span = Some(span(rest)?),
         PolicyKind::PolicyBlock => value.block = Some(block(rest)?),
         PolicyKind::PolicyStripe => value.stripe = Some(StripePolicy { cell_size: size_of(rest)? }),
-        _ => return Ok(Setting::Kept(retention::of_snapshot(snapshot(rest)?))),
+        _ => return Ok(Parsed::Kept(retention::of_snapshot(snapshot(rest)?))),
     }
     policy::validate(&value)?;
-    Ok(Setting::Stored { kind, value })
+    Ok(Parsed::Stored { kind, value })
 }
 
 /// Finds a word on how long the past is kept.
-pub fn word(name: &str) -> Option<Word> {
+pub(super) fn word(name: &str) -> Option<Word> {
     Word::ALL.into_iter().find(|word| word.name() == name)
 }
 
@@ -79,14 +76,14 @@ fn kept(word: Word, text: &str) -> Result<Kept, String> {
     Ok(kept)
 }
 
-/// The text of a word, without its name, as [`setting`] reads it. `None` if the word is unset.
-pub fn word_text(policies: &Policies, word: Word) -> Option<String> {
+/// The text of a word, without its name, as [`parse`] reads it. `None` if the word is unset.
+pub(super) fn word_text(policies: &Policies, word: Word) -> Option<String> {
     let kept = policies.retention.as_ref()?.kept?;
     word.of(&kept).map(|value| value_text(word, value))
 }
 
 /// The text of a value of a word.
-pub fn value_text(word: Word, value: u64) -> String {
+pub(crate) fn value_text(word: Word, value: u64) -> String {
     match word {
         Word::Keep | Word::Versions if value == word.unsaid() => "all".to_owned(),
         Word::Keep => time_text(Duration::from_nanos(value)),
@@ -94,7 +91,7 @@ pub fn value_text(word: Word, value: u64) -> String {
     }
 }
 
-pub fn kind(name: &str) -> Result<PolicyKind, String> {
+pub(super) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
         format!("'{name}' is no policy: span, block, stripe, keep, versions, daily, weekly and snapshot are")
@@ -194,12 +191,13 @@ fn size_of(text: &str) -> Result<u32, String> {
     number.checked_mul(1 << shift).ok_or_else(|| format!("'{text}' is too large"))
 }
 
-/// What [`setting`] reads, without the name.
-pub fn text(policies: &Policies, kind: PolicyKind) -> String {
+/// What [`parse`] reads, without the name.
+pub(super) fn text(policies: &Policies, kind: PolicyKind) -> String {
     let text = match kind {
         PolicyKind::PolicySpan => policies.span.as_ref().map(|policy| {
-            let rule =
-                |rule: &SpanRule| format!("{}:{}", size_text(rule.max_size), layout(rule.data, rule.parity));
+            let rule = |rule: &SpanRule| {
+                format!("{}:{}", size_text(rule.max_size), layout_name(rule.data, rule.parity))
+            };
             policy.rules.iter().map(rule).collect::<Vec<_>>().join(",")
         }),
         PolicyKind::PolicyBlock => policies.block.as_ref().map(|policy| {
@@ -216,7 +214,7 @@ pub fn text(policies: &Policies, kind: PolicyKind) -> String {
 }
 
 /// How long the past is kept, in the form of version 0.1.0.
-pub fn snapshot_of(policies: &Policies) -> Option<SnapshotPolicy> {
+pub(super) fn snapshot_of(policies: &Policies) -> Option<SnapshotPolicy> {
     let kept = policies.retention.as_ref().and_then(|retention| retention.kept);
     kept.and_then(|kept| retention::to_snapshot(&kept)).or(policies.snapshot)
 }
@@ -262,20 +260,20 @@ mod tests {
             "block=5K:CLASS7,CLASS255",
             "stripe=256K",
         ] {
-            let Setting::Stored { kind, value } = setting(typed).unwrap() else { panic!("{typed}") };
+            let Parsed::Stored { kind, value } = parse(typed).unwrap() else { panic!("{typed}") };
             let name = KINDS.iter().find(|(_, known)| *known == kind).unwrap().0;
             assert_eq!(format!("{name}={}", text(&value, kind)), typed);
         }
         let defaults = policy::defaults();
         for (name, kind) in KINDS {
-            assert!(setting(&format!("{name}={}", text(&defaults, kind))).is_ok(), "{name}");
+            assert!(parse(&format!("{name}={}", text(&defaults, kind))).is_ok(), "{name}");
         }
     }
 
     #[test]
     fn how_long_the_past_is_kept_is_said_in_words() {
         let set = |typed: &str| {
-            let Setting::Kept(kept) = setting(typed).unwrap() else { panic!("{typed}") };
+            let Parsed::Kept(kept) = parse(typed).unwrap() else { panic!("{typed}") };
             let retention = Some(eggs_proto::pb::Retention { kept: Some(kept), before: Vec::new() });
             Policies { retention, ..Policies::default() }
         };
@@ -333,7 +331,7 @@ mod tests {
             ("versions=-1", "'-1' is no number"),
             ("versions=20000", "at most"),
         ] {
-            let error = setting(typed).unwrap_err();
+            let error = parse(typed).unwrap_err();
             assert!(error.contains(named), "{typed}: {error}");
         }
     }

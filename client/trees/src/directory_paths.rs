@@ -13,14 +13,16 @@ const DEPTH_MAX: usize = 100;
 /// The most paths that are remembered.
 const FOUND_MAX: usize = 1000;
 
-pub struct Places {
+/// Finds the present paths of directories by their inodes, and remembers them.
+#[derive(Debug)]
+pub struct DirectoryPaths {
     client: Client,
     found: BTreeMap<InodeId, Vec<u8>>,
 }
 
-impl Places {
-    pub fn new(client: &Client) -> Places {
-        Places { client: client.clone(), found: BTreeMap::new() }
+impl DirectoryPaths {
+    pub fn new(client: &Client) -> DirectoryPaths {
+        DirectoryPaths { client: client.clone(), found: BTreeMap::new() }
     }
 
     /// The path of a directory, where it is now. If the directory is gone or not found, its inode stands for its path.

@@ -1,0 +1,108 @@
+//! The versions of a name, with what can still be done about each.
+
+use eggs_client::{Came, Client, Version, Versions};
+use eggs_proto::Time;
+use futures_util::future::BoxFuture;
+
+use crate::{ClusterPath, Error, Hint, Result, Trees};
+
+/// The versions of one name, newest first. They are read as they are asked for, since a name may have had millions.
+#[derive(Debug)]
+pub struct History {
+    client: Client,
+    path: ClusterPath,
+    versions: Versions,
+    next: Option<Version>,
+    /// No version has been returned, and the directory has not been deleted. Names in a deleted one cannot be undeleted alone.
+    is_at_newest: bool,
+    /// Nothing has the name now, and its directory exists.
+    is_free: bool,
+}
+
+/// A version in a [`History`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Revision {
+    pub version: Version,
+    pub earlier: Earlier,
+    /// Undeleting needs no other name for it: it is still deleted, and its name is free. A directory must be the newest version.
+    pub can_undelete: bool,
+}
+
+/// What is known of a name just before a version.
+#[derive(Debug, Clone)]
+pub enum Earlier {
+    /// Whether it was there, and what it led to.
+    Known,
+    /// Nothing: the version before may have been removed for good.
+    NotKept,
+    /// Nothing: the cluster did not say.
+    Unread(Error),
+}
+
+impl Trees {
+    /// All versions of a name. `at` finds the directory of `path` as it was then, in case it was deleted since; unset is now.
+    /// Fails if the name has no version that is kept.
+    pub fn history<'a>(&'a self, path: &'a ClusterPath, at: Time) -> BoxFuture<'a, Result<History>> {
+        Box::pin(async move {
+            let (client, on_path) = (self.client.clone(), |error| Error::of(path, error));
+            if path.is_root() {
+                return Err(Error::refused(path, "the root directory has no name, and so no versions"));
+            }
+            let mut versions = match client.at(at).versions(path).await {
+                Err(error) if error.is_not_found() && at.is_unset() => {
+                    return Err(Error::refused(path.parent(), "no such file or directory")
+                        .with_hint(Hint::LookEarlier));
+                }
+                versions => versions.map_err(on_path)?,
+            };
+            let is_at_newest = at.is_unset() || {
+                let now = client.directory(path.parent().as_bytes()).await;
+                now.is_ok_and(|now| now.inode() == versions.directory())
+            };
+            let next = versions.next().await.map_err(on_path)?;
+            let is_free = is_at_newest && next.as_ref().is_some_and(|newest| newest.died_at.is_some());
+            let history = History { client, path: path.clone(), versions, next, is_at_newest, is_free };
+            if history.next.is_none() {
+                history.check_kept(Time::ZERO.next()).await.map_err(on_path)?;
+                return Err(Error::refused(path, "no such file or directory, and there never was one"));
+            }
+            Ok(history)
+        })
+    }
+}
+
+impl History {
+    /// The next older version; `None` after the oldest.
+    pub async fn next(&mut self) -> Result<Option<Revision>> {
+        let Some(version) = self.next.take() else { return Ok(None) };
+        self.next = self.versions.next().await.map_err(|error| Error::of(&self.path, error))?;
+        let earlier = match self.next.is_none() && version.came == Came::Created {
+            true => self.earlier(version.created_at).await,
+            false => Earlier::Known,
+        };
+        let is_newest = std::mem::take(&mut self.is_at_newest);
+        let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());
+        Ok(Some(Revision { version, earlier, can_undelete }))
+    }
+
+    async fn earlier(&self, created_at: Time) -> Earlier {
+        match self.check_kept(Time(created_at.0.saturating_sub(1).max(1))).await {
+            Ok(()) => Earlier::Known,
+            Err(error) if error.is_not_kept() => Earlier::NotKept,
+            Err(error) => Earlier::Unread(
+                Error::of(&self.path, error)
+                    .reworded(|reason| format!("older versions could not be read: {reason}")),
+            ),
+        }
+    }
+
+    /// Refuses an instant of which something in the directory was removed for good, so that it is unknown whether the name was there.
+    async fn check_kept(&self, at: Time) -> eggs_client::Result<()> {
+        let directory = self.client.names_in(self.versions.directory(), self.path.parent().to_string())?;
+        match directory.at(at).lookup(self.path.name().unwrap_or_default()).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! Policies as people type and read them, and changes of several at once.
+//!
+//! ```no_run
+//! # async fn example(trees: eggs_trees::Trees) -> Result<(), Box<dyn std::error::Error>> {
+//! use eggs_trees::policy::PolicyChange;
+//!
+//! let change = PolicyChange::new().set("keep=30d".parse()?)?.set("span=64K:mirror3,64M:10+4".parse()?)?;
+//! trees.change_policies(&"/backup".parse()?, &change).await?;
+//! # Ok(()) }
+//! ```
+
+pub(crate) mod text;
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::time::Duration;
+
+use eggs_client::{DirectoryPolicies, KeptPast, Policies, PolicyKind};
+use eggs_proto::flags;
+use eggs_proto::pb::{BlockServiceInfo, Kept, Shape, SnapshotPolicy};
+use eggs_proto::policy::{class_name, layout_name};
+use eggs_proto::retention::{self, Word};
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+
+use self::text::{KINDS, Parsed};
+use crate::retention::collect_and_estimate;
+use crate::run::Run;
+use crate::{ClusterPath, Collectable, Error, Result, Trees};
+
+/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `keep=30d`,
+/// `versions=100`, `daily=7`, `weekly=5`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Setting(Parsed);
+
+impl FromStr for Setting {
+    type Err = Error;
+
+    fn from_str(typed: &str) -> Result<Setting> {
+        text::parse(typed).map(Setting).map_err(Error::invalid)
+    }
+}
+
+/// Policies without values, parsed from the name of one, or from `all`.
+#[derive(Debug, Clone, Default)]
+pub struct Kinds {
+    stored: Vec<PolicyKind>,
+    words: Vec<Word>,
+}
+
+impl FromStr for Kinds {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Kinds> {
+        if let Some(word) = text::word(name) {
+            return Ok(Kinds { words: vec![word], ..Kinds::default() });
+        }
+        if name == "all" {
+            let kinds = KINDS.iter().map(|(_, kind)| *kind);
+            let stored = kinds.filter(|kind| *kind != PolicyKind::PolicySnapshot).collect();
+            return Ok(Kinds { stored, words: Word::ALL.to_vec() });
+        }
+        Ok(match text::kind(name).map_err(Error::invalid)? {
+            PolicyKind::PolicySnapshot => Kinds { words: Word::OF_SNAPSHOT.to_vec(), ..Kinds::default() },
+            kind => Kinds { stored: vec![kind], ..Kinds::default() },
+        })
+    }
+}
+
+/// The argument of [`Trees::change_policies`]. Policies that it does not name stay as they are.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct PolicyChange {
+    /// How files are stored. `None` unsets the policy.
+    stored: Vec<(PolicyKind, Option<Policies>)>,
+    kept: Kept,
+    unset_words: Vec<Word>,
+    at_once: bool,
+}
+
+impl PolicyChange {
+    pub fn new() -> PolicyChange {
+        PolicyChange::default()
+    }
+
+    /// Sets a policy on the directory. Fails if this change has another value for it.
+    pub fn set(mut self, Setting(setting): Setting) -> Result<PolicyChange> {
+        match setting {
+            Parsed::Stored { kind, .. } if self.stored.iter().any(|(other, _)| *other == kind) => {
+                return Err(Error::invalid("each policy can be given once"));
+            }
+            Parsed::Stored { kind, value } => self.stored.push((kind, Some(value))),
+            Parsed::Kept(more) => {
+                let kept = self.kept;
+                // `lines` has both `snapshot=30d` and `keep=30d`, and scripts pass them on.
+                let differs =
+                    |word: &Word| word.of(&kept).zip(word.of(&more)).is_some_and(|(one, other)| one != other);
+                if let Some(word) = Word::ALL.into_iter().find(differs) {
+                    let why = format!("{} is given twice (snapshot sets keep and versions)", word.name());
+                    return Err(Error::invalid(why));
+                }
+                self.kept = Kept {
+                    keep_ns: more.keep_ns.or(kept.keep_ns),
+                    versions: more.versions.or(kept.versions),
+                    daily: more.daily.or(kept.daily),
+                    weekly: more.weekly.or(kept.weekly),
+                };
+            }
+        }
+        Ok(self)
+    }
+
+    /// Removes policies from the directory, so that it inherits them again.
+    pub fn unset(mut self, kinds: Kinds) -> PolicyChange {
+        self.unset_words.extend(kinds.words);
+        self.stored.extend(kinds.stored.into_iter().map(|kind| (kind, None)));
+        self
+    }
+
+    /// A policy that keeps less than before takes effect at once, instead of a day later.
+    pub fn at_once(self, at_once: bool) -> PolicyChange {
+        PolicyChange { at_once, ..self }
+    }
+}
+
+/// What follows from [`Trees::change_policies`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct PoliciesChanged {
+    /// The policies as they are now.
+    pub policies: DirectoryPolicies,
+    /// If the change was about how new files are stored: the [`shortages`] of the cluster, usually none.
+    pub shortages: Option<Vec<String>>,
+    /// If it was about how long the past is kept: an estimate of what is due when it takes effect.
+    pub collectable: Option<Collectable>,
+}
+
+impl Trees {
+    /// Sets and unsets policies of a directory. Only admins may change how long the past is kept.
+    pub fn change_policies<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        change: &'a PolicyChange,
+    ) -> BoxFuture<'a, Result<PoliciesChanged>> {
+        Box::pin(async move {
+            let (client, on_path) = (&self.client, |error| Error::of(path, error));
+            let PolicyChange { stored, kept, unset_words, at_once } = change;
+            let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
+            // This comes first: if it is refused, nothing has been changed.
+            if is_about_past {
+                let Kept { keep_ns, versions, daily, weekly } = *kept;
+                let past = KeptPast { time: keep_ns.map(Duration::from_nanos), versions, daily, weekly };
+                client.set_retention(path, past, unset_words, *at_once).await.map_err(on_path)?;
+            }
+            for (kind, value) in stored {
+                client.set_policy(path, *kind, value.clone()).await.map_err(on_path)?;
+            }
+            let policies = client.policies(path).await.map_err(on_path)?;
+            let mut changed = PoliciesChanged { policies, shortages: None, collectable: None };
+            if !stored.is_empty() {
+                let map = client.cluster_map().await.map_err(|error| Error::of("", error))?;
+                changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
+            }
+            if is_about_past {
+                changed.collectable = collect_and_estimate(&Run::new(self), path, *at_once).await?;
+            }
+            Ok(changed)
+        })
+    }
+}
+
+/// A policy as people read it. `name=text` parses as a [`Setting`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Line {
+    pub name: &'static str,
+    pub text: String,
+    /// It is set on the directory itself, not inherited.
+    pub is_own: bool,
+}
+
+/// The policies that hold in a directory. `keep`, `versions`, `daily` and `weekly` are listed only if they are set there or above.
+pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
+    let DirectoryPolicies { own, effective } = policies;
+    let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
+    let stored = texts(effective).zip(is_own).map(|((name, text), is_own)| Line { name, text, is_own });
+    let kept = retention::own(own).and_then(|retention| retention.kept).unwrap_or_default();
+    let words = Word::ALL.into_iter().filter_map(|word| {
+        Some(Line {
+            name: word.name(),
+            text: text::word_text(effective, word)?,
+            is_own: word.of(&kept).is_some(),
+        })
+    });
+    stored.chain(words).collect()
+}
+
+/// The names and texts of `snapshot`, `span`, `block` and `stripe`.
+pub fn texts(policies: &Policies) -> impl Iterator<Item = (&'static str, String)> {
+    KINDS.into_iter().map(|(name, kind)| (name, text::text(policies, kind)))
+}
+
+/// The policy as version 0.1.0 shows it, also where that version stored it and it has no effect until it is set again.
+fn stored_snapshot(policies: &Policies) -> Option<SnapshotPolicy> {
+    let kept = text::snapshot_of(policies);
+    kept.filter(|kept| *kept != SnapshotPolicy::default()).or(policies.snapshot).or(kept)
+}
+
+/// Policies as numbers, in the form of `eggsctl policy get --json`. Absent policies are null.
+pub fn json(policies: &Policies) -> Value {
+    json!({
+        "snapshot": stored_snapshot(policies).map(|policy| json!({
+            "keep_ns": policy.keep_ns,
+            "keep_versions": policy.keep_versions,
+        })),
+        "retention": policies.retention.as_ref().and_then(|retention| retention.kept).map(|kept| json!({
+            "keep_ns": kept.keep_ns,
+            "versions": kept.versions,
+            "daily": kept.daily,
+            "weekly": kept.weekly,
+        })),
+        "span": policies.span.as_ref().map(|policy| policy.rules.iter().map(|rule| json!({
+            "max_size": rule.max_size,
+            "data": rule.data,
+            "parity": rule.parity,
+        })).collect::<Vec<_>>()),
+        "block": policies.block.as_ref().map(|policy| policy.rules.iter().map(|rule| json!({
+            "max_size": rule.max_size,
+            "storage_class": rule.storage_class,
+        })).collect::<Vec<_>>()),
+        "stripe": policies.stripe.as_ref().map(|policy| json!({ "cell_size": policy.cell_size })),
+    })
+}
+
+/// A sentence for each layout in `policies` for which there are too few disks or failure domains.
+pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<String> {
+    let (Some(span), Some(block)) = (&policies.span, &policies.block) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for rule in span.rules.iter().filter(|rule| rule.data > 0) {
+        let size = rule.max_size.div_ceil(rule.data);
+        let class =
+            block.rules.iter().find(|rule| rule.max_size >= size).map_or(0, |rule| rule.storage_class);
+        let usable = |disk: &&BlockServiceInfo| {
+            disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only
+        };
+        let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
+        let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
+        usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
+        let needed = (rule.data + rule.parity) as usize;
+        let (layout, class) = (layout_name(rule.data, rule.parity), class_name(class));
+        if usable.len() < needed {
+            warnings.push(format!(
+                "{layout} needs {needed} {class} disks, there are {}: such files can neither be written nor moved to other disks",
+                usable.len()
+            ));
+        } else if domains.len() < needed {
+            let shape = Shape { data: rule.data, parity: rule.parity, ..Default::default() };
+            let what =
+                match rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
+                    true => "crowded, which does no harm",
+                    false => "exposed, and be lost with one domain",
+                };
+            warnings.push(format!(
+                "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",
+                domains.len()
+            ));
+        }
+    }
+    warnings.dedup();
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disks(count: u64, domains: u64) -> Vec<BlockServiceInfo> {
+        let disk = |n| BlockServiceInfo {
+            id: n,
+            storage_class: 3,
+            failure_domain: format!("d{}", n % domains),
+            ..BlockServiceInfo::default()
+        };
+        (0..count).map(disk).collect()
+    }
+
+    #[test]
+    fn what_policy_get_prints_can_be_set() {
+        let kept = |typed: &[&str]| {
+            let change =
+                typed.iter().try_fold(PolicyChange::new(), |change, text| change.set(text.parse().unwrap()));
+            change.map(|change| change.kept)
+        };
+        let words = kept(&["snapshot=30d,10v", "keep=30d", "versions=10", "daily=7"]).unwrap();
+        assert_eq!(words, kept(&["keep=30d", "versions=10", "daily=7"]).unwrap());
+        for typed in [["snapshot=30d", "keep=7d"], ["keep=30d", "keep=7d"], ["versions=5", "snapshot=30d"]] {
+            assert_eq!(kept(&typed).unwrap_err().kind(), crate::ErrorKind::Invalid, "{typed:?}");
+        }
+    }
+
+    /// As in version 0.1.0, which had neither of the others.
+    #[test]
+    fn snapshot_stands_for_keep_and_versions() {
+        let words = |text: &str| text.parse::<Kinds>().unwrap().words;
+        assert_eq!(words("snapshot"), [Word::Keep, Word::Versions]);
+        assert_eq!(words("all"), Word::ALL);
+        let Kept { keep_ns, versions, daily, weekly } = match text::parse("snapshot=30d").unwrap() {
+            Parsed::Kept(kept) => kept,
+            Parsed::Stored { .. } => panic!(),
+        };
+        assert!(keep_ns.is_some() && versions.is_some() && daily.or(weekly).is_none());
+    }
+
+    #[test]
+    fn too_few_disks_or_domains_are_warned_of() {
+        let policies = eggs_proto::policy::defaults();
+        assert_eq!(shortages(&policies, &disks(6, 6)), Vec::<String>::new());
+        let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };
+        assert!(few.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
+        let [near] = &shortages(&policies, &disks(8, 4))[..] else { panic!() };
+        assert!(near.contains("will be crowded"), "{near}");
+        assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.contains("will be exposed")));
+        let mut broken = disks(6, 6);
+        broken[0].flags = flags::NO_WRITE;
+        assert_eq!(shortages(&policies, &broken).len(), 1);
+    }
+
+    #[test]
+    fn the_defaults_read_well() {
+        let defaults = eggs_proto::policy::defaults();
+        let own = Policies { stripe: defaults.stripe, ..Policies::default() };
+        let lines = lines(&DirectoryPolicies { own, effective: defaults });
+        let text: Vec<String> =
+            lines.iter().map(|line| format!("{}: {} {}", line.name, line.text, line.is_own)).collect();
+        assert_eq!(
+            text,
+            [
+                "snapshot: all false",
+                "span: 4K:inline,64K:mirror3,64M:4+2 false",
+                "block: FLASH false",
+                "stripe: 256K true",
+            ]
+        );
+    }
+}

@@ -1,0 +1,303 @@
+//! Removes deleted entries for good.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use eggs_client::{ClientError, Death, Deaths, ListOptions, Refusal};
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
+
+/// Names in one request.
+const NAMES_AT_ONCE: usize = 256;
+
+/// Options of [`Trees::purge`]. Without any, it purges all that was deleted, however recently.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct PurgeOptions {
+    older_than: Option<Duration>,
+    before: Option<Time>,
+    only: Option<PurgeOnly>,
+    dry_run: bool,
+}
+
+impl PurgeOptions {
+    pub fn new() -> PurgeOptions {
+        PurgeOptions::default()
+    }
+
+    /// Purges only what was deleted longer ago than this. The cluster's time counts, so a wrong clock here purges nothing younger.
+    pub fn older_than(self, age: impl Into<Option<Duration>>) -> PurgeOptions {
+        PurgeOptions { older_than: age.into(), ..self }
+    }
+
+    /// Purges only what was deleted before this instant.
+    pub fn before(self, instant: impl Into<Option<Time>>) -> PurgeOptions {
+        PurgeOptions { before: instant.into(), ..self }
+    }
+
+    /// Required if the path is a directory, and other entries with its name were deleted.
+    pub fn only(self, only: impl Into<Option<PurgeOnly>>) -> PurgeOptions {
+        PurgeOptions { only: only.into(), ..self }
+    }
+
+    /// Counts what would be purged, and changes nothing.
+    pub fn dry_run(self, dry_run: bool) -> PurgeOptions {
+        PurgeOptions { dry_run, ..self }
+    }
+}
+
+/// One of the two things that a path can mean to [`Trees::purge`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PurgeOnly {
+    /// What was deleted under the name.
+    Name,
+    /// What was deleted in the directory that has the name now, and below it.
+    Below,
+}
+
+/// What [`Trees::purge`] has purged, or would purge.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Purged {
+    /// Everything but directories.
+    pub files: u64,
+    pub directories: u64,
+    /// Old names whose inode still has another name, or is purged under another one.
+    pub names: u64,
+    /// Entries that stay, for example because a snapshot keeps them.
+    pub refused: u64,
+}
+
+impl Trees {
+    /// Removes deleted entries for good: they disappear from the past, and their space becomes free.
+    ///
+    /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
+    /// that exists, this purges all that was deleted in it and below. What exists now and what a snapshot keeps is not touched.
+    pub fn purge<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        options: &'a PurgeOptions,
+    ) -> BoxFuture<'a, Result<Purged, Failed<Purged>>> {
+        Box::pin(async move {
+            let (run, mut purged) = (Run::new(self), Purged::default());
+            let result = purge(&run, path, options, &mut purged).await;
+            run.finish(result, purged)
+        })
+    }
+}
+
+async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
+    let living = match run.client().resolve(path).await {
+        Ok(inode) => Some(inode).filter(|inode| inode.is_directory()),
+        Err(error) if error.is_not_found() => None,
+        Err(error) => return Err(Error::of(path, error)),
+    };
+    // The answer of the path's shard has just brought the cluster's time up to date.
+    let ago = |age: Duration| {
+        Time(run.client().now().0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)))
+    };
+    let visitor = Arc::new(PurgeTree {
+        run: run.clone(),
+        until: options.older_than.map(ago).into_iter().chain(options.before).min(),
+        dry_run: options.dry_run,
+        purged: Mutex::default(),
+        is_denied: AtomicBool::new(false),
+    });
+    let result =
+        async { walk::visit(visitor.clone(), visitor.roots(path, living, options.only).await?, run).await };
+    let result = result.await;
+    *purged = *visitor.purged.lock();
+    result
+}
+
+struct PurgeTree {
+    run: Run,
+    /// Only what was deleted before this is purged.
+    until: Option<Time>,
+    dry_run: bool,
+    purged: Mutex<Purged>,
+    /// It was reported that this user may not purge.
+    is_denied: AtomicBool,
+}
+
+/// A directory whose deleted entries are purged.
+struct Node {
+    inode: InodeId,
+    /// Set for a deleted directory that is purged, too.
+    death: Option<Death>,
+    lives: bool,
+    path: TreePath,
+}
+
+impl Visitor for PurgeTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        if node.lives {
+            self.living(node, &mut entered).await?;
+        }
+        let mut listing =
+            self.run.client().list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
+        while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
+            let deaths = page.iter().filter_map(|entry| Death::of(node.inode, entry)).collect();
+            self.purge(node.inode, &node.path, deaths, &mut entered).await?;
+        }
+        Ok(entered)
+    }
+
+    /// The contents are purged, so a deleted directory is purged itself.
+    async fn leave(&self, node: &Node, broken: bool) -> Result {
+        let Some(death) = node.death.as_ref().filter(|_| !broken) else { return Ok(()) };
+        let purged = match self.dry_run {
+            false => self.run.client().purge(death).await,
+            true => self.run.client().check_purge(std::slice::from_ref(death)).await.into_iter().collect(),
+        };
+        match purged {
+            Ok(()) => self.count(death),
+            // Another program was faster.
+            Err(error) if is_over(&error) => {}
+            Err(error) => return Err(self.refused(&node.path, error)),
+        }
+        Ok(())
+    }
+}
+
+/// Whether it was purged already, or undeleted.
+fn is_over(error: &ClientError) -> bool {
+    matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotOwned))
+}
+
+impl PurgeTree {
+    /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and `living`, which has the
+    /// name now.
+    async fn roots(
+        &self,
+        path: &ClusterPath,
+        mut living: Option<InodeId>,
+        only: Option<PurgeOnly>,
+    ) -> Result<Vec<Node>> {
+        let mut listing = None;
+        if !path.is_root() {
+            let deaths = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await;
+            listing = Some(deaths.map_err(|error| Error::of(path, error))?);
+        }
+        let mut deaths = self.due(path, &mut listing).await?;
+        match only {
+            Some(PurgeOnly::Name) => living = None,
+            Some(PurgeOnly::Below) => deaths.clear(),
+            None if living.is_some() && !deaths.is_empty() => {
+                let reason = "a directory is there, and others of its name died";
+                return Err(Error::refused(path, reason).with_hint(Hint::PurgeOnly));
+            }
+            None => {}
+        }
+        if deaths.is_empty() && living.is_none() {
+            let reason = match self.until {
+                None => "nothing of that name is dead",
+                Some(_) => "nothing of that name died before then",
+            };
+            return Err(Error::refused(path, reason));
+        }
+        let there = living.map(|inode| Node { inode, death: None, lives: true, path: path.into() });
+        let mut roots = Entered { children: there.into_iter().collect(), broken: false };
+        let above = TreePath::from(&path.parent());
+        while let Some(parent) = deaths.first().map(|death| death.directory) {
+            self.purge(parent, &above, deaths, &mut roots).await?;
+            deaths = self.due(path, &mut listing).await?;
+        }
+        Ok(roots.children)
+    }
+
+    fn is_due(&self, death: &Death) -> bool {
+        self.until.is_none_or(|until| death.died_at < until)
+    }
+
+    /// Counts a refusal. A user who may not purge reads that once, and not for every name.
+    fn refused(&self, path: &TreePath, error: ClientError) -> Error {
+        let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
+        self.purged.lock().refused += u64::from(!matches!(error, ClientError::Unreachable { .. }));
+        if is_denied && self.is_denied.swap(true, Relaxed) {
+            return Error::incomplete();
+        }
+        Error::of(path, error)
+    }
+
+    /// The next deleted entries with the name of `path`.
+    async fn due(&self, path: &ClusterPath, listing: &mut Option<Deaths>) -> Result<Vec<Death>> {
+        let mut due = Vec::new();
+        while let Some(deaths) = listing.as_mut().filter(|_| due.len() < NAMES_AT_ONCE) {
+            match deaths.next().await.map_err(|error| Error::of(path, error))? {
+                Some(death) => due.extend(Some(death).filter(|death| self.is_due(death))),
+                None => *listing = None,
+            }
+        }
+        Ok(due)
+    }
+
+    async fn living(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
+        let mut listing = self.run.client().list_inode(node.inode, ListOptions::default());
+        while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
+            let directories = page.into_iter().filter(|entry| entry.target.is_directory());
+            entered.children.extend(directories.map(|entry| Node {
+                inode: entry.target,
+                death: None,
+                lives: true,
+                path: node.path.join(&entry.name),
+            }));
+        }
+        Ok(())
+    }
+
+    /// Purges files and links. Deleted directories are visited first, also those that stay because they are too young.
+    async fn purge(
+        &self,
+        directory: InodeId,
+        path: &TreePath,
+        deaths: Vec<Death>,
+        entered: &mut Entered<Node>,
+    ) -> Result {
+        let (below, others): (Vec<_>, Vec<_>) =
+            deaths.into_iter().partition(|death| death.owned && death.target.is_directory());
+        for death in below {
+            let path = path.join(&death.name);
+            let inode = death.target;
+            let death = Some(death).filter(|death| self.is_due(death));
+            entered.children.push(Node { inode, death, lives: false, path });
+        }
+        let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
+        for deaths in due.chunks(NAMES_AT_ONCE) {
+            let purged = match self.dry_run {
+                false => self.run.client().purge_many(directory, deaths).await,
+                true => self.run.client().check_purge(deaths).await,
+            };
+            for (death, purged) in deaths.iter().zip(purged) {
+                match purged {
+                    Ok(()) => self.count(death),
+                    Err(error) if is_over(&error) => {}
+                    Err(error) => {
+                        self.run.tolerate(self.refused(&path.join(&death.name), error))?;
+                        entered.broken = true;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&self, death: &Death) {
+        let mut purged = self.purged.lock();
+        match (death.owned, death.target.is_directory()) {
+            (false, _) => purged.names += 1,
+            (true, false) => purged.files += 1,
+            (true, true) => purged.directories += 1,
+        }
+        self.run.progress().files(1);
+    }
+}

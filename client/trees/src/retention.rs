@@ -1,0 +1,256 @@
+//! Which deleted entries the collector would remove, and when. Uses the collector's own rules, and removes nothing.
+
+mod preview;
+
+use std::fmt;
+
+use eggs_client::upkeep::{Keepers, Upkeep};
+use eggs_client::{Client, ClientError, Death};
+use eggs_janitor_core::collect::Verdict;
+use eggs_janitor_core::places::{Rule, Said};
+use eggs_proto::limits::{GRACE, LEVEL_PAST};
+use eggs_proto::retention::{ALL_VERSIONS, Word};
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::BoxFuture;
+
+pub use self::preview::Collectable;
+pub(crate) use self::preview::collect_and_estimate;
+use crate::policy::text::value_text;
+use crate::{ClusterPath, Error, Result, Trees};
+
+/// How long the cluster keeps something that was deleted, as policies and snapshots are now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeptUntil {
+    /// The collector may remove it at any time.
+    Expired,
+    Time(Time),
+    Forever,
+    /// Only snapshots keep it. This is the name of the one that stays longest.
+    SnapshotEnds(String),
+}
+
+/// An earlier policy that still holds, because the present one keeps less.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FormerPolicy {
+    /// `keep` or `versions`.
+    pub name: &'static str,
+    /// Its value, as people type it.
+    pub text: String,
+    pub until: Time,
+}
+
+impl Trees {
+    /// How long the cluster keeps what had `path` at the instant `at`. `None` if that still has the path, or if nothing is collected
+    /// because some host is not upgraded.
+    pub fn kept_until<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        at: Time,
+    ) -> BoxFuture<'a, Result<Option<KeptUntil>>> {
+        Box::pin(
+            async move { kept_until(&self.client, path, at).await.map_err(|error| Error::of(path, error)) },
+        )
+    }
+
+    /// What still holds in a directory of policies that were set before, on it or on one above.
+    pub fn former_policies<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<FormerPolicy>>> {
+        Box::pin(async move {
+            let on_path = |error| Error::of(path, error);
+            let Some(retention) = Retention::read(&self.client).await.map_err(on_path)? else {
+                return Ok(Vec::new());
+            };
+            let directory = self.client.directory(path).await.map_err(on_path)?.inode();
+            Ok(former(&retention.rule(directory).await.map_err(on_path)?, retention.now))
+        })
+    }
+}
+
+async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<KeptUntil>, ClientError> {
+    if path.is_root() {
+        return Ok(None);
+    }
+    let mut deaths = client.list_deaths(path.as_bytes(), at).await?;
+    let (mut found, mut newer) = (None, 0u32);
+    while let Some(death) = deaths.next().await? {
+        newer = newer.saturating_add(1);
+        if death.was_there(at) {
+            (found, newer) = (Some(death), 0);
+        }
+    }
+    let Some(death) = found else { return Ok(None) };
+    let Some(retention) = Retention::read(client).await? else { return Ok(None) };
+    Ok(Some(match retention.judge(&death, newer).await? {
+        Verdict::Goes => KeptUntil::Expired,
+        Verdict::Stays(Time::MAX) => KeptUntil::Forever,
+        Verdict::Stays(until) => KeptUntil::Time(until),
+        Verdict::Pinned(pin) => KeptUntil::SnapshotEnds(pin.name),
+    }))
+}
+
+/// Everything that decides which dead entries are removed at one instant: snapshots, policies, and where directories
+/// were.
+struct Retention {
+    client: Client,
+    upkeep: Upkeep,
+    keepers: Keepers,
+    now: Time,
+    grace_ns: u64,
+}
+
+impl Retention {
+    /// For the present instant. `None` until all hosts are upgraded: before that, nothing is removed and there are no
+    /// snapshots.
+    async fn read(client: &Client) -> Result<Option<Retention>, ClientError> {
+        let map = client.cluster_map().await?;
+        if map.level < LEVEL_PAST {
+            return Ok(None);
+        }
+        let upkeep = Upkeep::new(client);
+        let keepers = upkeep.keepers().await?;
+        let grace_ns = match map.grace_ns {
+            0 => u64::try_from(GRACE.as_nanos()).unwrap_or(u64::MAX),
+            grace => grace,
+        };
+        Ok(Some(Retention { client: client.clone(), upkeep, now: keepers.read_at(), keepers, grace_ns }))
+    }
+
+    /// The same for the instant from which the present policies of a directory are in force there.
+    async fn with_policies_in_force(self, directory: InodeId) -> Result<Retention, ClientError> {
+        let now = in_force_from(&self.rule(directory).await?, self.now);
+        Ok(Retention { now, ..self })
+    }
+
+    /// The rule for one directory.
+    async fn rule(&self, directory: InodeId) -> Result<Rule, ClientError> {
+        self.keepers.rule(&self.upkeep, directory, self.grace_ns).await
+    }
+
+    /// What becomes of a death. `newer` is the number of old versions of the name that died later.
+    async fn judge(&self, death: &Death, newer: u32) -> Result<Verdict, ClientError> {
+        let verdict =
+            self.rule(death.directory).await?.judge(death.created_at, death.died_at, newer, self.now);
+        if verdict != Verdict::Goes {
+            return Ok(verdict);
+        }
+        let Death { directory, name, died_at, target, .. } = death;
+        match self.upkeep.dead_entry(*directory, name, *died_at, *target).await? {
+            Some(mut entry) => self.released(&mut entry).await,
+            None => Ok(Verdict::Goes),
+        }
+    }
+
+    /// What becomes of an entry that the rule of its directory does not keep any more. The collector also leaves a file that a reader
+    /// holds (GC-4), the way to a snapshot (GC-9), and every name of an inode that has an older one (GC-2). Adds the attributes of a
+    /// file of another shard.
+    async fn released(&self, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
+        let target = InodeId(entry.target);
+        if let Some(pin) = self.keepers.pin_behind(&self.upkeep, entry).await? {
+            return Ok(Verdict::Pinned(pin.clone()));
+        }
+        if entry.owned && !target.is_directory() {
+            if entry.attributes.is_none() {
+                entry.attributes = self.upkeep.attributes_of(target).await?;
+            }
+            let held_until = entry.attributes.as_ref().map_or(0, |attributes| attributes.held_until);
+            if held_until > self.now.0 {
+                return Ok(Verdict::Stays(Time(held_until)));
+            }
+        }
+        let mut older = self.upkeep.older_entry(entry).await?;
+        while let Some((directory, entry)) = older {
+            if let Some(pin) = self.keepers.pin_behind(&self.upkeep, &entry).await? {
+                return Ok(Verdict::Pinned(pin.clone()));
+            }
+            let rule = self.rule(directory).await?;
+            let counted = rule.versions.iter().filter_map(|said| u32::try_from(said.value).ok());
+            let most = counted.filter(|&versions| versions < ALL_VERSIONS).max().unwrap_or(0);
+            let newer = self.upkeep.newer_deaths(directory, &entry, most).await?;
+            match rule.judge(Time(entry.created_at), Time(entry.died_at), newer, self.now) {
+                // Then it goes before this one.
+                Verdict::Goes => older = self.upkeep.older_entry(&entry).await?,
+                verdict => return Ok(verdict),
+            }
+        }
+        Ok(Verdict::Goes)
+    }
+}
+
+/// Asks the janitor to look at all dead entries in a directory and below. If it has too many jobs, that is no error:
+/// its regular look comes later.
+pub(crate) async fn collect_soon(client: &Client, directory: InodeId, path: impl fmt::Display) -> Result {
+    match Upkeep::new(client).put_collection(directory, &path.to_string()).await {
+        Err(error) if error.refusal().is_none() => Err(Error::of(path, error)),
+        _ => Ok(()),
+    }
+}
+
+/// The earlier values of a word that still hold, because the present one keeps less.
+fn still_hold(said: &[Said], now: Time) -> Vec<&Said> {
+    // Policies of places that the directory has left are only about what was deleted there.
+    let here = said.iter().filter(|said| said.left == Time::MAX);
+    let (present, mut before): (Vec<&Said>, Vec<&Said>) = here.partition(|said| said.ends == Time::MAX);
+    let present = present.iter().map(|said| said.value).max().unwrap_or(0);
+    before.retain(|said| said.value > present && said.ends > now);
+    before
+}
+
+/// Of several values of a word that still hold, this takes the one that keeps most.
+fn former(rule: &Rule, now: Time) -> Vec<FormerPolicy> {
+    let longest = |(word, said): (Word, &Vec<Said>)| {
+        let said = still_hold(said, now).into_iter().max_by_key(|said| (said.value, said.ends))?;
+        Some(FormerPolicy { name: word.name(), text: value_text(word, said.value), until: said.ends })
+    };
+    [(Word::Keep, &rule.keep), (Word::Versions, &rule.versions)].into_iter().filter_map(longest).collect()
+}
+
+/// When the last of the policies that were set before ends, so that only the present ones hold. `now` if none of them still holds.
+fn in_force_from(rule: &Rule, now: Time) -> Time {
+    let before = [&rule.keep, &rule.versions].into_iter().flat_map(|said| still_hold(said, now));
+    before.map(|said| said.ends).max().unwrap_or(now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_set_before_is_told_while_it_keeps_more() {
+        const DAY: u64 = 24 * 3600 * 1_000_000_000;
+        let said = |days: u64, left, ends| Said { value: days * DAY, left, ends };
+        let keep = vec![
+            said(7, Time::MAX, Time::MAX),
+            said(30, Time::MAX, Time(9)),
+            said(30, Time::MAX, Time(8)),
+            // It keeps less than the present one or than another, it is over, or it is of another place.
+            said(1, Time::MAX, Time(9)),
+            said(20, Time::MAX, Time(9)),
+            said(10, Time::MAX, Time(99)),
+            said(50, Time::MAX, Time(5)),
+            said(60, Time(1), Time(9)),
+        ];
+        let all = Said { value: Word::Versions.unsaid(), left: Time::MAX, ends: Time(9) };
+        let versions = vec![all, Said { value: 10, ends: Time::MAX, ..all }];
+        let rule = Rule { keep, versions, pins: Vec::new(), grace_ns: 0 };
+        let told = former(&rule, Time(5));
+        let told: Vec<_> =
+            told.iter().map(|former| (former.name, former.text.as_str(), former.until.0)).collect();
+        assert_eq!(told, [("keep", "30d", 9), ("versions", "all", 9)]);
+    }
+
+    #[test]
+    fn a_policy_waits_only_for_those_that_keep_more() {
+        let present = |value| Said { value, left: Time::MAX, ends: Time::MAX };
+        let before = |value, ends| Said { ends: Time(ends), ..present(value) };
+        let from = |keep: &[Said], versions: &[Said]| {
+            let (keep, versions) = (keep.to_vec(), versions.to_vec());
+            in_force_from(&Rule { keep, versions, pins: Vec::new(), grace_ns: 0 }, Time(5))
+        };
+        assert_eq!(from(&[before(10, 99), present(20)], &[present(9)]), Time(5));
+        assert_eq!(
+            from(&[before(30, 8), before(25, 9), before(10, 99), present(20)], &[present(9)]),
+            Time(9)
+        );
+        assert_eq!(from(&[before(10, 99), present(20)], &[before(100, 7), present(9)]), Time(7));
+    }
+}

@@ -1,0 +1,264 @@
+//! Walks a tree as the collector would, and counts what is due.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use eggs_client::ListOptions;
+use eggs_janitor_core::collect::{Verdict, Visit, size};
+use eggs_janitor_core::effort::Effort;
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::{Retention, collect_soon};
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Error, Event, Failed, Result, TreePath, Trees};
+
+/// The most time that a change of policies takes to estimate what the new ones will remove.
+const ESTIMATE_MAX: Duration = Duration::from_secs(5);
+
+/// What the collector would remove in a tree, and what only snapshots keep there.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Collectable {
+    /// The instant at which all this is due.
+    pub at: Time,
+    /// Deleted names that are due, and the size of the files that go with them.
+    pub names: u64,
+    pub bytes: u64,
+    /// The same for names that only snapshots keep.
+    pub pinned_names: u64,
+    pub pinned_bytes: u64,
+    /// Nothing else is removed before this time, as policies and snapshots are now. `None`: nothing else ever is.
+    pub next: Option<Time>,
+    /// An estimate ran out of time, so there may be more.
+    pub is_partial: bool,
+    /// The cluster keeps everything for this long after it was deleted, whatever policies say.
+    pub minimum: Duration,
+}
+
+impl Trees {
+    /// Finds what the collector would remove now in a directory and below, and reports each name as [`Event::Collectable`].
+    /// Changes nothing.
+    pub fn collectable<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+    ) -> BoxFuture<'a, Result<Collectable, Failed<Collectable>>> {
+        Box::pin(async move {
+            let (run, mut found) = (Run::new(self), Collectable::default());
+            let result = async {
+                let on_path = |error| Error::of(path, error);
+                let directory = self.client.directory(path).await.map_err(on_path)?.inode();
+                let Some(retention) = Retention::read(&self.client).await.map_err(on_path)? else {
+                    return Err(Error::refused(path, "nothing is removed until all hosts are upgraded"));
+                };
+                preview(&run, retention, (directory, path), None, &mut found).await
+            };
+            let result = result.await;
+            run.finish(result, found)
+        })
+    }
+}
+
+/// After a change of policies: asks the janitor to look below the directory soon, and estimates what it will remove. With `at_once`
+/// the policies hold now, otherwise when no earlier one that keeps more still does. `None` if nothing is removed until all hosts are
+/// upgraded.
+pub(crate) async fn collect_and_estimate(
+    run: &Run,
+    path: &ClusterPath,
+    at_once: bool,
+) -> Result<Option<Collectable>> {
+    let (client, on_path) = (run.client(), |error| Error::of(path, error));
+    let Some(mut retention) = Retention::read(client).await.map_err(on_path)? else { return Ok(None) };
+    let directory = client.directory(path).await.map_err(on_path)?.inode();
+    collect_soon(client, directory, path).await?;
+    if !at_once {
+        retention = retention.with_policies_in_force(directory).await.map_err(on_path)?;
+    }
+    let mut found = Collectable::default();
+    preview(run, retention, (directory, path), Some(Instant::now() + ESTIMATE_MAX), &mut found).await?;
+    Ok(Some(found))
+}
+
+async fn preview(
+    run: &Run,
+    retention: Retention,
+    (directory, path): (InodeId, &ClusterPath),
+    deadline: Option<Instant>,
+    found: &mut Collectable,
+) -> Result {
+    (found.at, found.minimum) = (retention.now, Duration::from_nanos(retention.grace_ns));
+    let visitor = Arc::new(Preview {
+        run: run.clone(),
+        retention,
+        deadline,
+        found: Mutex::new(*found),
+        left: Mutex::default(),
+    });
+    let root = Node { inode: directory, above: directory, death: None, lives: true, path: path.into() };
+    let result = walk::visit(visitor.clone(), vec![root], run).await;
+    *found = *visitor.found.lock();
+    result
+}
+
+struct Preview {
+    run: Run,
+    retention: Retention,
+    /// Set for an estimate.
+    deadline: Option<Instant>,
+    found: Mutex<Collectable>,
+    /// Directories in which some dead entry stays.
+    left: Mutex<BTreeSet<InodeId>>,
+}
+
+struct Node {
+    inode: InodeId,
+    above: InodeId,
+    /// Set for a deleted directory that is removed if nothing stays in it (GC-7).
+    death: Option<pb::Entry>,
+    lives: bool,
+    path: TreePath,
+}
+
+impl Preview {
+    fn is_late(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() > deadline)
+    }
+
+    async fn living(&self, node: &Node, children: &mut Vec<Node>) -> Result {
+        let mut listing = self.retention.client.list_inode(node.inode, ListOptions::default());
+        loop {
+            let page = match listing.next_page().await {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                // The directory was removed since it was found.
+                Err(error) if error.is_not_found() => break,
+                Err(error) => return Err(Error::of(&node.path, error)),
+            };
+            let directories = page.into_iter().filter(|entry| entry.target.is_directory());
+            children.extend(directories.map(|entry| Node {
+                inode: entry.target,
+                above: node.inode,
+                death: None,
+                lives: true,
+                path: node.path.join(&entry.name),
+            }));
+            if self.is_late() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn dead(&self, node: &Node, children: &mut Vec<Node>) -> Result {
+        let on_path = |error| Error::of(&node.path, error);
+        let rule = self.retention.rule(node.inode).await.map_err(on_path)?;
+        let mut visit = Visit::new(rule, self.retention.now);
+        let mut entries = self.retention.upkeep.dead_entries(node.inode);
+        loop {
+            let page = match entries.next_page(Effort::LEAST.doubled(1).page_entries(1)).await {
+                // The directory was purged or collected since it was found.
+                Err(error) if error.is_not_found() => None,
+                page => page.map_err(on_path)?,
+            };
+            let is_last = page.is_none() || self.is_late();
+            let mut judged: Vec<_> =
+                page.into_iter().flatten().flat_map(|entry| visit.entry(entry)).collect();
+            if is_last {
+                judged.extend(visit.end());
+            }
+            for (mut entry, mut verdict) in judged {
+                if verdict == Verdict::Goes {
+                    verdict = self.retention.released(&mut entry).await.map_err(on_path)?;
+                }
+                self.judged(node, entry, verdict, children)?;
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Counts an entry, or leaves that to the visit of the directory that it leads to.
+    fn judged(&self, node: &Node, entry: pb::Entry, verdict: Verdict, children: &mut Vec<Node>) -> Result {
+        let (inode, path) = (InodeId(entry.target), node.path.join(&entry.name));
+        let is_directory = entry.owned && inode.is_directory();
+        let mut below = Node { inode, above: node.inode, death: None, lives: false, path };
+        let until = match verdict {
+            Verdict::Goes if is_directory => {
+                below.death = Some(entry);
+                children.push(below);
+                return Ok(());
+            }
+            Verdict::Goes => return self.goes(&below.path, &entry),
+            Verdict::Stays(until) => until,
+            Verdict::Pinned(pin) => {
+                let mut found = self.found.lock();
+                found.pinned_names += 1;
+                found.pinned_bytes = found.pinned_bytes.saturating_add(size(&entry));
+                if pin.until == 0 { Time::MAX } else { Time(pin.until) }
+            }
+        };
+        self.left.lock().insert(node.inode);
+        if until < Time::MAX {
+            let next = &mut self.found.lock().next;
+            *next = Some(next.map_or(until, |next| next.min(until)));
+        }
+        if is_directory {
+            children.push(below);
+        }
+        Ok(())
+    }
+
+    fn goes(&self, path: &TreePath, entry: &pb::Entry) -> Result {
+        let (size, mut found) = (size(entry), self.found.lock());
+        found.names += 1;
+        found.bytes = found.bytes.saturating_add(size);
+        drop(found);
+        match self.deadline {
+            // An estimate lists nothing.
+            Some(_) => Ok(()),
+            None => self.run.report(Event::Collectable {
+                path,
+                inode: InodeId(entry.target),
+                died_at: Time(entry.died_at),
+                size,
+            }),
+        }
+    }
+}
+
+impl Visitor for Preview {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let mut children = Vec::new();
+        if !self.is_late() {
+            if node.lives {
+                self.living(node, &mut children).await?;
+            }
+            self.dead(node, &mut children).await?;
+        }
+        if self.is_late() {
+            self.found.lock().is_partial = true;
+            self.left.lock().insert(node.inode);
+            children.clear();
+        }
+        Ok(Entered { children, broken: false })
+    }
+
+    async fn leave(&self, node: &Node, broken: bool) -> Result {
+        // What could not be looked at may stay.
+        let is_left = self.left.lock().remove(&node.inode) || broken;
+        match &node.death {
+            Some(_) if is_left => {
+                self.left.lock().insert(node.above);
+                Ok(())
+            }
+            Some(death) => self.goes(&node.path, death),
+            None => Ok(()),
+        }
+    }
+}

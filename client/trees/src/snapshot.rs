@@ -1,0 +1,291 @@
+//! Makes snapshots, and finds them by the paths that their directories have or had.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use eggs_client::{Client, ListOptions, Snapshot};
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+
+use crate::path::escape;
+use crate::retention::collect_soon;
+use crate::{ClusterPath, DirectoryPaths, Error, Result, Trees, times};
+
+/// The most directories that a refusal names.
+const NAMED_MAX: usize = 8;
+
+/// Options of [`Trees::create_snapshot`]. Without any, the snapshot is of this instant and stays until it is removed.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct SnapshotOptions {
+    at: Time,
+    lifetime: Option<Duration>,
+}
+
+impl SnapshotOptions {
+    pub fn new() -> SnapshotOptions {
+        SnapshotOptions::default()
+    }
+
+    /// Keeps the directory that had the path at this instant, as it was then. It may have been deleted since.
+    pub fn at(self, at: Time) -> SnapshotOptions {
+        SnapshotOptions { at, ..self }
+    }
+
+    /// The cluster removes the snapshot after this time.
+    pub fn lifetime(self, lifetime: impl Into<Option<Duration>>) -> SnapshotOptions {
+        SnapshotOptions { lifetime: lifetime.into(), ..self }
+    }
+}
+
+/// The directory of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SnapshotOf {
+    /// The path that it has now, had when the snapshot was made, or was deleted under.
+    Path(ClusterPath),
+    Inode(InodeId),
+}
+
+impl fmt::Display for SnapshotOf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SnapshotOf::Path(path) => path.fmt(f),
+            SnapshotOf::Inode(inode) => write!(f, "inode {inode}"),
+        }
+    }
+}
+
+impl Trees {
+    /// Keeps a directory readable as it is now, with everything below it. It takes no time and no space, however large the directory is.
+    pub fn create_snapshot<'a>(
+        &'a self,
+        name: &'a str,
+        path: &'a ClusterPath,
+        options: &'a SnapshotOptions,
+    ) -> BoxFuture<'a, Result<Snapshot>> {
+        Box::pin(async move {
+            let (client, on_path) = (&self.client, |error| Error::of(path, error));
+            let directory = client.at(options.at).directory(path).await.map_err(on_path)?;
+            if !options.at.is_unset() {
+                // No snapshot brings back what was purged. The first page is refused if the directory lacks names. Single names cannot lack
+                // their versions, since the collector takes nothing that died as recently as the oldest instant of a new snapshot.
+                // Directories below are not checked: there may be millions, and a snapshot is made at once. Operations that read them at this
+                // instant say which ones are not whole.
+                directory
+                    .list(ListOptions { page: 1, ..ListOptions::default() })
+                    .next_page()
+                    .await
+                    .map_err(on_path)?;
+            }
+            let new = Snapshot {
+                name: name.to_owned(),
+                directory: directory.inode(),
+                // The answer of a shard has just brought the cluster's time up to date, so all earlier changes are in it.
+                instant: if options.at.is_unset() { client.now() } else { options.at },
+                until: options.lifetime.map(|lifetime| client.now().saturating_add(lifetime)),
+                made_by: match client.login() {
+                    Some(login) => login.name.clone(),
+                    None => format!("uid {}", rustix::process::geteuid().as_raw()),
+                },
+                path: escape(path.as_bytes()),
+            };
+            client.create_snapshot(new).await.map_err(on_path)
+        })
+    }
+
+    /// All snapshots, or those of the directories that have or had `path`, by path and instant. Those that a policy has made get the
+    /// present path of their directory, or `inode 0x…` if it was deleted.
+    pub fn snapshots<'a>(&'a self, path: Option<&'a ClusterPath>) -> BoxFuture<'a, Result<Vec<Snapshot>>> {
+        Box::pin(async move {
+            let failed = |error| Error::of("", error);
+            let mut snapshots = match path {
+                Some(path) => Candidates::by(&self.client, path, None).await?.snapshots,
+                None => self.client.snapshots().await.map_err(failed)?,
+            };
+            let mut paths = DirectoryPaths::new(&self.client);
+            // The janitor knows only the inode.
+            for snapshot in snapshots.iter_mut().filter(|snapshot| snapshot.path.is_empty()) {
+                snapshot.path = escape(&paths.directory(snapshot.directory).await.map_err(failed)?);
+            }
+            snapshots.sort_by(|a, b| (&a.path, a.instant).cmp(&(&b.path, b.instant)));
+            Ok(snapshots)
+        })
+    }
+
+    /// Removes a snapshot. What only this one kept is soon removed for good, so this fails if a path could mean several directories.
+    pub fn remove_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let client = &self.client;
+            let candidates = match of {
+                SnapshotOf::Path(path) => Candidates::by(client, path, Some(name)).await?,
+                SnapshotOf::Inode(inode) => {
+                    let mut snapshots = client.snapshots().await.map_err(|error| Error::of("", error))?;
+                    snapshots.retain(|snapshot| snapshot.directory == *inode && snapshot.name == name);
+                    Candidates { there: None, snapshots }
+                }
+            };
+            let directory = candidates.only_one(name).map_err(|reason| Error::refused(of, reason))?;
+            client.remove_snapshot(directory, name).await.map_err(|error| Error::of(of, error))?;
+            collect_soon(client, directory, of).await
+        })
+    }
+}
+
+/// The snapshots that a path stands for.
+struct Candidates {
+    /// The directory that has the path now.
+    there: Option<InodeId>,
+    snapshots: Vec<Snapshot>,
+}
+
+impl Candidates {
+    /// Finds the snapshots of the directory that has the path now, and of others that had it: a directory may have been moved or deleted
+    /// since, and its snapshots still take space. With a name, finds only those that can be removed by it.
+    async fn by(client: &Client, path: &ClusterPath, name: Option<&str>) -> Result<Candidates> {
+        let directory = match client.directory(path.as_bytes()).await {
+            // It is not known what is there.
+            Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
+            directory => directory.map(|directory| directory.inode()),
+        };
+        let there = directory.as_ref().ok().copied();
+        let mut all = client.snapshots().await.map_err(|error| Error::of("", error))?;
+        all.retain(|snapshot| name.is_none_or(|name| snapshot.name == name));
+        let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
+        // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots have no path are listed
+        // by their inodes.
+        if snapshots.is_empty() || name.is_none() {
+            snapshots.extend(of_deleted(client, path, others).await?);
+        }
+        match directory {
+            Err(error) if snapshots.is_empty() && error.is_not_found() => {
+                let which = name.map(|name| format!(" {name}")).unwrap_or_default();
+                let why = format!(
+                    "no such file or directory, and none that was deleted there has a snapshot{which}"
+                );
+                Err(Error::refused(path, why))
+            }
+            Err(error) if snapshots.is_empty() => Err(Error::of(path, error)),
+            _ => Ok(Candidates { there, snapshots }),
+        }
+    }
+
+    /// The directory whose snapshot `name` is removed. If several directories have one, the user must say which, because nothing brings
+    /// back what only a snapshot has kept.
+    fn only_one(mut self, name: &str) -> Result<InodeId, String> {
+        match &self.snapshots[..] {
+            [] => return Err(format!("the directory has no snapshot {name}")),
+            [snapshot] if self.there.is_none_or(|there| there == snapshot.directory) => {
+                return Ok(snapshot.directory);
+            }
+            _ => self.snapshots.sort_by_key(|snapshot| Reverse(snapshot.instant)),
+        }
+        let words = |snapshot: &Snapshot| {
+            let there = if self.there == Some(snapshot.directory) { "there now, " } else { "" };
+            format!("{} ({there}snapshot of {})", snapshot.directory, times::rfc3339(snapshot.instant))
+        };
+        let named: Vec<String> = self.snapshots.iter().take(NAMED_MAX).map(words).collect();
+        Err(format!(
+            "which snapshot {name}? Directories that have or had this path have {}; type the inode of one instead of the path: {}",
+            self.snapshots.len(),
+            named.join(", ")
+        ))
+    }
+}
+
+/// Separates the snapshots of the directory that has a path now, and those that were made under the path, from all others.
+fn by_path(snapshots: Vec<Snapshot>, there: Option<InodeId>, path: &str) -> (Vec<Snapshot>, Vec<Snapshot>) {
+    snapshots.into_iter().partition(|snapshot| there == Some(snapshot.directory) || snapshot.path == path)
+}
+
+/// Those of the snapshots whose directories were deleted under a path.
+async fn of_deleted(
+    client: &Client,
+    path: &ClusterPath,
+    mut snapshots: Vec<Snapshot>,
+) -> Result<Vec<Snapshot>> {
+    let on_path = |error| Error::of(path, error);
+    let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|snapshot| snapshot.directory).collect();
+    // The directories above may have been deleted, too. They were there at the instant of the snapshot. All snapshots together have at
+    // most `PINS_MAX` instants.
+    let instants: BTreeSet<Time> =
+        snapshots.iter().map(|snapshot| snapshot.instant).chain([Time::ZERO]).collect();
+    let mut looked_at = BTreeSet::new();
+    for at in instants {
+        if missing.is_empty() {
+            break;
+        }
+        let mut deaths = match client.list_deaths(path.as_bytes(), at).await {
+            // There was no such directory then.
+            Err(error) if error.refusal().is_some() => continue,
+            deaths => deaths.map_err(on_path)?,
+        };
+        if !looked_at.insert(deaths.directory()) {
+            continue;
+        }
+        while !missing.is_empty()
+            && let Some(death) = deaths.next().await.map_err(on_path)?
+        {
+            if death.owned {
+                missing.remove(&death.target);
+            }
+        }
+    }
+    snapshots.retain(|snapshot| !missing.contains(&snapshot.directory));
+    Ok(snapshots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(name: &str, directory: u64, path: &str) -> Snapshot {
+        Snapshot {
+            name: name.to_owned(),
+            directory: InodeId(directory),
+            path: path.to_owned(),
+            ..Snapshot::default()
+        }
+    }
+
+    #[test]
+    fn snapshots_of_directories_that_are_gone_are_found_by_their_path() {
+        let all = vec![
+            snapshot("old", 7, "/d"),
+            snapshot("other", 8, "/e"),
+            snapshot("moved", 9, "/f"),
+            snapshot("new", 9, "/d"),
+            snapshot("daily", 10, ""),
+        ];
+        let names = |directory: Option<u64>| -> Vec<String> {
+            let (found, others) = by_path(all.clone(), directory.map(InodeId), "/d");
+            assert_eq!(found.len() + others.len(), all.len());
+            found.into_iter().map(|snapshot| snapshot.name).collect()
+        };
+        assert_eq!(names(None), ["old", "new"]);
+        assert_eq!(names(Some(9)), ["old", "moved", "new"]);
+    }
+
+    /// Both are listed with the same path.
+    #[test]
+    fn of_several_directories_with_a_path_one_must_be_named() {
+        let found = |directories: &[u64]| Candidates {
+            there: Some(InodeId(8)),
+            snapshots: directories.iter().map(|&directory| snapshot("before", directory, "/d")).collect(),
+        };
+        assert_eq!(found(&[8]).only_one("before"), Ok(InodeId(8)));
+        let asked = found(&[7]).only_one("before").unwrap_err();
+        assert!(
+            asked.contains(&InodeId(7).to_string()),
+            "typed twice, it removes no other directory's: {asked}"
+        );
+        assert!(found(&[]).only_one("before").unwrap_err().contains("no snapshot before"));
+        let asked = found(&[7, 8]).only_one("before").unwrap_err();
+        let there = format!("{} (there now, ", InodeId(8));
+        assert!(
+            asked.contains(&there) && asked.contains(&format!("{} (snapshot of ", InodeId(7))),
+            "{asked}"
+        );
+    }
+}
