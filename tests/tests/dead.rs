@@ -366,7 +366,7 @@ fn what_is_purged_is_gone_and_nothing_else() {
         ctl.ok("rm -r /p/a");
         let deleted = ctl.ok("ls --dead /p").text();
         assert!(deleted.contains('a'), "{deleted}");
-        ctl.refused("purge /p/a --older-than 1h --yes", &["nothing of that name died before then"]);
+        ctl.refused("purge /p/a --older-than 1h --yes", &["nothing of that name was deleted before then"]);
         ctl.refused("purge /p/a", &["3 files", "2 directories", "--yes"]);
         assert_eq!(ctl.ok("ls --dead /p").text(), deleted, "nothing was done");
         ctl.assert_clean();
@@ -404,8 +404,8 @@ fn what_is_purged_is_gone_and_nothing_else() {
         assert_eq!((&report["files"], &report["names"]), (&1.into(), &1.into()), "{report}");
         assert_eq!(ctl.ok("ls --dead /p").text(), "");
         assert_eq!(ctl.names("/p/c"), ["lives"]);
-        ctl.refused("purge /p/c/lives --yes", &["nothing of that name is dead"]);
-        ctl.refused("purge /nowhere --yes", &["nothing of that name is dead"]);
+        ctl.refused("purge /p/c/lives --yes", &["nothing to purge"]);
+        ctl.refused("purge /nowhere --yes", &["nothing to purge"]);
         ctl.assert_clean();
     });
     up.stop();

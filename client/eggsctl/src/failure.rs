@@ -179,7 +179,10 @@ fn advice(hint: &Hint) -> Option<String> {
         Hint::RemoveRecursively => "-r removes directories".to_owned(),
         Hint::VerifyRecursively => "-r verifies what is in it".to_owned(),
         Hint::ListSnapshots => "`eggsctl snapshot ls` lists them".to_owned(),
-        Hint::PurgeOnly => "say which of them with --only name (those that died) or --only below (what died in the one that is there)".to_owned(),
+        Hint::PurgeOnly => {
+            "choose --only name (the deleted entries) or --only below (what was deleted in the directory)"
+                .to_owned()
+        }
         Hint::LookEarlier => "if it was deleted, --at with a time before that finds it".to_owned(),
         _ => return None,
     })

@@ -244,6 +244,13 @@ pub fn json_time(time: Time) -> Option<String> {
     (!time.is_unset()).then(|| times::rfc3339(time))
 }
 
+/// `1 directory, 3 files`, of numbers with their singulars and plurals. Zeros are left out; `None` if all are.
+pub fn counts<const N: usize>(parts: [(u64, &str, &str); N]) -> Option<String> {
+    let parts =
+        parts.into_iter().filter(|part| part.0 > 0).map(|(number, one, many)| count(number, one, many));
+    parts.reduce(|all, part| format!("{all}, {part}"))
+}
+
 /// `0644`.
 pub fn octal(mode: u32) -> String {
     format!("{:04o}", mode & 0o7777)

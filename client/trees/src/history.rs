@@ -47,7 +47,7 @@ impl Trees {
         Box::pin(async move {
             let (client, on_path) = (self.client.clone(), |error| Error::of(path, error));
             if path.is_root() {
-                return Err(Error::refused(path, "the root directory has no name, and so no versions"));
+                return Err(Error::refused(path, "the root directory has no versions"));
             }
             let mut versions = match client.at(at).versions(path).await {
                 Err(error) if error.is_not_found() && at.is_unset() => {
@@ -65,7 +65,7 @@ impl Trees {
             let history = History { client, path: path.clone(), versions, next, is_at_newest, is_free };
             if history.next.is_none() {
                 history.check_kept(Time::ZERO.next()).await.map_err(on_path)?;
-                return Err(Error::refused(path, "no such file or directory, and there never was one"));
+                return Err(Error::refused(path, "no such file or directory, now or in the past"));
             }
             Ok(history)
         })

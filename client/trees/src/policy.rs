@@ -87,7 +87,7 @@ impl PolicyChange {
     pub fn set(mut self, Setting(setting): Setting) -> Result<PolicyChange> {
         match setting {
             Parsed::Stored { kind, .. } if self.stored.iter().any(|(other, _)| *other == kind) => {
-                return Err(Error::invalid("each policy can be given once"));
+                return Err(Error::invalid("each policy can be given only once"));
             }
             Parsed::Stored { kind, value } => self.stored.push((kind, Some(value))),
             Parsed::Kept(more) => {

@@ -193,15 +193,15 @@ impl PurgeTree {
             Some(PurgeOnly::Name) => living = None,
             Some(PurgeOnly::Below) => deaths.clear(),
             None if living.is_some() && !deaths.is_empty() => {
-                let reason = "a directory is there, and others of its name died";
+                let reason = "is a directory, and also the name of deleted entries";
                 return Err(Error::refused(path, reason).with_hint(Hint::PurgeOnly));
             }
             None => {}
         }
         if deaths.is_empty() && living.is_none() {
             let reason = match self.until {
-                None => "nothing of that name is dead",
-                Some(_) => "nothing of that name died before then",
+                None => "nothing to purge: nothing of that name was deleted",
+                Some(_) => "nothing to purge: nothing of that name was deleted before then",
             };
             return Err(Error::refused(path, reason));
         }

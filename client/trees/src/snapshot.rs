@@ -162,7 +162,7 @@ impl Candidates {
             Err(error) if snapshots.is_empty() && error.is_not_found() => {
                 let which = name.map(|name| format!(" {name}")).unwrap_or_default();
                 let why = format!(
-                    "no such file or directory, and none that was deleted there has a snapshot{which}"
+                    "no such file or directory, and no deleted directory of that name has a snapshot{which}"
                 );
                 Err(Error::refused(path, why))
             }
@@ -183,12 +183,20 @@ impl Candidates {
         }
         let words = |snapshot: &Snapshot| {
             let there = if self.there == Some(snapshot.directory) { "there now, " } else { "" };
-            format!("{} ({there}snapshot of {})", snapshot.directory, times::rfc3339(snapshot.instant))
+            format!(
+                "{} ({there}snapshot of {})",
+                snapshot.directory,
+                times::local(snapshot.instant, &jiff::tz::TimeZone::system())
+            )
         };
         let named: Vec<String> = self.snapshots.iter().take(NAMED_MAX).map(words).collect();
         Err(format!(
-            "which snapshot {name}? Directories that have or had this path have {}; type the inode of one instead of the path: {}",
-            self.snapshots.len(),
+            "{} with snapshot {name} had this path; name one by its inode instead: {}",
+            if self.snapshots.len() == 1 {
+                "another directory".to_owned()
+            } else {
+                format!("{} directories", self.snapshots.len())
+            },
             named.join(", ")
         ))
     }

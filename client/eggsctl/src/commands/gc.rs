@@ -41,7 +41,7 @@ pub struct Gc {
 enum GcCommand {
     /// Print how much was removed, how much is due, and how much only snapshots keep
     Status(GcStatus),
-    /// Look for what is due now, instead of waiting for the next regular look. This also ends a pause
+    /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause
     Run(GcRun),
     /// Remove nothing until `gc run`
     Pause(GcPause),
@@ -273,9 +273,9 @@ impl GcRun {
                 return out.json_end();
             }
             let names = count(found.names, "deleted name", "deleted names");
-            out.line(format_args!("{names} would be removed, with {}", size(found.bytes)))?;
+            out.line(format_args!("{names} would be removed, freeing {}", size(found.bytes)))?;
             if found.pinned_names > 0 {
-                out.line(format_args!("{} are kept only by snapshots", size(found.pinned_bytes)))?;
+                out.line(format_args!("{} is kept only by snapshots", size(found.pinned_bytes)))?;
             }
             Ok(())
         })

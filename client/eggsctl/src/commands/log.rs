@@ -17,7 +17,7 @@ use crate::times;
 /// Print the versions of a name, newest first
 ///
 /// Prints when each version appeared, its size, and how it appeared and ended. Every former version is followed by
-/// the command that reads it or brings it back. `eggsctl cp --at TIME PATH PATH` makes an old version the newest.
+/// the command that reads or restores it. `eggsctl cp --at TIME PATH PATH` makes an old version the newest.
 ///
 /// If the directory of PATH was deleted since, --at finds it as it was at that time. All versions are printed, also later
 /// ones.
@@ -137,7 +137,7 @@ impl Log {
     }
 }
 
-/// The command that reads a former version or brings it back.
+/// The command that reads a former version or restores it.
 fn command(path: &ClusterPath, version: &Version, can_undelete: bool) -> Option<String> {
     let path = quoted(path.as_bytes());
     let at = times::rfc3339(version.last_there()?);

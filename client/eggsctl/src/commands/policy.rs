@@ -236,18 +236,26 @@ fn print_notes(
         out.line(format_args!("note: {}", still_holds(former)))?;
     }
     if let Some(estimate) = &changed.collectable {
+        let kept = changed.policies.effective.retention.as_ref().and_then(|retention| retention.kept);
+        if kept
+            .and_then(|kept| kept.keep_ns)
+            .is_some_and(|keep| u128::from(keep) < estimate.minimum.as_nanos())
+        {
+            let minimum = humantime::format_duration(estimate.minimum);
+            out.line(format_args!("note: the cluster keeps deleted files for at least {minimum}; `eggsctl purge` removes them sooner"))?;
+        }
         out.line(format_args!("note: {}", will_go(estimate)))?;
     }
     if changed.shortages.is_some() {
         out.line(format_args!(
-            "note: this holds for new files; `eggsctl restripe {path}` rewrites those that are there"
+            "note: this applies to new files; `eggsctl restripe {path}` rewrites existing ones"
         ))?;
     }
     Ok(())
 }
 
 fn still_holds(FormerPolicy { name, text, until, .. }: &FormerPolicy) -> String {
-    format!("until {} {name}={text} still holds", times::local(*until, &TimeZone::system()))
+    format!("{name}={text} still holds until {}", times::local(*until, &TimeZone::system()))
 }
 
 fn will_go(estimate: &Collectable) -> String {
@@ -260,6 +268,6 @@ fn will_go(estimate: &Collectable) -> String {
     let names = count(estimate.names, "deleted name", "deleted names");
     let (at, bytes) = (local(estimate.at), size(estimate.bytes));
     format!(
-        "{part}{names} will be due for removal by {at}, with {bytes}; `eggsctl gc run --dry-run` lists what is due now"
+        "{part}{names} ({bytes}) will be due for removal by {at}; `eggsctl gc run --dry-run` lists what is due now"
     )
 }

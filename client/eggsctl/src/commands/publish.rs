@@ -19,7 +19,7 @@ use crate::times;
 /// The command prints a path that stays fixed: the new tree, whatever is published later.
 ///
 /// Directories get the policies of those that they replace, unless they have their own. The old tree is removed under the
-/// name STAGING.replaced-by-publish, and can be brought back. If there is no DST yet, STAGING is moved there.
+/// name STAGING.replaced-by-publish, and can be restored. If there is no DST yet, STAGING is moved there.
 ///
 /// The exit code is 0 only if what was at STAGING has been published. If the command was interrupted, run it again: it
 /// removes what is left of the old tree, and if STAGING is gone, it says since when DST has been there.

@@ -10,7 +10,7 @@ use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::moment::Moment;
-use crate::output::JsonPath;
+use crate::output::{JsonPath, count, counts};
 use crate::paths::ClusterPath;
 use crate::{progress, times};
 
@@ -20,7 +20,7 @@ use crate::{progress, times};
 /// PATH is a directory that exists, everything that was deleted in it and below is purged. Nothing that exists now is
 /// touched, and nothing that a snapshot keeps.
 ///
-/// Purged names disappear from the past, too, and nothing brings them back. Their space becomes free.
+/// Purged names disappear from the past, too, and cannot be restored. Their space becomes free.
 ///
 /// Without --yes, the command only counts what would be purged.
 #[derive(Debug, Args)]
@@ -80,7 +80,7 @@ impl Purge {
         });
         let options =
             PurgeOptions::new().older_than(self.older_than).before(before).only(only).dry_run(!self.yes);
-        let so_far = || format!("{} names so far", progress.counts().files);
+        let so_far = || format!("{} so far", count(progress.counts().files, "name", "names"));
         let (purged, error) = match progress::beside(so_far, trees.purge(&self.path, &options)).await {
             Ok(purged) => (purged, None),
             Err(failed)
@@ -92,22 +92,30 @@ impl Purge {
             Err(failed) => (*failed.summary(), Some(failed.into_parts().0)),
         };
         let Purged { names, files, directories, refused, .. } = purged;
-        let counted = format!("{files} files, {directories} directories and {names} other dead names");
+        let counted = counts([
+            (files, "file", "files"),
+            (directories, "directory", "directories"),
+            (names, "old name", "old names"),
+        ]);
+        let words = match (counted, self.yes) {
+            (Some(counted), true) => format!("purged {counted}"),
+            (Some(counted), false) => format!("would purge {counted}; add --yes to remove them for good"),
+            (None, _) if error.is_some() => "nothing can be purged".to_owned(),
+            (None, _) => "nothing to purge".to_owned(),
+        };
         let mut out = context.out();
         if self.json.json {
             let path = JsonPath::of(self.path.as_bytes());
             out.json(&JsonReport { path, done: self.yes, names, files, directories, refused })?;
         } else if self.yes {
-            out.line(format_args!("{}: {counted} are gone", self.path))?;
+            out.line(format_args!("{}: {words}", self.path))?;
         }
         out.finish()?;
         match error {
             // Without --yes, the rest was counted although some entries would stay.
             Some(error) if self.yes || error.kind() != ErrorKind::Incomplete => Err(error.into()),
             _ if self.yes => Ok(()),
-            _ => {
-                Err(Failure::refused(&self.path, format!("{counted} would be gone for good; --yes does it")))
-            }
+            _ => Err(Failure::refused(&self.path, words)),
         }
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn word(name: &str) -> Option<Word> {
 
 fn kept(word: Word, text: &str) -> Result<Kept, String> {
     let name = word.name();
-    let number = || text.parse::<u32>().map_err(|_| format!("{name}: '{text}' is no number"));
+    let number = || text.parse::<u32>().map_err(|_| format!("{name}: '{text}' is not a valid number"));
     let mut kept = Kept::default();
     match word {
         Word::Keep if text == "all" => kept.keep_ns = Some(ALL_TIME),
@@ -94,7 +94,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
 pub(super) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
-        format!("'{name}' is no policy: span, block, stripe, keep, versions, daily, weekly and snapshot are")
+        format!("unknown policy '{name}'; use span, block, stripe, keep, versions, daily, weekly or snapshot")
     })
 }
 
@@ -110,8 +110,11 @@ fn span(text: &str) -> Result<SpanPolicy, String> {
 }
 
 fn layout_of(text: &str) -> Result<(u32, u32), String> {
-    let wrong =
-        || format!("'{text}' is no layout: inline, mirrorN (N copies) and D+P (data and parity blocks) are");
+    let wrong = || {
+        format!(
+            "'{text}' is not a valid layout; use inline, mirrorN (N copies) or D+P (data and parity blocks)"
+        )
+    };
     if text.eq_ignore_ascii_case("inline") {
         return Ok((0, 0));
     }
@@ -121,9 +124,9 @@ fn layout_of(text: &str) -> Result<(u32, u32), String> {
     }
     let (data, parity) = text.split_once('+').ok_or_else(wrong)?;
     match (data.parse(), parity.parse()) {
-        (Ok(0), _) => {
-            Err(format!("'{text}': at least one data block is needed; inline is written as inline"))
-        }
+        (Ok(0), _) => Err(format!(
+            "'{text}': at least one data block is needed; to store spans in the metadata, use inline"
+        )),
         (Ok(data), Ok(parity)) => Ok((data, parity)),
         _ => Err(wrong()),
     }
@@ -148,7 +151,7 @@ fn block(text: &str) -> Result<BlockPolicy, String> {
 }
 
 fn class_of(text: &str) -> Result<u32, String> {
-    let wrong = || format!("'{text}' is no storage class: HDD, FLASH and CLASS4 to CLASS255 are");
+    let wrong = || format!("unknown storage class '{text}'; use HDD, FLASH, or CLASS4 to CLASS255");
     match text.to_ascii_uppercase().as_str() {
         "HDD" => Ok(2),
         "FLASH" => Ok(3),
@@ -180,7 +183,7 @@ fn snapshot(text: &str) -> Result<SnapshotPolicy, String> {
 
 /// `64K`, `64KiB`, `65536`.
 fn size_of(text: &str) -> Result<u32, String> {
-    let wrong = || format!("'{text}' is no size: 4096, 64K, 8M are (powers of 1024)");
+    let wrong = || format!("'{text}' is not a valid size; use 4096, 64K or 8M (powers of 1024)");
     let upper = text.to_ascii_uppercase();
     let digits = upper.trim_end_matches("IB").trim_end_matches('B');
     let (number, shift) = match digits.strip_suffix(['K', 'M', 'G']) {
@@ -312,23 +315,23 @@ mod tests {
     fn what_is_wrong_is_named() {
         for (typed, named) in [
             ("span", "KIND=RULES"),
-            ("spam=4K", "'spam' is no policy"),
+            ("spam=4K", "unknown policy 'spam'"),
             ("span=64M", "SIZE:LAYOUT"),
-            ("span=64M:4-2", "'4-2' is no layout"),
+            ("span=64M:4-2", "'4-2' is not a valid layout"),
             ("span=64M:0+2", "at least one data block"),
-            ("span=64M:mirror0", "'mirror0' is no layout"),
+            ("span=64M:mirror0", "'mirror0' is not a valid layout"),
             ("span=64M:17+1", "over (16, 16) blocks"),
-            ("span=1X:4+2", "'1X' is no size"),
+            ("span=1X:4+2", "'1X' is not a valid size"),
             ("span=200M:4+2", "over the limit"),
             ("span=8M:4+2,4M:4+2", "must rise"),
             ("span=1M:inline", "over the limit"),
             ("block=1M:FLASH", "leave its size away"),
             ("block=FLASH,HDD", "SIZE:CLASS"),
-            ("block=TAPE", "'TAPE' is no storage class"),
+            ("block=TAPE", "unknown storage class 'TAPE'"),
             ("stripe=1K", "cell size 1024"),
             ("snapshot=some", "'some'"),
             ("keep=some", "'some'"),
-            ("versions=-1", "'-1' is no number"),
+            ("versions=-1", "'-1' is not a valid number"),
             ("versions=20000", "at most"),
         ] {
             let error = parse(typed).unwrap_err();
