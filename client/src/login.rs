@@ -8,11 +8,10 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use eggs_proto::pb;
+use parking_lot::Mutex;
 
-use crate::cluster::connection::lock;
 use crate::cluster::users::ADDRESSES_MAX;
 use crate::error::{ClientError, Result};
 use crate::pasted;
@@ -138,7 +137,7 @@ impl Login {
     /// Adds addresses of the registry to the file that this login was read from. The file stays as it is if it has them, has another
     /// login by now, or belongs to another user, who could not read a new one.
     pub(crate) fn add_addresses(&self, path: &Path, seen: &[String]) -> Result<()> {
-        let _one = lock(&ADDING);
+        let _one = ADDING.lock();
         let on_file = |error| ClientError::local(format_args!("login file {}", path.display()), error);
         // A link stays a link.
         let real = path.canonicalize().map_err(on_file)?;

@@ -22,7 +22,7 @@ use eggs_wire_core::retry::Backoff;
 use tracing::debug_span;
 
 use crate::cluster::ask::{Patience, hopeless, within};
-use crate::cluster::connection::{Peer, Shared, lock};
+use crate::cluster::connection::{Peer, Shared};
 use crate::error::{ClientError, Refusal, Result};
 use crate::login::Login;
 use crate::metrics::Kind;
@@ -52,7 +52,7 @@ struct LaneGuard<'a> {
 
 impl<'a> LaneGuard<'a> {
     fn next(shared: &'a Shared) -> LaneGuard<'a> {
-        let lane = lock(&shared.lanes).take(entropy);
+        let lane = shared.lanes.lock().take(entropy);
         LaneGuard { shared, lane: Some(lane), settled: false }
     }
 
@@ -64,7 +64,7 @@ impl<'a> LaneGuard<'a> {
 impl Drop for LaneGuard<'_> {
     fn drop(&mut self) {
         if let (true, Some(lane)) = (self.settled, self.lane.take()) {
-            lock(&self.shared.lanes).answered(lane);
+            self.shared.lanes.lock().answered(lane);
         }
     }
 }
@@ -183,7 +183,7 @@ impl Shared {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };
-        let outcome = replies::of_shard(reply, &mut lock(&self.clock), self.elapsed());
+        let outcome = replies::of_shard(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("a shard's answer says nothing"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
@@ -244,7 +244,7 @@ impl Shared {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };
-        let outcome = replies::of_crossdir(reply, &mut lock(&self.clock), self.elapsed());
+        let outcome = replies::of_crossdir(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("the coordinator's answer says nothing"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
@@ -300,7 +300,7 @@ impl Shared {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };
-        let outcome = replies::of_registry(reply, &mut lock(&self.clock), self.elapsed());
+        let outcome = replies::of_registry(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("shuckle's answer says nothing"));
         let refused = |error| ClientError::from_registry(&error);
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| answer.map_err(refused)))

@@ -1,8 +1,8 @@
 //! What all clones of a client share: channels, the cluster map, the leaders, the clock, and the numbers of writes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use eggs_wire::{Asker, Channel, Purpose, Trust, entropy};
 use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
 use eggs_wire_core::leaders::Leaders;
+use parking_lot::{Mutex, RwLock};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::cluster::map::Map;
@@ -96,11 +97,6 @@ pub(crate) struct Shared {
     pub placings: Mutex<Placings>,
 }
 
-/// A panic elsewhere does not make what these guard wrong: every change is one step.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(crate) fn wall() -> Time {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Time(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
@@ -145,7 +141,7 @@ impl Shared {
 
     /// The cluster's time, or this host's until a server has sent its time.
     pub fn now(&self) -> Time {
-        lock(&self.clock).now(self.elapsed()).unwrap_or_else(wall)
+        self.clock.lock().now(self.elapsed()).unwrap_or_else(wall)
     }
 
     /// The instant that a caller means by `at`. If it has come by this host's clock only, that clock is
@@ -157,7 +153,7 @@ impl Shared {
 
     /// The latest time that a server has sent.
     pub fn heard(&self) -> Time {
-        lock(&self.clock).heard()
+        self.clock.lock().heard()
     }
 
     pub fn header(&self) -> pb::RequestHeader {
@@ -176,55 +172,55 @@ impl Shared {
 
     /// Whether this damaged block should be reported now. It is reported only once.
     pub fn first_report(&self, service: u64, block: u64) -> bool {
-        let mut reported = lock(&self.reported);
+        let mut reported = self.reported.lock();
         reported.len() < REPORTED_MAX && reported.insert((service, block))
     }
 
     /// Whether this block was reported, or will not be because too many were.
     pub fn is_reported(&self, service: u64, block: u64) -> bool {
-        let reported = lock(&self.reported);
+        let reported = self.reported.lock();
         reported.len() >= REPORTED_MAX || reported.contains(&(service, block))
     }
 
     /// A fetch of this many bytes was answered.
     pub fn fetch_answered(&self, service: BlockServiceId, bytes: u32, took: Duration) {
-        lock(&self.given_up).remove(&service);
-        lock(&self.latencies).answered(service, bytes, took);
+        self.given_up.lock().remove(&service);
+        self.latencies.lock().answered(service, bytes, took);
     }
 
     /// A read has waited for these services as long as it could, so others need not.
     pub fn give_up_waiting(&self, services: &[BlockServiceId]) {
-        let mut given_up = lock(&self.given_up);
+        let mut given_up = self.given_up.lock();
         given_up.retain(|_, at| at.elapsed() < GIVEN_UP_FOR);
         given_up.extend(services.iter().map(|&service| (service, Instant::now())));
     }
 
     pub fn were_waited_for(&self, services: &[BlockServiceId]) -> bool {
-        let given_up = lock(&self.given_up);
+        let given_up = self.given_up.lock();
         services.iter().all(|service| given_up.get(service).is_some_and(|at| at.elapsed() < GIVEN_UP_FOR))
     }
 
     /// A fetch was late, and others are asked too.
     pub fn fetch_late(&self, service: BlockServiceId) {
-        lock(&self.latencies).late(service, self.elapsed());
+        self.latencies.lock().late(service, self.elapsed());
     }
 
     pub fn is_slow(&self, service: BlockServiceId) -> bool {
-        lock(&self.latencies).is_slow(service, self.elapsed())
+        self.latencies.lock().is_slow(service, self.elapsed())
     }
 
     /// How long a fetch of this many bytes may take before it is late.
     pub fn hedge_after(&self, service: BlockServiceId, bytes: u32) -> Duration {
-        lock(&self.latencies).hedge_after(service, bytes, self.options.hedge_after_max)
+        self.latencies.lock().hedge_after(service, bytes, self.options.hedge_after_max)
     }
 
     /// Takes the cost of a hedge from the budget. Returns false if there is not enough.
     pub fn pay_hedge(&self) -> bool {
-        lock(&self.latencies).pay()
+        self.latencies.lock().pay()
     }
 
     pub fn peer(&self, address: &str) -> Result<Peer> {
-        let mut peers = lock(&self.peers);
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(address) {
             return Ok(peer.clone());
         }
@@ -245,7 +241,7 @@ impl Shared {
         if let Some(port) = registry.map(|store| store.address.as_str())
             && addresses(map).all(|address| address.is_empty() || address == port)
         {
-            lock(&self.peers).insert(port.to_owned(), Peer { address: port.into(), ..answered });
+            self.peers.lock().insert(port.to_owned(), Peer { address: port.into(), ..answered });
         }
     }
 
@@ -254,12 +250,12 @@ impl Shared {
     fn forget_peers(&self, map: &pb::ClusterMapReply) {
         let settings = self.options.shuckle.iter().map(String::as_str);
         let known: BTreeSet<&str> = addresses(map).chain(settings).collect();
-        lock(&self.peers).retain(|address, _| known.contains(address.as_str()));
+        self.peers.lock().retain(|address, _| known.contains(address.as_str()));
     }
 
     /// The map that is known here, however old.
     pub fn map_at_hand(&self) -> Arc<Map> {
-        self.map.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.map.read().clone()
     }
 
     /// The map that is known here. If it is no longer young, it is renewed in the background.
@@ -303,13 +299,13 @@ impl Shared {
             // Whoever waited behind this does not ask a shuckle that is away once more.
             let mut map = Map::clone(&self.map_at_hand());
             map.fetched = Instant::now();
-            *self.map.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(map);
+            *self.map.write() = Arc::new(map);
         })
     }
 
     /// When the map that is known here was fetched.
     pub fn map_time(&self) -> Instant {
-        self.map.read().unwrap_or_else(PoisonError::into_inner).fetched
+        self.map.read().fetched
     }
 
     /// Takes in a map.
@@ -322,7 +318,7 @@ impl Shared {
         self.asker.leaders(|leaders| leaders.follow(reply, self.elapsed()));
         self.forget_peers(reply);
         let map = Map::new(reply, |address| if address.is_empty() { None } else { self.peer(address).ok() });
-        *self.map.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(map);
+        *self.map.write() = Arc::new(map);
     }
 }
 
@@ -388,7 +384,7 @@ mod tests {
             }],
             ..Default::default()
         };
-        let connected = || lock(&shared.peers).keys().cloned().collect::<Vec<_>>();
+        let connected = || shared.peers.lock().keys().cloned().collect::<Vec<_>>();
         shared.learn(&map(&address, "disk:1"));
         for address in [address.as_str(), "registry:1", "hint:1"] {
             shared.peer(address).unwrap();

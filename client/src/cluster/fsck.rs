@@ -17,7 +17,6 @@ mod names;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,9 +25,9 @@ use eggs_proto::{InodeId, ShardId, Time, TransactionId, pb};
 use eggs_wire_core::ask::shortened;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 
 use crate::Client;
-use crate::cluster::connection::lock;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::moves::Moves;
 use crate::names::path::Path;
@@ -211,7 +210,7 @@ impl Client {
         settled: &Mutex<BTreeSet<InodeId>>,
     ) -> Result<Option<Suspicion>> {
         let (mut at, mut seen, mut chain) = (id, BTreeSet::new(), Chain::new());
-        while at != InodeId::ROOT && !lock(settled).contains(&at) {
+        while at != InodeId::ROOT && !settled.lock().contains(&at) {
             if !seen.insert(at) {
                 return Ok(Some(Suspicion::Loop(id, chain)));
             }
@@ -232,7 +231,7 @@ impl Client {
             }
             at = owner;
         }
-        let mut settled = lock(settled);
+        let mut settled = settled.lock();
         if settled.len() > SETTLED_MAX {
             settled.clear();
         }

@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use eggs_proto::limits::EPOCH;
@@ -17,9 +17,10 @@ use eggs_proto::pb::{registry_reply, registry_request};
 use eggs_proto::{GroupId, pb};
 use eggs_wire_core::leaders::Target;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::cluster::ask::Patience;
-use crate::cluster::connection::{Peer, Shared, lock};
+use crate::cluster::connection::{Peer, Shared};
 use crate::cluster::users::registry_addresses;
 use crate::error::{ClientError, Result};
 use crate::login::Login;
@@ -66,7 +67,7 @@ impl Passes {
     }
 
     fn is_due(&self) -> bool {
-        lock(&self.asked).at.is_some_and(|at| at.elapsed() > EPOCH)
+        self.asked.lock().at.is_some_and(|at| at.elapsed() > EPOCH)
     }
 }
 
@@ -92,7 +93,7 @@ impl Shared {
             return;
         }
         let seen = registry_addresses(map);
-        let mut kept = lock(&passes.kept);
+        let mut kept = passes.kept.lock();
         if seen.iter().all(|address| kept.contains(address)) {
             return;
         }
@@ -106,7 +107,7 @@ impl Shared {
     }
 
     pub fn role(&self) -> Option<UserRole> {
-        self.passes.as_ref().and_then(|passes| lock(&passes.asked).role)
+        self.passes.as_ref().and_then(|passes| passes.asked.lock().role)
     }
 
     /// Takes in whether the cluster is closed.
@@ -127,7 +128,7 @@ impl Shared {
     /// Counts what this client has shown of itself, for [`Shared::show_more`].
     pub fn shown(&self) -> u64 {
         match (&self.passes, &self.trust) {
-            (Some(passes), _) => lock(&passes.asked).passes,
+            (Some(passes), _) => passes.asked.lock().passes,
             (None, Some(trust)) => trust.is_closed().into(),
             (None, None) => 0,
         }
@@ -196,7 +197,7 @@ impl Shared {
             };
             let target = Target::Leader(GroupId::SHUCKLE);
             let answer = self.ask_once(target, Patience::new(timeout), &attempt).await;
-            let mut asked = lock(&passes.asked);
+            let mut asked = passes.asked.lock();
             asked.at = Some(Instant::now());
             match answer {
                 Ok(registry_reply::Result::Pass(pass)) => {

@@ -14,7 +14,7 @@ use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op, write_resul
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::connection::{Shared, lock};
+use crate::cluster::connection::Shared;
 use crate::contents::span_writer::{SpanWriter, Written};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::Unfinished;
@@ -273,7 +273,7 @@ impl EdenFile {
         let extend = pb::ExtendEden { file: file.0, cookie, certify, span };
         let reply = self.client.write_one(self.directory, write_op::Op::ExtendEden(extend)).await?;
         let reply = eden_reply(reply, &self.what)?;
-        lock(&self.client.shared.keeper).kept(file, asked);
+        self.client.shared.keeper.lock().kept(file, asked);
         Ok(reply)
     }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use eggs_proto::pb;
 
 use crate::Client;
-use crate::cluster::connection::lock;
 use crate::cluster::hops::{self, Hop};
 use crate::contents::reader::FileReader;
 use crate::contents::reading::{FetchTold, Listener};
@@ -68,7 +67,7 @@ impl Client {
             Ok(crc) => (file.metadata().crc.filter(|_| whole).map(|expected| crc == expected), None),
             Err(error) => (None, Some(error)),
         };
-        let fetches = std::mem::take(&mut *lock(&listener.fetches));
+        let fetches = std::mem::take(&mut *listener.fetches.lock());
         let metadata = file.metadata().clone();
         Ok(Explanation {
             metadata,

@@ -11,7 +11,7 @@
 
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
@@ -22,10 +22,10 @@ use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Message, pb};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::Directory;
-use crate::cluster::connection::lock;
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{Prepared, Spare, eden_reply};
 use crate::contents::span_writer::SpanWriter;
@@ -232,7 +232,7 @@ impl Directory {
         if starting.is_empty() {
             return Vec::new();
         }
-        let avoid = lock(avoid).clone();
+        let avoid = avoid.lock().clone();
         let (mut ops, mut asked) = (Vec::new(), Vec::new());
         for (n, what, options, prepared) in starting {
             let (span, blocks) = prepared.describe(0, &self.client.shared, &avoid);
@@ -338,7 +338,7 @@ impl Directory {
                     what: placed.what.clone(),
                 };
                 let written = writer.run(machine, encoded, again).await.map(|written| {
-                    let mut avoid = lock(avoid);
+                    let mut avoid = avoid.lock();
                     avoid.extend(written.avoid);
                     if avoid.len() > AVOID_MAX {
                         // With this many failures, the services themselves were not at fault.

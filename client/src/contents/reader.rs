@@ -6,8 +6,8 @@ use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -16,9 +16,9 @@ use eggs_client_core::span::{StoredSpan, check_page};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use crate::cluster::connection::lock;
 use crate::contents::ahead::Ahead;
 use crate::contents::read_many::join;
 use crate::contents::reading::{Listener, Reading, Wanted};
@@ -82,7 +82,7 @@ impl Client {
             let reader = FileReader::new(self, metadata, spans, all, what)?;
             if !at.is_unset() {
                 // What was there then may have been deleted long ago, and be collected at any moment.
-                *lock(&reader.open.held) = None;
+                *reader.open.held.lock() = None;
                 reader.hold();
             }
             Ok(reader)
@@ -208,7 +208,7 @@ impl FileReader {
 
     /// All its spans, when they came with it.
     pub(crate) fn known_spans(&self) -> Option<Vec<Arc<StoredSpan>>> {
-        let spans = lock(&self.open.spans);
+        let spans = self.open.spans.lock();
         let whole = spans.values().next_back().map_or(0, |span| span.end()) == self.size();
         let first = spans.keys().next().copied().unwrap_or_default();
         (whole && first == 0).then(|| spans.values().cloned().collect())
@@ -335,15 +335,15 @@ impl Open {
         Open {
             reading: self.reading.clone(),
             metadata: self.metadata.clone(),
-            spans: Mutex::new(lock(&self.spans).clone()),
+            spans: Mutex::new(self.spans.lock().clone()),
             ahead: Ahead::new(),
-            held: Mutex::new(*lock(&self.held)),
+            held: Mutex::new(*self.held.lock()),
         }
     }
 
     /// Holds the file if that was long ago. The file may have lost its name, and the collector leaves held files.
     fn hold(&self) {
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         // Nothing is collected before all hosts are upgraded.
         if held.is_some_and(|held| held.elapsed() < HOLD / 2)
             || !self.reading.client.shared.map().has_level_past
@@ -363,7 +363,7 @@ impl Open {
     pub async fn span(&self, offset: u64) -> Result<Arc<StoredSpan>> {
         self.hold();
         let known = {
-            let mut spans = lock(&self.spans);
+            let mut spans = self.spans.lock();
             if self.reading.moved.swap(false, Ordering::Relaxed) {
                 spans.clear();
             }
@@ -383,7 +383,7 @@ impl Open {
             .map_err(|error| corrupt(error.to_string()))?;
         let page: Vec<Arc<StoredSpan>> = page.into_iter().map(Arc::new).collect();
         let first = page.first().cloned().ok_or_else(|| corrupt(format!("no span holds byte {offset}")))?;
-        let mut spans = lock(&self.spans);
+        let mut spans = self.spans.lock();
         if spans.len() + page.len() > SPANS_MAX {
             spans.clear();
         }

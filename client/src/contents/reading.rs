@@ -3,8 +3,8 @@
 
 use futures_util::future::BoxFuture;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,10 +15,10 @@ use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::Client;
-use crate::cluster::connection::lock;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
@@ -319,7 +319,7 @@ impl Told<'_> {
     /// What came was not what was written.
     fn corrupt(&self, bad: &BadBlock) {
         let Some(listener) = self.listener.filter(|_| bad.damage == Damage::Corrupt) else { return };
-        let mut fetches = lock(&listener.fetches);
+        let mut fetches = listener.fetches.lock();
         let is_it = |fetch: &&mut FetchTold| {
             fetch.span == self.span && fetch.index == bad.index && fetch.end == FetchEnd::Came
         };
@@ -330,7 +330,7 @@ impl Told<'_> {
 
     fn tell(&self, fetch: Fetch, started: Instant, late: bool, end: FetchEnd) {
         let Some(listener) = self.listener else { return };
-        let mut fetches = lock(&listener.fetches);
+        let mut fetches = listener.fetches.lock();
         if fetches.len() < FETCHES_TOLD_MAX {
             fetches.push(FetchTold {
                 span: self.span,

@@ -11,7 +11,7 @@ use eggs_client_core::silence::LOOK_EVERY;
 use eggs_proto::{BlockServiceId, pb};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::connection::{Shared, lock};
+use crate::cluster::connection::Shared;
 use crate::contents::blocks::client;
 
 /// A connection that is not answered breaks before this time is over.
@@ -20,13 +20,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Shared {
     pub fn is_silent(&self, service: BlockServiceId) -> bool {
         let map = self.map_at_hand();
-        map.service(service).is_some_and(|peer| lock(&self.silences).is_silent(&peer.address))
+        map.service(service).is_some_and(|peer| self.silences.lock().is_silent(&peer.address))
     }
 
     /// The disks of silent hosts.
     pub fn silent_disks(&self) -> Vec<u64> {
         let map = self.map_at_hand();
-        lock(&self.silences).avoided(map.disks(), 0)
+        self.silences.lock().avoided(map.disks(), 0)
     }
 
     /// The disks that a new span of `blocks` blocks should avoid: those that have `failed`, and those of silent hosts if it can do
@@ -36,7 +36,7 @@ impl Shared {
         let usable = map
             .disks()
             .filter(|(id, _)| map.takes(BlockServiceId(*id), storage_class) && !failed.contains(id));
-        let mut avoided = lock(&self.silences).avoided(usable, blocks);
+        let mut avoided = self.silences.lock().avoided(usable, blocks);
         avoided.extend(failed);
         avoided
     }
@@ -47,7 +47,7 @@ impl Shared {
         let awaited: Vec<_> =
             awaited.filter_map(|service| Some(map.service(service)?.address.clone())).collect();
         let all = map.disks().filter(|(id, _)| map.readable(BlockServiceId(*id))).map(|(_, address)| address);
-        for address in lock(&self.silences).look(&awaited, all, self.elapsed()) {
+        for address in self.silences.lock().look(&awaited, all, self.elapsed()) {
             tokio::spawn(probe_until_answered(Arc::downgrade(self), address));
         }
     }
@@ -74,7 +74,7 @@ async fn probe_until_answered(weak: Weak<Shared>, address: Arc<str>) {
     while let Some(shared) = weak.upgrade() {
         let Some(peer) = shared.map_at_hand().block_peers().into_iter().find(|peer| peer.address == address)
         else {
-            return lock(&shared.silences).forget(&address);
+            return shared.silences.lock().forget(&address);
         };
         let nothing = pb::FetchBlocksRequest { header: Some(shared.header()), ranges: Vec::new() };
         drop(shared);
@@ -84,9 +84,9 @@ async fn probe_until_answered(weak: Weak<Shared>, address: Arc<str>) {
         let is_answered = reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.source().is_none()));
         let Some(shared) = weak.upgrade() else { return };
         if is_answered {
-            return lock(&shared.silences).answered(&address, shared.elapsed());
+            return shared.silences.lock().answered(&address, shared.elapsed());
         }
-        let pause = lock(&shared.silences).failed(&address);
+        let pause = shared.silences.lock().failed(&address);
         drop(shared);
         sleep(pause).await;
     }

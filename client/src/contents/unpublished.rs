@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
-use crate::cluster::connection::{Shared, lock};
+use crate::cluster::connection::Shared;
 use crate::error::{ClientError, Result};
 
 /// Shards that are asked at the same time: one that is silent does not hold up the files of the others.
@@ -69,14 +69,14 @@ impl Unpublished {
     /// From now on, dropping this leaves the files to their deadlines, so that another process can continue them.
     pub fn leave(&mut self) {
         self.left = true;
-        let mut keeper = lock(&self.shared.keeper);
+        let mut keeper = self.shared.keeper.lock();
         self.files.keys().for_each(|&file| keeper.leave(file));
     }
 
     /// The file has its name.
     pub fn published(&mut self, file: InodeId) {
         self.files.remove(&file);
-        lock(&self.shared.keeper).forget(file);
+        self.shared.keeper.lock().forget(file);
     }
 
     /// Gives up the files that are not published, and waits until the shard knows.
@@ -89,7 +89,7 @@ impl Unpublished {
     fn take(&mut self) -> Option<Batch> {
         let files = std::mem::take(&mut self.files);
         for &file in files.keys() {
-            lock(&self.shared.keeper).forget(file);
+            self.shared.keeper.lock().forget(file);
         }
         (!files.is_empty()).then(|| (self.shard, files.into_iter().collect()))
     }
@@ -108,7 +108,7 @@ impl Client {
     /// This is for a program that was asked to stop: no file can be begun afterwards. Files that another
     /// process may continue ([`crate::FileWriter::leave`]) stay.
     pub async fn give_up(&self) {
-        let batches = lock(&self.shared.keeper).end();
+        let batches = self.shared.keeper.lock().end();
         let giving_up = stream::iter(batches).map(|batch| self.shared.abandon(batch));
         giving_up.buffer_unordered(SHARDS_IN_FLIGHT).collect::<()>().await;
     }
@@ -117,12 +117,12 @@ impl Client {
 impl Shared {
     /// From now on these files do not expire.
     fn keep(self: &Arc<Self>, files: &BTreeMap<InodeId, u64>, asked: Duration) -> Result<()> {
-        let mut keeper = lock(&self.keeper);
+        let mut keeper = self.keeper.lock();
         if !files.iter().all(|(&file, &cookie)| keeper.begin(file, cookie, asked)) {
             return Err(ClientError::Invalid("the client gives up all files".to_owned()));
         }
         drop(keeper);
-        let mut keeping = lock(&self.keeping);
+        let mut keeping = self.keeping.lock();
         // One that ended with its runtime is begun again on this one.
         if !files.is_empty() && keeping.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
             *keeping = Some(AbortOnDropHandle::new(tokio::spawn(keep(Arc::downgrade(self)))));
@@ -151,14 +151,14 @@ impl Shared {
                 Some(write_result::Result::Error(error)) if is_for_good(&error) => {
                     // One that was published or given up meanwhile is not written any more; or it was just now, and its writer
                     // has not heard it yet.
-                    if lock(&self.keeper).forget(file) {
+                    if self.keeper.lock().forget(file) {
                         tracing::info!(%file, error = error.message, "a file is not in writing any more");
                     }
                 }
                 Some(write_result::Result::Error(error)) => {
                     tracing::warn!(%file, error = error.message, "deadline of a file in writing not pushed out yet");
                 }
-                _ => lock(&self.keeper).kept(file, asked),
+                _ => self.keeper.lock().kept(file, asked),
             }
         }
     }
@@ -176,7 +176,7 @@ impl Shared {
 /// Keeps files for as long as there is a client.
 async fn keep(shared: Weak<Shared>) {
     while let Some(client) = shared.upgrade() {
-        let due = lock(&client.keeper).due(client.elapsed());
+        let due = client.keeper.lock().due(client.elapsed());
         stream::iter(due)
             .map(|batch| client.push_out(batch))
             .buffer_unordered(SHARDS_IN_FLIGHT)
@@ -184,7 +184,7 @@ async fn keep(shared: Weak<Shared>) {
             .await;
         let now = client.elapsed();
         // What begins after this is not due before.
-        let next = lock(&client.keeper).next().unwrap_or(now + KEEP_AFTER);
+        let next = client.keeper.lock().next().unwrap_or(now + KEEP_AFTER);
         drop(client);
         tokio::time::sleep(next.saturating_sub(now)).await;
     }

@@ -17,7 +17,7 @@ use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 use futures_util::future::BoxFuture;
 
-use crate::cluster::connection::{Shared, lock};
+use crate::cluster::connection::Shared;
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{check_name, done};
 use crate::names::moves::Moves;
@@ -53,12 +53,12 @@ impl Placings {
 
 impl Shared {
     pub fn learn_placing(&self, directory: InodeId, placing: pb::Placing) {
-        lock(&self.placings).learn(directory, placing);
+        self.placings.lock().learn(directory, placing);
     }
 
     /// The mark was set or removed that says whether new directories in it spread.
     pub fn forget_placing(&self, directory: InodeId) {
-        lock(&self.placings).0.remove(&directory);
+        self.placings.lock().0.remove(&directory);
     }
 
     /// Has a shard run an operation alone. `None`: it has not happened and will not, and the coordinator can do it.
@@ -107,7 +107,7 @@ impl Client {
         if !self.shared.map().has_level_past {
             return Ok(pb::Placing::Unknown);
         }
-        if let Some(placing) = lock(&self.shared.placings).of(directory) {
+        if let Some(placing) = self.shared.placings.lock().of(directory) {
             return Ok(placing);
         }
         let reply = self.walk_once(directory, &[], Want::default(), &Moves::new(self, Time::ZERO)).await?;

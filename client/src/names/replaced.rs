@@ -7,15 +7,14 @@
 
 use std::collections::HashMap;
 use std::iter;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use eggs_proto::names::REPLACED;
 use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use crate::Client;
-use crate::cluster::connection::lock;
 use crate::error::Result;
 use crate::names::dead::said_to_begin;
 use crate::types::{Entry, ListOptions};
@@ -55,14 +54,14 @@ impl Removals {
     fn trusted(&self, directory: InodeId) -> Option<Instant> {
         let seen = match directory {
             InodeId::ROOT => Instant::now(),
-            _ => lock(&self.unmarked).get(&directory).map_or(self.made, |known| known.seen),
+            _ => self.unmarked.lock().get(&directory).map_or(self.made, |known| known.seen),
         };
         (seen.elapsed() < PUBLISH_PAUSE).then_some(seen)
     }
 
     /// `directories`: each with its parent.
     fn note(&self, directories: impl IntoIterator<Item = (InodeId, InodeId)>, seen: Instant) {
-        let mut unmarked = lock(&self.unmarked);
+        let mut unmarked = self.unmarked.lock();
         if unmarked.len() >= DIRECTORIES_MAX {
             unmarked.clear();
         }
@@ -81,7 +80,7 @@ impl Removals {
     /// When the removal began of a tree that the directory is in. `None`: what was read of the directory so far is whole.
     pub async fn above(&self, client: &Client, directory: InodeId) -> Result<Option<Time>> {
         // The directories that were above it are asked for together.
-        let parent = |below: &InodeId| lock(&self.unmarked).get(below).map(|known| known.parent);
+        let parent = |below: &InodeId| self.unmarked.lock().get(below).map(|known| known.parent);
         let known =
             iter::successors(Some(directory), parent).take_while(|above| self.trusted(*above).is_none());
         let known: Vec<InodeId> = known.take(LEVELS_MAX).filter(|above| !above.is_null()).collect();

@@ -11,7 +11,6 @@ use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
 use crate::Client;
-use crate::cluster::connection::lock;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::done;
 use crate::upkeep::{Keepers, Upkeep};
@@ -172,7 +171,7 @@ impl Client {
     pub(crate) async fn put_pin(&self, pin: pb::Pin) -> Result<pb::Pin> {
         let what = format!("snapshot {}", pin.name);
         let created = self.ask_registry(registry_request::Op::PutPin(pb::PutPin { pin: Some(pin) })).await;
-        *lock(&self.shared.pinned) = None;
+        *self.shared.pinned.lock() = None;
         match created.map_err(|error| error.on(what))? {
             registry_reply::Result::Pin(pin) => Ok(pin),
             _ => Err(ClientError::other_reply("a snapshot")),
@@ -183,7 +182,7 @@ impl Client {
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
         let op = pb::DeletePin { name: name.to_owned(), directory: directory.0 };
         let removed = self.ask_registry(registry_request::Op::DeletePin(op)).await;
-        *lock(&self.shared.pinned) = None;
+        *self.shared.pinned.lock() = None;
         match removed.map_err(|error| error.on(format_args!("snapshot {name}")))? {
             registry_reply::Result::Pin(pin) => Ok(Snapshot::from_wire(pin)),
             _ => Err(ClientError::other_reply("a snapshot")),
@@ -272,14 +271,14 @@ impl Client {
             // There are no snapshots before all hosts are upgraded.
             return Ok(Arc::default());
         }
-        let known = lock(&self.shared.pinned).clone();
+        let known = self.shared.pinned.lock().clone();
         if let Some((_, keepers)) = known.as_ref().filter(|(since, _)| since.elapsed() < PINS_FRESH) {
             return Ok(keepers.clone());
         }
         let asked = Instant::now();
         let before = known.map(|(_, keepers)| keepers).unwrap_or_default();
         let keepers = Arc::new(before.renewed(self.pins().await?));
-        *lock(&self.shared.pinned) = Some((asked, keepers.clone()));
+        *self.shared.pinned.lock() = Some((asked, keepers.clone()));
         Ok(keepers)
     }
 }

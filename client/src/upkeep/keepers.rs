@@ -2,15 +2,15 @@
 //! collector itself (`janitor/core`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use eggs_janitor_core::places::{Places, Rule};
 use eggs_janitor_core::ways::Ways;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::cluster::connection::lock;
 use crate::error::{ClientError, Result};
 use crate::types::Death;
 use crate::upkeep::Upkeep;
@@ -90,7 +90,7 @@ impl Keepers {
     ) -> Result<T> {
         loop {
             let missing = {
-                let places = lock(&self.places);
+                let places = self.places.lock();
                 let missing = places.missing(directory);
                 if missing.is_empty() {
                     return Ok(look(&places));
@@ -98,7 +98,7 @@ impl Keepers {
                 missing
             };
             let answer = upkeep.places(&missing).await?;
-            lock(&self.places).learn(&missing, answer);
+            self.places.lock().learn(&missing, answer);
         }
     }
 

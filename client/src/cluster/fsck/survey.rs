@@ -5,7 +5,6 @@
 //! [`Edges`], and what looks wrong. So the memory does not depend on the number of directories or on the shape of the tree.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use eggs_client_core::edges::{Edges, Share};
@@ -14,10 +13,10 @@ use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_wire_core::ask::shortened;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 
 use super::{DIRECTORIES_IN_FLIGHT, Suspicion, is_of_one, is_unreadable};
 use crate::Client;
-use crate::cluster::connection::lock;
 use crate::error::{ClientError, Result};
 use crate::types::{Entry, FsckProgress, FsckReport, ListOptions};
 
@@ -111,7 +110,7 @@ impl Client {
             surveyed?;
         }
         drop(shards);
-        Ok(survey.into_inner().unwrap_or_else(PoisonError::into_inner))
+        Ok(survey.into_inner())
     }
 
     async fn survey_shard(
@@ -125,7 +124,7 @@ impl Client {
             let mut page = self.check_page(shard, &cursor).await?;
             cursor = page.cursor.clone();
             let directories = std::mem::take(&mut page.living_directories);
-            lock(survey).add_page(shard, page);
+            survey.lock().add_page(shard, page);
             if ways.known() > WAYS_MAX {
                 ways = Ways::new(lost);
             }
@@ -165,7 +164,7 @@ impl Client {
         let mut ends = Vec::with_capacity(directories.len());
         for (directory, owner) in directories {
             if let Some(owner) = owner.filter(|_| directory != InodeId::ROOT) {
-                lock(survey).edges.owned(owner, directory);
+                survey.lock().edges.owned(owner, directory);
             }
             ends.push((directory, ways.end(directory)));
         }
@@ -203,7 +202,7 @@ impl Client {
         let mut entries = 0;
         let see = |page: Vec<Entry>| {
             entries += page.len() as u64;
-            let mut survey = lock(survey);
+            let mut survey = survey.lock();
             for child in page.iter().map(|entry| entry.target).filter(|target| target.is_directory()) {
                 survey.edges.named(directory, child);
             }
@@ -214,7 +213,7 @@ impl Client {
         {
             return listed;
         }
-        lock(survey).add_directory(directory, end, listed.map(|()| entries));
+        survey.lock().add_directory(directory, end, listed.map(|()| entries));
         Ok(())
     }
 

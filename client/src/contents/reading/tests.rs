@@ -152,7 +152,7 @@ impl World {
         let read = reading.read(&self.span, Wanted::Bytes(at as u32..at as u32 + 4096));
         let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read hangs");
         assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);
-        lock(&listener.fetches).iter().map(|fetch| fetch.service.0).collect()
+        listener.fetches.lock().iter().map(|fetch| fetch.service.0).collect()
     }
 }
 
@@ -191,7 +191,7 @@ async fn whole_blocks_are_computed_from_the_others_and_the_reader_is_told() {
         let block = reading.read(&world.span, wanted).await.unwrap().unwrap().concat();
         assert_eq!(crc32fast::hash(&block), right.crc, "block {index}");
     }
-    let told = lock(&listener.fetches);
+    let told = listener.fetches.lock();
     assert!(told.iter().any(|fetch| fetch.index == 1 && fetch.end == FetchEnd::Missing));
     assert!(told.iter().any(|fetch| fetch.index == 0 && fetch.end == FetchEnd::Came));
 }
