@@ -2,12 +2,11 @@
 //!
 //! The word ends with a CRC, so one that was cut off or mistyped is not taken for another.
 
+use data_encoding::BASE32_NOPAD;
 use eggs_proto::{Message, pb};
 
 use crate::error::{ClientError, Result};
 
-/// Base32 of RFC 4648, in small letters.
-const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 const CRC_BYTES: usize = 4;
 /// What shells, chats and editors put around a word: quotes, and a byte-order mark.
 const AROUND: [char; 8] = ['\'', '"', '`', '‘', '’', '“', '”', '\u{feff}'];
@@ -67,36 +66,13 @@ pub(crate) fn array<M: Pasted>(bytes: &[u8]) -> Result<[u8; 32]> {
     <[u8; 32]>::try_from(bytes).map_err(wrong)
 }
 
+/// Base32 of RFC 4648, in small letters.
 fn encode(bytes: &[u8]) -> String {
-    let digit = |bits: u32| char::from(DIGITS[(bits & 31) as usize]);
-    let (mut text, mut held, mut count) = (String::new(), 0_u32, 0);
-    for &byte in bytes {
-        held = (held << 8) | u32::from(byte);
-        count += 8;
-        while count >= 5 {
-            count -= 5;
-            text.push(digit(held >> count));
-        }
-    }
-    if count > 0 {
-        text.push(digit(held << (5 - count)));
-    }
-    text
+    BASE32_NOPAD.encode(bytes).to_ascii_lowercase()
 }
 
 fn decode(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut held, mut count) = (Vec::new(), 0_u32, 0);
-    for letter in text.bytes() {
-        let digit = DIGITS.iter().position(|&digit| digit == letter.to_ascii_lowercase())?;
-        held = (held << 5) | digit as u32;
-        count += 5;
-        if count >= 8 {
-            count -= 8;
-            bytes.push((held >> count) as u8);
-        }
-    }
-    // The last digit may have more bits than are needed. They are zeros, or it was mistyped.
-    (count < 5 && held & ((1 << count) - 1) == 0).then_some(bytes)
+    BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes()).ok()
 }
 
 #[cfg(test)]
