@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use eggs_janitor_core::places::Places;
+use eggs_client_core::retention::Places;
 use eggs_proto::pb::{registry_reply, registry_request, write_op};
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, Time, pb};

@@ -1,11 +1,11 @@
-//! What keeps dead entries: snapshots, and the policies of the places where directories are and were. The rules are those of the
-//! collector itself (`janitor/core`).
+//! What keeps dead entries: snapshots, and the policies of the places where directories are and were. The collector follows the
+//! same rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use eggs_janitor_core::places::{Places, Rule};
-use eggs_janitor_core::ways::Ways;
+use eggs_client_core::retention::{Places, Rule};
+use eggs_client_core::snapshot_paths::Ways;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;

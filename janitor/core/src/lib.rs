@@ -70,7 +70,6 @@ pub mod effort;
 pub mod lost;
 pub mod need;
 pub mod passes;
-pub mod places;
 pub mod queue;
 pub mod rebalance;
 pub mod risk;
@@ -80,9 +79,9 @@ pub mod share;
 pub mod snapshots;
 pub mod spread;
 pub mod throttle;
-pub mod ways;
 
 pub use disks::{Disk, Disks, Presence};
+pub use eggs_client_core::{retention as places, snapshot_paths as ways};
 pub use need::Need;
 pub use queue::{NoRoom, Queue, SpanKey, Urgency};
 pub use share::Share;
