@@ -27,14 +27,14 @@
 //! It is safe to drop any future or writer before its end. An operation that was not acknowledged may or may
 //! not have happened, and a file that was not finished has no name.
 
-mod cluster;
+mod admin;
+mod compat;
 mod contents;
 mod error;
-mod invitation;
-mod login;
+mod link;
 mod metrics;
 mod names;
-mod pasted;
+mod past;
 mod types;
 // The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other programs need nothing of it, and it
 // changes with the janitor.
@@ -42,37 +42,40 @@ mod types;
 pub mod upkeep;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use eggs_client_core::layout::Rules;
 use eggs_proto::{ClusterId, InodeId, Time};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
-use cluster::call;
-use cluster::connection::Shared;
+use link::call;
+use link::connection::Shared;
+use upkeep::Keepers;
 
-pub use cluster::hops::Hop;
-pub use cluster::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
-pub use cluster::space::Space;
+pub use admin::invitation::{Invitation, Membership};
+pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
+pub use admin::space::Space;
 pub use contents::explain::Explanation;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;
 pub use contents::read_many::{ManyReader, ReadFile};
+pub use contents::reader::stream::FileStream;
 pub use contents::reader::{Beginning, FileReader};
-pub use contents::reading::{FetchEnd, FetchTold};
-pub use contents::stream::FileStream;
+pub use contents::span_reader::{FetchEnd, FetchTold};
 pub use contents::verify::{Finding, Verified};
-pub use contents::writer::{FileWriter, Unfinished};
+pub use contents::writer::FileWriter;
 pub use error::{ClientError, Refusal, Result};
-pub use invitation::{Invitation, Membership};
-pub use login::Login;
+pub use link::hops::Hop;
+pub use link::login::Login;
 pub use metrics::{Metrics, RequestMetrics};
-pub use names::dead::{Deaths, LastDeaths};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
 pub use names::publish::{DroppedPolicy, Publication, PublishError};
-pub use names::replaced::PUBLISH_PAUSE;
-pub use names::snapshots::{KeptPast, Snapshot};
-pub use names::versions::{Came, OtherName, Version, Versions, Went};
+pub use names::removals::PUBLISH_PAUSE;
 pub use names::view::{DirectoryView, View};
+pub use past::deleted::{Deaths, LastDeaths};
+pub use past::snapshots::Snapshot;
+pub use past::versions::{Came, OtherName, Version, Versions, Went};
 pub use types::*;
 #[doc(hidden)]
 pub use upkeep::{BlockVerdict, Placement, Rewrite};
@@ -84,7 +87,11 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    pinned: Arc<Mutex<Option<Pinned>>>,
 }
+
+/// All snapshots, and when they were read.
+type Pinned = (Instant, Arc<Keepers>);
 
 /// A directory that was found once, so that calls need no look-up.
 #[derive(Debug, Clone)]
@@ -98,6 +105,10 @@ pub struct Directory {
 }
 
 impl Client {
+    fn new(shared: Arc<Shared>) -> Client {
+        Client { shared, pinned: Arc::default() }
+    }
+
     /// Finds the cluster by asking shuckle, at whichever of the addresses answers. Tries until
     /// `options.timeout`.
     ///
@@ -114,7 +125,7 @@ impl Client {
             let file = login.as_ref().and_then(|_| Login::file());
             let joined = call::join(options, login, file).await;
             let joined = joined.map_err(|error| if is_unused { Login::explain(error) } else { error });
-            Ok(Client { shared: joined? })
+            Ok(Client::new(joined?))
         })
     }
 
@@ -123,7 +134,7 @@ impl Client {
     pub fn connect_as(options: Options, login: Login) -> BoxFuture<'static, Result<Client>> {
         Box::pin(async move {
             let options = Options { shuckle: login.addresses.clone(), secret: None, ..options };
-            Ok(Client { shared: call::join(options, Some(login), None).await? })
+            Ok(Client::new(call::join(options, Some(login), None).await?))
         })
     }
 

@@ -353,6 +353,25 @@ pub struct AttributeChanges {
     pub remove_xattrs: Vec<Bytes>,
 }
 
+/// How much of the past of a directory is kept. What is `None` stays as it is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct KeptPast {
+    /// How far back every instant can be read. [`Duration::MAX`]: without limit.
+    pub time: Option<Duration>,
+    /// The most old versions that are kept of one name. [`u32::MAX`]: all.
+    pub versions: Option<u32>,
+    /// For how many days the janitor makes and keeps a daily snapshot. `weekly` is the same for weeks.
+    pub daily: Option<u32>,
+    pub weekly: Option<u32>,
+}
+
+/// What a process needs to continue an unfinished file. Its holder can write the file, name it and give it up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Unfinished {
+    pub file: InodeId,
+    pub cookie: u64,
+}
+
 /// The policies of a directory.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DirectoryPolicies {

@@ -148,7 +148,7 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
     assert_eq!(runtime.block_on(in_writing(&client)), []);
 }
 
-/// By the real clock: the machines that decide it are tested on virtual time (`client/core/src/keep.rs`, the shard's tests).
+/// By the real clock: the machines that decide it are tested on virtual time (`client/core/src/keepalive.rs`, the shard's tests).
 #[test]
 #[ignore = "takes a quarter of an hour"]
 fn a_silent_writer_is_kept() {

@@ -1,5 +1,6 @@
-//! How a client stores and reads files: in which pieces, where, and what to do when one fails. And whom it asks to change directories
-//! ([`alone`]), and how `fsck` finds out what is wrong with the tree of directories ([`edges`], [`ways`]).
+//! How a client stores and reads files: in which pieces, where, and what to do when one fails. Also whom it asks to change directories
+//! ([`single_shard`]), what policies and snapshots keep ([`retention`], [`snapshot_paths`]), and how `fsck` finds out what is wrong with
+//! the tree of directories ([`edges`], [`ancestry`]).
 //!
 //! This crate is pure: it has no sockets, clock or randomness. The machines ([`read::ReadSpan`],
 //! [`write::WriteSpan`]) say what to do next, and are told the result. `client/` drives them over the
@@ -38,19 +39,19 @@
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
 //!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
 
-pub mod alone;
+pub mod ancestry;
 pub mod code;
 pub mod crc;
 pub mod edges;
 pub mod encode;
-pub mod keep;
+pub mod keepalive;
 pub mod latency;
 pub mod layout;
 pub mod read;
 pub mod retention;
 pub mod silence;
+pub mod single_shard;
 pub mod snapshot_paths;
 pub mod span;
 pub mod verify;
-pub mod ways;
 pub mod write;

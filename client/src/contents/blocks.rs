@@ -20,8 +20,8 @@ use futures_util::stream;
 use tonic::Streaming;
 use tracing::debug_span;
 
-use crate::cluster::connection::Shared;
 use crate::error::block_error_words;
+use crate::link::connection::Shared;
 use crate::metrics::Kind;
 
 /// A block service that breaks off or cannot be connected to is asked again for this long: a daemon that

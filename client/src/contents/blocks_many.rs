@@ -19,9 +19,10 @@ use futures_util::{StreamExt, stream};
 use tonic::{Code, Response, Status};
 use tracing::debug_span;
 
-use crate::cluster::connection::{Peer, Shared};
 use crate::contents::blocks::{client, fetch_failure, silent};
 use crate::error::block_error_words;
+use crate::link::connection::Shared;
+use crate::link::peer::Peer;
 use crate::metrics::Kind;
 
 /// Bytes of blocks in one request or answer: with what is said of each, well below the limit of a message.

@@ -14,15 +14,14 @@ use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op, write_resul
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::connection::Shared;
 use crate::contents::span_writer::{SpanWriter, Written};
 use crate::contents::unpublished::Unpublished;
-use crate::contents::writer::Unfinished;
 use crate::error::{ClientError, Refusal, Result};
+use crate::link::connection::Shared;
 use crate::names::by_path::{self, link_reply, optional};
 use crate::names::more_attributes::More;
+use crate::types::Unfinished;
 use crate::types::{Death, MoreAttributes, NewAttributes, Published, Replace};
-use crate::upkeep::shards::done;
 use crate::{Client, Directory};
 
 /// Services remembered as bad for the spans to come.
@@ -464,7 +463,10 @@ impl EdenFile {
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };
         let result = self.client.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
-        done(result, published.0)?;
+        if let Some(write_result::Result::Error(error)) = &result.result {
+            return Err(ClientError::from_shard(error, format_args!("inode {published}")));
+        }
+        result.result.ok_or_else(|| ClientError::other_reply("write"))?;
         // What it holds now is garbage already.
         begun.published(eden);
         Ok(self.sum.length)

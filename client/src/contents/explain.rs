@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use eggs_proto::pb;
 
 use crate::Client;
-use crate::cluster::hops::{self, Hop};
 use crate::contents::reader::FileReader;
-use crate::contents::reading::{FetchTold, Listener};
+use crate::contents::span_reader::{FetchTold, Listener};
 use crate::error::{ClientError, Result};
+use crate::link::hops::{self, Hop};
 use crate::types::{Metadata, Span};
 
 /// The size of one read. Its bytes are not kept.

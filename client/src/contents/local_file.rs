@@ -8,6 +8,8 @@ use bytes::{Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
 use eggs_client_core::encode::is_zero;
 
+use crate::error::{ClientError, Result};
+
 /// Bytes read from a file at once.
 const READ_BYTES: usize = 1 << 20;
 /// Zeros as long as this become a hole where a file ends.
@@ -138,6 +140,12 @@ fn write_parts(mut file: &File, parts: &[&[u8]]) -> std::io::Result<()> {
         }
     }
     Ok(())
+}
+
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| {
+        ClientError::local("work on another thread", std::io::Error::other(error.to_string()))
+    })
 }
 
 #[cfg(test)]

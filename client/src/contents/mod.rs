@@ -1,18 +1,16 @@
 //! The contents of files: reading, writing and checking them, and the blocks that have them.
 
-pub(crate) mod ahead;
 pub(crate) mod blocks;
 pub(crate) mod blocks_many;
 pub(crate) mod eden;
 pub(crate) mod explain;
 pub(crate) mod local_file;
+pub(crate) mod probes;
 pub(crate) mod put_many;
 pub(crate) mod read_many;
 pub(crate) mod reader;
-pub(crate) mod reading;
-pub(crate) mod silence;
+pub(crate) mod span_reader;
 pub(crate) mod span_writer;
-pub(crate) mod stream;
 pub(crate) mod unpublished;
 pub(crate) mod verify;
 pub(crate) mod writer;

@@ -18,6 +18,7 @@ use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::contents::put_many::SMALL_FILE_BYTES_MAX;
+use crate::contents::reader::join;
 use crate::error::{ClientError, Result};
 use crate::types::Metadata;
 use crate::{Client, FileReader, View};
@@ -163,11 +164,11 @@ impl View {
 /// The spans of the files of one window on their way in.
 struct Batch {
     /// Of each file its spans in order; none when it is not read here.
-    files: Vec<Option<Vec<Reading>>>,
+    files: Vec<Option<Vec<SpanReader>>>,
     fetches: Vec<(usize, usize, Fetch)>,
 }
 
-struct Reading {
+struct SpanReader {
     machine: ReadSpan,
     bytes: Option<Vec<Bytes>>,
 }
@@ -185,7 +186,7 @@ impl Batch {
                 let readings = spans.into_iter().map(|span| {
                     let whole = 0..span.size;
                     let machine = ReadSpan::new(Arc::clone(&span), whole, shared.standing(), shared.turn());
-                    Reading { machine, bytes: None }
+                    SpanReader { machine, bytes: None }
                 });
                 readings.collect::<Vec<_>>()
             });
@@ -242,7 +243,7 @@ impl Batch {
     /// Of the files that are whole and right.
     fn contents(mut self, client: &Client, files: &[Result<FileReader>]) -> Vec<Option<Bytes>> {
         (0..files.len()).for_each(|n| self.poll(client, files, n));
-        let whole = |(file, spans): (&Result<FileReader>, Option<Vec<Reading>>)| {
+        let whole = |(file, spans): (&Result<FileReader>, Option<Vec<SpanReader>>)| {
             let (file, spans) = (file.as_ref().ok()?, spans?);
             let pieces: Vec<Vec<Bytes>> = spans.into_iter().map(|span| span.bytes).collect::<Option<_>>()?;
             let contents = join(pieces.concat());
@@ -251,17 +252,6 @@ impl Batch {
         };
         files.iter().zip(self.files).map(whole).collect()
     }
-}
-
-pub(crate) fn join(mut pieces: Vec<Bytes>) -> Bytes {
-    if pieces.len() <= 1 {
-        return pieces.pop().unwrap_or_default();
-    }
-    let mut joined = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
-    for piece in pieces {
-        joined.extend_from_slice(&piece);
-    }
-    joined.freeze()
 }
 
 impl ManyReader {

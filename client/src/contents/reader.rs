@@ -1,6 +1,8 @@
 //! Reading files: ranges, streams, whole files (CL-1, CL-2, CL-3).
 
+mod ahead;
 mod resume;
+pub(crate) mod stream;
 
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -10,25 +12,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
 use eggs_client_core::span::{StoredSpan, check_page};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, ShardError, Time, pb};
-use futures_util::stream::{self, StreamExt};
+use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use crate::contents::ahead::Ahead;
-use crate::contents::read_many::join;
-use crate::contents::reading::{Listener, Reading, Wanted};
-use crate::contents::stream::FileStream;
+use crate::contents::reader::ahead::Ahead;
+use crate::contents::reader::stream::FileStream;
+use crate::contents::span_reader::{Listener, SpanReader, Wanted};
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::check_name;
 use crate::names::path::Path;
+use crate::names::view::{DirectoryView, View};
 use crate::names::walk::{Start, Want};
 use crate::types::{CreateOptions, Metadata, Published, Span};
-use crate::{Client, Directory, FileWriter};
+use crate::{Client, Directory};
 
 pub use resume::Beginning;
 
@@ -47,7 +49,7 @@ pub struct FileReader {
 
 #[derive(Debug)]
 pub(crate) struct Open {
-    pub reading: Reading,
+    pub reading: SpanReader,
     pub metadata: Metadata,
     spans: Mutex<BTreeMap<u64, Arc<StoredSpan>>>,
     ahead: Ahead,
@@ -133,7 +135,33 @@ impl Client {
     }
 }
 
+impl View {
+    /// Opens a file for reading. Links are followed.
+    pub async fn open(&self, path: impl AsRef<[u8]>) -> Result<FileReader> {
+        let path = Path::parse(path.as_ref())?;
+        let what = path.to_string();
+        self.client.open_from(&Start::root(), path, self.at, &what).await
+    }
+
+    /// Its contents are the same at every instant, its attributes are not.
+    pub async fn open_inode(&self, file: InodeId) -> Result<FileReader> {
+        self.client.open_from(&Start::at(file), Path::default(), self.at, &format!("inode {file}")).await
+    }
+}
+
+impl DirectoryView {
+    pub async fn open(&self, name: impl AsRef<[u8]>) -> Result<FileReader> {
+        let what = self.directory.what(name.as_ref());
+        let path = Path::default().join(check_name(name.as_ref(), &what)?);
+        self.directory.client.open_from(&self.directory.start(), path, self.at, &what).await
+    }
+}
+
 impl Directory {
+    pub async fn open(&self, name: impl AsRef<[u8]>) -> Result<FileReader> {
+        self.at(Time::ZERO).open(name).await
+    }
+
     /// The attributes of what a name leads to, which is also opened with the same request if it is a file. A damaged file may be returned
     /// without a reader.
     pub async fn lookup_and_open(&self, name: impl AsRef<[u8]>) -> Result<(Metadata, Option<FileReader>)> {
@@ -166,17 +194,6 @@ impl Directory {
     }
 }
 
-impl FileWriter {
-    /// Copies the contents of another file of the cluster. `progress` gets the bytes taken in so far.
-    pub async fn write_copy(
-        &mut self,
-        source: &FileReader,
-        progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<()> {
-        self.append(source.stream(0), progress).await
-    }
-}
-
 impl FileReader {
     pub(crate) fn new(
         client: &Client,
@@ -199,7 +216,7 @@ impl FileReader {
             what: error.to_string(),
         })?;
         let spans = checked.into_iter().map(|span| (span.offset, Arc::new(span))).collect();
-        let reading = Reading::new(client, metadata.inode, what);
+        let reading = SpanReader::new(client, metadata.inode, what);
         // What is there now is kept for an hour after it is deleted.
         let held = Mutex::new(Some(Instant::now()));
         let open = Open { reading, metadata, spans: Mutex::new(spans), ahead: Ahead::new(), held };
@@ -267,8 +284,8 @@ impl FileReader {
             parts.push((span, at..to));
             at = to;
         }
-        let reads =
-            stream::iter(parts).map(|(span, range)| async move { self.open.read(&span, range).await });
+        let reads = futures_util::stream::iter(parts)
+            .map(|(span, range)| async move { self.open.read(&span, range).await });
         let mut reads = reads.buffered(SPANS_IN_FLIGHT);
         let mut pieces = Vec::new();
         while let Some(read) = reads.next().await {
@@ -426,4 +443,15 @@ impl Open {
             span = self.span(at).await?;
         }
     }
+}
+
+pub(crate) fn join(mut pieces: Vec<Bytes>) -> Bytes {
+    if pieces.len() <= 1 {
+        return pieces.pop().unwrap_or_default();
+    }
+    let mut joined = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
+    for piece in pieces {
+        joined.extend_from_slice(&piece);
+    }
+    joined.freeze()
 }

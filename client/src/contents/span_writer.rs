@@ -13,9 +13,9 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
-use crate::cluster::connection::Shared;
 use crate::contents::eden::eden_reply;
 use crate::error::{ClientError, Result};
+use crate::link::connection::Shared;
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
 const REPLACE_TRIES: usize = 4;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use eggs_client_core::keep::{Batch, KEEP_AFTER};
+use eggs_client_core::keepalive::{Batch, KEEP_AFTER};
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, Retry, ServiceError, ShardError, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
@@ -13,8 +13,8 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
-use crate::cluster::connection::Shared;
 use crate::error::{ClientError, Result};
+use crate::link::connection::Shared;
 
 /// Shards that are asked at the same time: one that is silent does not hold up the files of the others.
 const SHARDS_IN_FLIGHT: usize = 16;

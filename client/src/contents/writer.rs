@@ -15,14 +15,12 @@ use eggs_proto::{InodeId, Time, pb};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::contents::eden::{EdenFile, Prepared, Spare};
-use crate::contents::local_file::{Found, read_span};
+use crate::contents::local_file::{Found, blocking, read_span};
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace};
 use crate::{Client, Directory};
-
-pub use resume::Unfinished;
 
 /// First size of a span's buffer when nothing is known about the file.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
@@ -316,12 +314,6 @@ impl FileWriter {
 enum Coded {
     Span(Prepared),
     End(BytesMut),
-}
-
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| {
-        ClientError::local("work on another thread", std::io::Error::other(error.to_string()))
-    })
 }
 
 impl Client {

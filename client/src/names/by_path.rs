@@ -8,8 +8,8 @@ use eggs_proto::pb::{crossdir_reply, crossdir_request, shard_reply, shard_reques
 use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, Time, level, names, pb, policy};
 use futures_util::future::BoxFuture;
 
-use crate::cluster::call::UPGRADE_PATIENCE;
 use crate::error::{ClientError, Refusal, Result};
+use crate::link::call::UPGRADE_PATIENCE;
 use crate::names::listing::Listing;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};
@@ -427,7 +427,7 @@ impl Client {
         if changes.set_xattrs.iter().any(|(name, _)| name == SPREAD)
             || changes.remove_xattrs.iter().any(|name| name == SPREAD)
         {
-            self.shared.forget_placing(inode);
+            self.shared.placings.lock().forget(inode);
         }
         let xattr = |(name, value)| pb::ExtendedAttribute { name, value };
         let op = pb::SetAttributes {

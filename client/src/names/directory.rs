@@ -19,7 +19,7 @@ use crate::names::walk::Start;
 use crate::types::{
     CreateOptions, ListOptions, Made, MoreAttributes, Moved, NewAttributes, Policies, Replace, Resolved,
 };
-use crate::{Client, Directory, FileReader};
+use crate::{Client, Directory};
 
 const LINK_MODE: u32 = 0o777;
 
@@ -364,9 +364,5 @@ impl Directory {
             }
             answers
         })
-    }
-
-    pub async fn open(&self, name: impl AsRef<[u8]>) -> Result<FileReader> {
-        self.at(Time::ZERO).open(name).await
     }
 }

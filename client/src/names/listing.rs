@@ -13,9 +13,9 @@ use futures_util::{StreamExt, stream};
 
 use crate::Client;
 use crate::error::{ClientError, NOT_KEPT, Refusal, Result};
-use crate::names::moves::{Fate, Moves};
+use crate::names::locked::{Fate, Moves};
 use crate::names::path::Path;
-use crate::names::replaced::Removals;
+use crate::names::removals::Removals;
 use crate::names::walk::{Start, Want};
 use crate::types::{Entry, ListOptions, Metadata};
 

@@ -23,11 +23,13 @@ use eggs_proto::{InodeId, ShardError, Time, retention};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::path::Path;
-use crate::names::replaced::PUBLISH_PAUSE;
-use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Policies, PolicyKind, Replace, Resolved};
-use crate::{Client, KeptPast};
+use crate::names::removals::PUBLISH_PAUSE;
+use crate::types::{
+    AttributeChanges, Entry, KeptPast, ListOptions, Metadata, Policies, PolicyKind, Replace, Resolved,
+};
 
 const REPLACES: &[u8] = b"eggs.replaces";
 /// Other programs may change the names between the look-up and the exchange.

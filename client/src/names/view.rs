@@ -13,10 +13,10 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::check_name;
 use crate::names::listing::Listing;
 use crate::names::path::Path;
-use crate::names::replaced::Removals;
+use crate::names::removals::Removals;
 use crate::names::walk::{Start, Walked, Want};
 use crate::types::{ListOptions, Metadata, Resolved};
-use crate::{Client, Directory, FileReader};
+use crate::{Client, Directory};
 
 /// The tree as it was at one instant ([`Client::at`]).
 ///
@@ -24,8 +24,8 @@ use crate::{Client, Directory, FileReader};
 /// very often since ([`Metadata::is_later`]). Policies, access times and the parents of directories are the present ones.
 #[derive(Debug, Clone)]
 pub struct View {
-    client: Client,
-    at: Time,
+    pub(crate) client: Client,
+    pub(crate) at: Time,
     /// Set by [`View::with_whole_trees`].
     removals: Option<Arc<Removals>>,
 }
@@ -35,7 +35,7 @@ pub struct View {
 #[derive(Debug, Clone)]
 pub struct DirectoryView {
     pub(crate) directory: Directory,
-    at: Time,
+    pub(crate) at: Time,
 }
 
 impl Client {
@@ -147,18 +147,6 @@ impl View {
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
         self.client.read_walked_link(walked, &what).await
     }
-
-    /// Opens a file for reading. Links are followed.
-    pub async fn open(&self, path: impl AsRef<[u8]>) -> Result<FileReader> {
-        let path = Path::parse(path.as_ref())?;
-        let what = path.to_string();
-        self.client.open_from(&Start::root(), path, self.at, &what).await
-    }
-
-    /// Its contents are the same at every instant, its attributes are not.
-    pub async fn open_inode(&self, file: InodeId) -> Result<FileReader> {
-        self.client.open_from(&Start::at(file), Path::default(), self.at, &format!("inode {file}")).await
-    }
 }
 
 impl Directory {
@@ -208,11 +196,5 @@ impl DirectoryView {
     pub async fn read_link(&self, name: impl AsRef<[u8]>) -> Result<Bytes> {
         let (walked, what) = self.find(name.as_ref(), Want { spans: true, ..Want::default() }).await?;
         self.directory.client.read_walked_link(walked, &what).await
-    }
-
-    pub async fn open(&self, name: impl AsRef<[u8]>) -> Result<FileReader> {
-        let what = self.directory.what(name.as_ref());
-        let path = Path::default().join(check_name(name.as_ref(), &what)?);
-        self.directory.client.open_from(&self.directory.start(), path, self.at, &what).await
     }
 }

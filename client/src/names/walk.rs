@@ -12,9 +12,9 @@ use futures_util::future::{BoxFuture, try_join};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::moves::Moves;
+use crate::names::locked::Moves;
 use crate::names::path::Path;
-use crate::names::replaced::PUBLISH_PAUSE;
+use crate::names::removals::PUBLISH_PAUSE;
 use crate::types::{Metadata, Policies, Resolved};
 
 /// Links in one path; as Linux has it.
@@ -288,7 +288,7 @@ impl Client {
         match self.shared.shard_read(shard, shard_request::Op::Walk(walk)).await? {
             Ok(shard_reply::Result::Walk(reply)) => {
                 for reply in iter::once(&reply).chain(reply.second.as_deref()) {
-                    self.shared.learn_placing(InodeId(reply.inode), reply.placing());
+                    self.shared.placings.lock().learn(InodeId(reply.inode), reply.placing());
                 }
                 Ok(Ok(reply))
             }

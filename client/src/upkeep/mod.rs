@@ -3,9 +3,8 @@
 
 mod collecting;
 mod keepers;
-mod promised;
 mod repair;
-pub(crate) mod shards;
+mod shards;
 mod trial;
 
 use crate::Client;

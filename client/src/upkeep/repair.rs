@@ -14,7 +14,7 @@ use eggs_client_core::write::WriteBlock;
 use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::stream::{self, StreamExt};
 
-use crate::contents::reading::{Reading, Wanted};
+use crate::contents::span_reader::{SpanReader, Wanted};
 use crate::error::{ClientError, Refusal, Result};
 use crate::types::Span;
 use crate::upkeep::Upkeep;
@@ -79,7 +79,8 @@ impl Upkeep {
         let step = (ROUND_BYTES / layout.stripe_size()).max(1);
         let rounds =
             (0..stripes).step_by(step).map(|from| Wanted::Block(index, from..stripes.min(from + step)));
-        let reading = Reading { patience, ..Reading::new(&self.client, file, &format!("inode {file}")) };
+        let reading =
+            SpanReader { patience, ..SpanReader::new(&self.client, file, &format!("inode {file}")) };
         let mut rounds = stream::iter(rounds.collect::<Vec<_>>())
             .map(|wanted| reading.read(&span, wanted))
             .buffered(ROUNDS_IN_FLIGHT);

@@ -8,7 +8,7 @@ use eggs_proto::pb::{shard_reply, shard_request, write_op, write_result};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 
 use crate::Directory;
-use crate::contents::stream::FileStream;
+use crate::contents::reader::stream::FileStream;
 use crate::contents::writer::FileWriter;
 use crate::error::{ClientError, Refusal, Result};
 use crate::types::{CreateOptions, Span};
@@ -240,7 +240,7 @@ impl Rewrite {
     }
 }
 
-pub(crate) fn done(result: pb::WriteResult, file: u64) -> Result<()> {
+fn done(result: pb::WriteResult, file: u64) -> Result<()> {
     match result.result {
         Some(write_result::Result::Error(_)) | None => Err(refusal(result.result, file)),
         Some(_) => Ok(()),

@@ -14,7 +14,7 @@ use eggs_proto::policy::{class_name, layout_name};
 
 use super::Upkeep;
 use crate::contents::eden::{EdenFile, Prepared, Spare};
-use crate::contents::writer::blocking;
+use crate::contents::local_file::blocking;
 use crate::error::{ClientError, Result};
 use crate::names::by_path::file_attributes;
 use crate::{CreateOptions, Directory, Verified};

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use eggs_client_core::keep::{KEEP_AFTER, Keeper};
+use eggs_client_core::keepalive::{KEEP_AFTER, Keeper};
 use eggs_proto::limits::EDEN_DEADLINE;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb};

@@ -1,9 +1,9 @@
-//! Operations on directories that one shard can do alone, as `client/src/names/alone.rs` does them: asked of
+//! Operations on directories that one shard can do alone, as `client/src/names/single_shard.rs` does them: asked of
 //! that shard, or of the coordinator.
 
 use std::time::Duration;
 
-use eggs_client_core::alone::{Next, next};
+use eggs_client_core::single_shard::{Next, next};
 use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;

@@ -1,7 +1,7 @@
 //! `rm -r` of one directory, as `Directory::remove_below` of the client library does it: one write removes its files and the directory.
 //! One of the files may be locked, and the answer may get lost.
 
-use eggs_client_core::alone::refusal;
+use eggs_client_core::single_shard::refusal;
 use eggs_proto::{ShardError, pb};
 
 use super::alone::{Way, answer, on_one_shard};

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 
 use super::FileReader;
 use crate::contents::local_file;
-use crate::contents::writer::blocking;
+use crate::contents::local_file::blocking;
 use crate::error::{ClientError, Result};
 
 /// The part of a file that a local file already has, from the first byte on.

@@ -5,29 +5,30 @@ use std::io::{Seek as _, SeekFrom};
 
 use bytes::BytesMut;
 use eggs_client_core::crc::Crc;
-use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 
-use super::{FileWriter, blocking};
+use super::FileWriter;
 use crate::contents::eden::{InProgress, Prepared, Spare, changed};
-use crate::contents::local_file::read_span;
-use crate::contents::stream::FileStream;
+use crate::contents::local_file::{blocking, read_span};
+use crate::contents::reader::stream::FileStream;
 use crate::error::{ClientError, Result};
-use crate::types::CreateOptions;
+use crate::types::{CreateOptions, Unfinished};
 use crate::{Client, Directory, FileReader};
-
-/// What a process needs to continue an unfinished file. Its holder can write the file, name it and give it up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Unfinished {
-    pub file: InodeId,
-    pub cookie: u64,
-}
 
 impl FileWriter {
     /// Begins the file on the cluster now. When this writer is dropped, or its process is killed, the cluster keeps what was
     /// written for an hour, and [`Directory::resume`] continues it.
     pub fn leave(&mut self) -> BoxFuture<'_, Result<Unfinished>> {
         Box::pin(self.eden.leave())
+    }
+
+    /// Copies the contents of another file of the cluster. `progress` gets the bytes taken in so far.
+    pub async fn write_copy(
+        &mut self,
+        source: &FileReader,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<()> {
+        self.append(source.stream(0), progress).await
     }
 
     /// Copies what another file of the cluster has from [`FileWriter::written`] on. `progress` gets the bytes taken in so far.

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 
 use super::*;
-use crate::cluster::connection::Shared;
+use crate::link::connection::Shared;
 use crate::types::Options;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -59,7 +59,7 @@ async fn connect(shard: FakeShard) -> (Client, AbortOnDropHandle<()>) {
     let store = pb::StoreInfo { id: 1, address, ..Default::default() };
     let group = pb::GroupPlace { group: ROOT.shard().0.into(), voters: vec![1], ..Default::default() };
     shared.learn(&pb::ClusterMapReply { stores: vec![store], groups: vec![group], ..Default::default() });
-    (Client { shared: Arc::new(shared) }, AbortOnDropHandle::new(server))
+    (Client::new(Arc::new(shared)), AbortOnDropHandle::new(server))
 }
 
 fn directories() -> [InodeId; 3] {

@@ -21,10 +21,11 @@ use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
 use tracing::debug_span;
 
-use crate::cluster::ask::{Patience, hopeless, within};
-use crate::cluster::connection::{Peer, Shared};
 use crate::error::{ClientError, Refusal, Result};
-use crate::login::Login;
+use crate::link::ask::{Patience, hopeless, within};
+use crate::link::connection::Shared;
+use crate::link::login::Login;
+use crate::link::peer::Peer;
 use crate::metrics::Kind;
 use crate::types::{ClusterSecret, Options};
 

@@ -79,7 +79,7 @@ impl Listener {
 
 /// What a reader of spans needs to know about the file.
 #[derive(Debug, Clone)]
-pub(crate) struct Reading {
+pub(crate) struct SpanReader {
     pub client: Client,
     pub file: InodeId,
     /// The path, for messages.
@@ -118,9 +118,9 @@ struct Told<'a> {
     fetches: Vec<(Fetch, Instant, bool)>,
 }
 
-impl Reading {
-    pub fn new(client: &Client, file: InodeId, what: &str) -> Reading {
-        Reading {
+impl SpanReader {
+    pub fn new(client: &Client, file: InodeId, what: &str) -> SpanReader {
+        SpanReader {
             client: client.clone(),
             file,
             what: what.into(),

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::done;
+use crate::types::KeptPast;
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Purges that follow within this time use the same list of snapshots.
@@ -33,18 +34,6 @@ pub struct Snapshot {
     /// The user or program that made it, to show to people. `path` is the path that the directory had then.
     pub made_by: String,
     pub path: String,
-}
-
-/// How much of the past of a directory is kept. What is `None` stays as it is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct KeptPast {
-    /// How far back every instant can be read. [`Duration::MAX`]: without limit.
-    pub time: Option<Duration>,
-    /// The most old versions that are kept of one name. [`u32::MAX`]: all.
-    pub versions: Option<u32>,
-    /// For how many days the janitor makes and keeps a daily snapshot. `weekly` is the same for weeks.
-    pub daily: Option<u32>,
-    pub weekly: Option<u32>,
 }
 
 impl Client {
@@ -171,7 +160,7 @@ impl Client {
     pub(crate) async fn put_pin(&self, pin: pb::Pin) -> Result<pb::Pin> {
         let what = format!("snapshot {}", pin.name);
         let created = self.ask_registry(registry_request::Op::PutPin(pb::PutPin { pin: Some(pin) })).await;
-        *self.shared.pinned.lock() = None;
+        *self.pinned.lock() = None;
         match created.map_err(|error| error.on(what))? {
             registry_reply::Result::Pin(pin) => Ok(pin),
             _ => Err(ClientError::other_reply("a snapshot")),
@@ -182,7 +171,7 @@ impl Client {
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
         let op = pb::DeletePin { name: name.to_owned(), directory: directory.0 };
         let removed = self.ask_registry(registry_request::Op::DeletePin(op)).await;
-        *self.shared.pinned.lock() = None;
+        *self.pinned.lock() = None;
         match removed.map_err(|error| error.on(format_args!("snapshot {name}")))? {
             registry_reply::Result::Pin(pin) => Ok(Snapshot::from_wire(pin)),
             _ => Err(ClientError::other_reply("a snapshot")),
@@ -271,14 +260,14 @@ impl Client {
             // There are no snapshots before all hosts are upgraded.
             return Ok(Arc::default());
         }
-        let known = self.shared.pinned.lock().clone();
+        let known = self.pinned.lock().clone();
         if let Some((_, keepers)) = known.as_ref().filter(|(since, _)| since.elapsed() < PINS_FRESH) {
             return Ok(keepers.clone());
         }
         let asked = Instant::now();
         let before = known.map(|(_, keepers)| keepers).unwrap_or_default();
         let keepers = Arc::new(before.renewed(self.pins().await?));
-        *self.shared.pinned.lock() = Some((asked, keepers.clone()));
+        *self.pinned.lock() = Some((asked, keepers.clone()));
         Ok(keepers)
     }
 }

@@ -8,9 +8,9 @@ use eggs_proto::pb::{registry_reply, registry_request};
 use eggs_proto::{ClusterId, pb};
 use eggs_wire::Trust;
 
-use crate::cluster::call;
 use crate::error::{ClientError, Refusal, Result};
-use crate::pasted;
+use crate::link::call;
+use crate::link::token;
 use crate::types::Options;
 
 /// Admits one host to a cluster, within an hour after [`Client::invite_host`](crate::Client::invite_host) has made it. Its number does
@@ -40,17 +40,17 @@ impl Invitation {
     /// # Errors
     /// If it is something else, or was cut off or mistyped.
     pub fn parse(text: &str) -> Result<Invitation> {
-        let invitation: pb::Invitation = pasted::read(text)?;
+        let invitation: pb::Invitation = token::read(text)?;
         Ok(Invitation {
-            authority: pasted::array::<pb::Invitation>(&invitation.authority)?,
-            number: pasted::array::<pb::Invitation>(&invitation.number)?,
+            authority: token::array::<pb::Invitation>(&invitation.authority)?,
+            number: token::array::<pb::Invitation>(&invitation.number)?,
             addresses: invitation.addresses,
         })
     }
 
     /// The invitation as one word.
     pub fn to_line(&self) -> String {
-        pasted::write(&pb::Invitation {
+        token::write(&pb::Invitation {
             addresses: self.addresses.clone(),
             authority: self.authority.to_vec().into(),
             number: self.number.to_vec().into(),

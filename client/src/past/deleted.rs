@@ -1,6 +1,5 @@
 //! Deleted names: the deaths of a name, bringing back what died, and purging it for good.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +14,11 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, done, link_reply};
 use crate::names::listing::Listing;
 use crate::names::path::Path;
+use crate::names::removals::{REMOVAL_BEGAN, said_to_begin};
 use crate::names::walk::{Start, Want};
-use crate::types::{AttributeChanges, Death, Entry, ListOptions, Metadata, Resolved};
+use crate::types::{AttributeChanges, Death, Entry, ListOptions, Resolved};
 use crate::upkeep::{Keepers, Upkeep};
 
-/// An extended attribute of a directory: when the removal of all in it began, in nanoseconds.
-const REMOVAL_BEGAN: &[u8] = b"eggs.removal_began";
 /// A removal that was interrupted and begun again within this time counts as one removal.
 const BROKEN_OFF: Duration = Duration::from_secs(3600);
 /// Entries for which snapshots are looked up at the same time.
@@ -417,13 +415,6 @@ fn command(pin: &pb::Pin) -> String {
         false => format!("'{}'", pin.name.replace('\'', r"'\''")),
     };
     format!("eggsctl snapshot rm {name} {}", InodeId(pin.directory))
-}
-
-/// When the removal of a directory began that had its name in this time. One before was undone.
-pub(crate) fn said_to_begin(directory: &Metadata, named: RangeInclusive<Time>) -> Option<Time> {
-    let (_, began) = directory.xattrs.iter().find(|(name, _)| name == REMOVAL_BEGAN)?;
-    let began = Time(std::str::from_utf8(began).ok()?.parse().ok()?);
-    named.contains(&began).then_some(began)
 }
 
 /// A directory whose removal is followed back.

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
-use crate::cluster::connection::Shared;
+use crate::link::connection::Shared;
 use crate::types::Options;
 
 const SLOW: Duration = Duration::from_millis(100);
@@ -127,7 +127,7 @@ impl World {
         World { span, plain, address, _server }
     }
 
-    fn reading(&self, hedge: bool) -> Reading {
+    fn reading(&self, hedge: bool) -> SpanReader {
         // Only a hedge that is sent early gets a read past a silent service.
         let options = Options {
             hedge,
@@ -140,15 +140,15 @@ impl World {
         let service = |id| pb::BlockServiceInfo { id, address: self.address.clone(), ..Default::default() };
         let block_services = (1..=6).map(service).collect();
         shared.learn(&pb::ClusterMapReply { block_services, ..Default::default() });
-        Reading::new(&Client { shared }, InodeId(1), "/f")
+        SpanReader::new(&Client::new(shared), InodeId(1), "/f")
     }
 
     /// Reads 4 KiB that service 2 has in this stripe. Returns the services that were asked.
-    async fn read(&self, reading: &Reading, stripe: usize) -> Vec<u64> {
+    async fn read(&self, reading: &SpanReader, stripe: usize) -> Vec<u64> {
         let Body::Blocks { layout, .. } = &self.span.body else { panic!() };
         let at = stripe * layout.stripe_size() + layout.cell_size();
         let listener = Arc::new(Listener::new());
-        let reading = Reading { listener: Some(listener.clone()), ..reading.clone() };
+        let reading = SpanReader { listener: Some(listener.clone()), ..reading.clone() };
         let read = reading.read(&self.span, Wanted::Bytes(at as u32..at as u32 + 4096));
         let read = tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read hangs");
         assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use eggs_client_core::ancestry::{Ancestry, End};
 use eggs_client_core::edges::{Edges, Share};
-use eggs_client_core::ways::{End, Ways};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_wire_core::ask::shortened;
@@ -119,14 +119,14 @@ impl Client {
         lost: &BTreeSet<InodeId>,
         survey: &Mutex<Survey<'_>>,
     ) -> Result<()> {
-        let (mut ways, mut cursor) = (Ways::new(lost), Bytes::new());
+        let (mut ways, mut cursor) = (Ancestry::new(lost), Bytes::new());
         loop {
             let mut page = self.check_page(shard, &cursor).await?;
             cursor = page.cursor.clone();
             let directories = std::mem::take(&mut page.living_directories);
             survey.lock().add_page(shard, page);
             if ways.known() > WAYS_MAX {
-                ways = Ways::new(lost);
+                ways = Ancestry::new(lost);
             }
             self.survey_directories(directories.into_iter().map(InodeId).collect(), &mut ways, survey)
                 .await?;
@@ -154,7 +154,7 @@ impl Client {
     async fn survey_directories(
         &self,
         directories: Vec<InodeId>,
-        ways: &mut Ways,
+        ways: &mut Ancestry,
         survey: &Mutex<Survey<'_>>,
     ) -> Result<()> {
         let mut directories = self.owners(directories).await?;
@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Goes up from all of the directories at once, until it is known where their ways end.
-    async fn find_ways(&self, directories: &[Owned], ways: &mut Ways) -> Result<()> {
+    async fn find_ways(&self, directories: &[Owned], ways: &mut Ancestry) -> Result<()> {
         for &(directory, owner) in directories {
             ways.learn(directory, owner);
         }

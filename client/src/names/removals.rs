@@ -7,19 +7,21 @@
 
 use std::collections::HashMap;
 use std::iter;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use eggs_proto::names::REPLACED;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::pb::{shard_reply, shard_request};
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::Client;
-use crate::error::Result;
-use crate::names::dead::said_to_begin;
-use crate::types::{Entry, ListOptions};
-use crate::upkeep::Upkeep;
+use crate::error::{ClientError, Result};
+use crate::types::{Entry, ListOptions, Metadata};
 
+/// An extended attribute of a directory: when the removal of all in it began, in nanoseconds.
+pub(crate) const REMOVAL_BEGAN: &[u8] = b"eggs.removal_began";
 /// How long [`Client::publish`] leaves the old tree whole after it has replaced it. By then, mounts with the default options
 /// have forgotten its names.
 pub const PUBLISH_PAUSE: Duration = Duration::from_millis(1500);
@@ -162,8 +164,22 @@ impl Client {
         if !self.shared.map().has_level_past {
             return Ok(InodeId::NULL);
         }
-        let places = Upkeep::new(self).places(&[removed]).await?;
+        let op = shard_request::Op::GetPlaces(pb::GetPlaces { directories: vec![removed.0] });
+        let places = match self.shared.shard_read(removed.shard(), op).await? {
+            Ok(shard_reply::Result::GetPlaces(reply)) => reply.directories,
+            Ok(_) => return Err(ClientError::other_reply("places")),
+            Err(error) => {
+                return Err(ClientError::from_shard(&error, format_args!("shard {}", removed.shard())));
+            }
+        };
         let last = places.first().and_then(|places| places.was_in.last());
         Ok(last.map_or(InodeId::NULL, |last| InodeId(last.directory)))
     }
+}
+
+/// When the removal of a directory began that had its name in this time. One before was undone.
+pub(crate) fn said_to_begin(directory: &Metadata, named: RangeInclusive<Time>) -> Option<Time> {
+    let (_, began) = directory.xattrs.iter().find(|(name, _)| name == REMOVAL_BEGAN)?;
+    let began = Time(std::str::from_utf8(began).ok()?.parse().ok()?);
+    named.contains(&began).then_some(began)
 }

@@ -8,68 +8,27 @@
 //! takes it for the local user who runs the cluster (WI-13).
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use eggs_proto::limits::EPOCH;
 use eggs_proto::pb::{registry_reply, registry_request};
 use eggs_proto::{GroupId, pb};
 use eggs_wire_core::leaders::Target;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 
-use crate::cluster::ask::Patience;
-use crate::cluster::connection::{Peer, Shared};
-use crate::cluster::users::registry_addresses;
 use crate::error::{ClientError, Result};
-use crate::login::Login;
+use crate::link::ask::Patience;
+use crate::link::connection::Shared;
+use crate::link::login::{Login, registry_addresses};
+use crate::link::passes::Passes;
+use crate::link::peer::Peer;
 use crate::types::UserRole;
 
 /// A request that was refused late still leaves this much time for a new pass.
 const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a new pass is asked for in the background.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A login, and the results of asking for passes.
-#[derive(Debug)]
-pub(crate) struct Passes {
-    login: Login,
-    /// The file that the login was read from. Unset if a program has given it.
-    file: OnceLock<PathBuf>,
-    /// Addresses of the registry that are in the file, or that this client has tried to add.
-    kept: Mutex<Vec<String>>,
-    asked: Mutex<Asked>,
-    /// Held by the task that asks for a pass.
-    asking: tokio::sync::Mutex<()>,
-}
-
-#[derive(Debug, Default)]
-struct Asked {
-    /// When the registry was asked last.
-    at: Option<Instant>,
-    /// How many passes have come.
-    passes: u64,
-    /// That of the last pass. `None`: the registry does not accept the login.
-    role: Option<UserRole>,
-}
-
-impl Passes {
-    pub fn new(login: Login) -> Passes {
-        let kept = Mutex::new(login.addresses.clone());
-        Passes {
-            login,
-            file: OnceLock::new(),
-            kept,
-            asked: Mutex::default(),
-            asking: tokio::sync::Mutex::default(),
-        }
-    }
-
-    fn is_due(&self) -> bool {
-        self.asked.lock().at.is_some_and(|at| at.elapsed() > EPOCH)
-    }
-}
 
 impl Shared {
     pub fn login(&self) -> Option<&Login> {

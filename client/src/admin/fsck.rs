@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::moves::Moves;
+use crate::names::locked::Moves;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Want};
 use crate::types::{FsckFinding, FsckProgress, FsckReport, ListOptions};

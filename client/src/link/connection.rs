@@ -6,39 +6,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use eggs_client_core::keep::Keeper;
+use eggs_client_core::keepalive::Keeper;
 use eggs_client_core::latency::Latencies;
 use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
 use eggs_proto::{BlockServiceId, ClusterId, Time, pb};
-use eggs_wire::{Asker, Channel, Purpose, Trust, entropy};
+use eggs_wire::{Asker, Trust, entropy};
 use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
 use eggs_wire_core::leaders::Leaders;
 use parking_lot::{Mutex, RwLock};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::cluster::map::Map;
-use crate::cluster::passes::Passes;
-use crate::error::{ClientError, Result};
-use crate::login::Login;
+use crate::error::Result;
+use crate::link::login::Login;
+use crate::link::map::Map;
+use crate::link::passes::Passes;
+use crate::link::peer::{Peer, connect};
+use crate::link::placings::Placings;
 use crate::metrics::Counters;
-use crate::names::alone::Placings;
 use crate::types::Options;
-use crate::upkeep::Keepers;
 
-/// Connections for metadata. What daemons send before it is read is bounded by what was asked for, and nothing else waits
-/// behind it.
-const CALLS: Purpose = Purpose {
-    stream_window: 16 << 20,
-    connection_window: 64 << 20,
-    frame_bytes_max: 1 << 20,
-    ping: [Duration::from_millis(500), Duration::from_millis(750)],
-    pings_idle: true,
-};
-/// Connections that move blocks: pings wait behind these.
-const BLOCKS: Purpose = Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..CALLS };
 /// A map older than this is renewed in the background when it is used.
 const MAP_AGE_MAX: Duration = Duration::from_secs(5);
 /// However many ask at once, shuckle is asked this often at most.
@@ -51,14 +40,6 @@ const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 const PEERS_MAX: usize = 4096;
 /// Damaged blocks remembered as reported.
 const REPORTED_MAX: usize = 4096;
-
-/// One daemon: a connection for metadata, and one for blocks so that the first never waits behind them.
-#[derive(Debug, Clone)]
-pub(crate) struct Peer {
-    pub address: Arc<str>,
-    pub meta: Channel,
-    pub bulk: Channel,
-}
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -92,8 +73,6 @@ pub(crate) struct Shared {
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
     pub tasks: TaskTracker,
     pub counters: Counters,
-    /// All snapshots, and when they were read.
-    pub pinned: Mutex<Option<(Instant, Arc<Keepers>)>>,
     pub placings: Mutex<Placings>,
 }
 
@@ -129,7 +108,6 @@ impl Shared {
             keeping: Mutex::default(),
             tasks: TaskTracker::new(),
             counters: Counters::default(),
-            pinned: Mutex::default(),
             placings: Mutex::default(),
         }
     }
@@ -326,14 +304,6 @@ impl Shared {
 fn addresses(map: &pb::ClusterMapReply) -> impl Iterator<Item = &str> {
     let stores = map.stores.iter().map(|store| store.address.as_str());
     stores.chain(map.block_services.iter().map(|service| service.address.as_str()))
-}
-
-fn connect(address: &str, trust: Option<&Trust>) -> Result<Peer> {
-    let channel = |purpose: &Purpose, trust: Option<&Trust>| {
-        eggs_wire::connect(address, purpose, trust).map_err(|error| ClientError::Invalid(error.to_string()))
-    };
-    let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
-    Ok(Peer { address: address.into(), meta: channel(&CALLS, trust)?, bulk })
 }
 
 #[cfg(test)]

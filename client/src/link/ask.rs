@@ -11,10 +11,11 @@ use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, Unanswered, ask,
 use eggs_wire_core::leaders::Target;
 use tonic::{Code, Status};
 
-use crate::cluster::connection::{Peer, Shared};
-use crate::cluster::hops;
-use crate::cluster::map::Map;
 use crate::error::{ClientError, Refusal, Result};
+use crate::link::connection::Shared;
+use crate::link::hops;
+use crate::link::map::Map;
+use crate::link::peer::Peer;
 use crate::metrics::Kind;
 
 /// How long an operation may take, and when it began.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_proto::GroupId;
 
-use crate::cluster::map::Map;
+use crate::link::map::Map;
 
 /// Of more, the first.
 const HOPS_MAX: usize = 10_000;

@@ -6,8 +6,8 @@ use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 
 use crate::Client;
-use crate::cluster::ask::Patience;
 use crate::error::{ClientError, Result};
+use crate::link::ask::Patience;
 
 /// What a locked name is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

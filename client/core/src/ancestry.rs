@@ -18,7 +18,7 @@ pub enum End {
 
 /// Owners of directories.
 #[derive(Debug, Default)]
-pub struct Ways {
+pub struct Ancestry {
     /// For each known directory one that is above it: at first its owner. Every look shortens the ways it takes, so that long ones are
     /// walked seldom.
     above: BTreeMap<InodeId, InodeId>,
@@ -26,11 +26,11 @@ pub struct Ways {
     round: BTreeSet<InodeId>,
 }
 
-impl Ways {
+impl Ancestry {
     /// Nothing is known but that these directories are lost: no name leads to them, whatever owner they name.
-    pub fn new(lost: &BTreeSet<InodeId>) -> Ways {
+    pub fn new(lost: &BTreeSet<InodeId>) -> Ancestry {
         let above = lost.iter().map(|&directory| (directory, InodeId::NULL)).collect();
-        Ways { above, round: BTreeSet::new() }
+        Ancestry { above, round: BTreeSet::new() }
     }
 
     /// How many directories are known.
@@ -79,8 +79,8 @@ mod tests {
     const LENGTH: u64 = 100_000;
 
     /// Each directory is in the one before it, up to one that is in `owner`.
-    fn chain(owner: Option<InodeId>, lost: &[u64]) -> Ways {
-        let mut ways = Ways::new(&lost.iter().copied().map(InodeId).collect());
+    fn chain(owner: Option<InodeId>, lost: &[u64]) -> Ancestry {
+        let mut ways = Ancestry::new(&lost.iter().copied().map(InodeId).collect());
         for n in (2..=LENGTH).rev() {
             ways.learn(InodeId(n), Some(InodeId(n - 1)));
         }

@@ -12,23 +12,23 @@ const CRC_BYTES: usize = 4;
 const AROUND: [char; 8] = ['\'', '"', '`', '‘', '’', '“', '”', '\u{feff}'];
 
 /// A message that people paste.
-pub(crate) trait Pasted: Message {
+pub(crate) trait Token: Message {
     const PREFIX: &'static str;
     /// For messages.
     const NAME: &'static str;
 }
 
-impl Pasted for pb::Login {
+impl Token for pb::Login {
     const PREFIX: &'static str = "eggs-login-";
     const NAME: &'static str = "a login";
 }
 
-impl Pasted for pb::Invitation {
+impl Token for pb::Invitation {
     const PREFIX: &'static str = "eggs-invite-";
     const NAME: &'static str = "an invitation";
 }
 
-pub(crate) fn write<M: Pasted>(message: &M) -> String {
+pub(crate) fn write<M: Token>(message: &M) -> String {
     let mut bytes = message.encode_to_vec();
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     format!("{}{}", M::PREFIX, encode(&bytes))
@@ -36,7 +36,7 @@ pub(crate) fn write<M: Pasted>(message: &M) -> String {
 
 /// Reads what [`write`] has written. Blanks, line breaks and quotes may be anywhere, since terminals and mail programs add them. People
 /// who do not see what they paste do it again, so the same word twice in a row counts once.
-pub(crate) fn read<M: Pasted>(text: &str) -> Result<M> {
+pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
     let word: String =
         text.chars().filter(|letter| !letter.is_whitespace() && !AROUND.contains(letter)).collect();
     let name = M::NAME;
@@ -61,7 +61,7 @@ pub(crate) fn read<M: Pasted>(text: &str) -> Result<M> {
 }
 
 /// A field of 32 bytes.
-pub(crate) fn array<M: Pasted>(bytes: &[u8]) -> Result<[u8; 32]> {
+pub(crate) fn array<M: Token>(bytes: &[u8]) -> Result<[u8; 32]> {
     let wrong = |_| ClientError::Invalid(format!("this is the line of {}, but of another version", M::NAME));
     <[u8; 32]>::try_from(bytes).map_err(wrong)
 }

@@ -7,13 +7,10 @@ use eggs_proto::pb::{registry_reply, registry_request};
 use eggs_proto::{Time, address, pb};
 
 use crate::Client;
+use crate::admin::invitation::Invitation;
 use crate::error::{ClientError, Result};
-use crate::invitation::Invitation;
-use crate::login::Login;
+use crate::link::login::{Login, registry_addresses};
 use crate::types::{User, UserRole};
-
-/// A cluster has at most five replicas of the registry, and others while they are replaced.
-pub(crate) const ADDRESSES_MAX: usize = 9;
 
 impl Client {
     /// Adds a user, and returns its login. The cluster keeps only a hash of the login, so it cannot return it again. An open cluster
@@ -114,19 +111,6 @@ impl Client {
 fn user(user: pb::User) -> User {
     let role = UserRole::from_wire(user.role());
     User { name: user.name, role, added_at: Time(user.added_at) }
-}
-
-/// The addresses of the registry's replicas.
-pub(crate) fn registry_addresses(map: &pb::ClusterMapReply) -> Vec<String> {
-    let mut addresses = Vec::new();
-    for store in &map.stores {
-        let is_registry = store.kind() == pb::StoreKind::StoreShuckle;
-        if is_registry && address::is_sound(&store.address) && !addresses.contains(&store.address) {
-            addresses.push(store.address.clone());
-        }
-    }
-    addresses.truncate(ADDRESSES_MAX);
-    addresses
 }
 
 /// A random secret.

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::error::Result;
-use crate::names::dead::said_to_begin;
 use crate::names::listing::{Listed, Listing};
+use crate::names::removals::said_to_begin;
 use crate::types::{ListOptions, Metadata};
 use crate::{Client, View};
 

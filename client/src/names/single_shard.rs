@@ -1,13 +1,11 @@
 //! What one shard does without the coordinator, because it has both directories: one write instead of several.
 //!
-//! The coordinator can do all of it, too. [`eggs_client_core::alone`] says when it is asked after the shard (CL-16).
+//! The coordinator can do all of it, too. [`eggs_client_core::single_shard`] says when it is asked after the shard (CL-16).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::alone::{Next, next, refusal};
+use eggs_client_core::single_shard::{Next, next, refusal};
 use eggs_proto::balance::SPREAD;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
@@ -17,50 +15,15 @@ use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 use futures_util::future::BoxFuture;
 
-use crate::cluster::connection::Shared;
 use crate::error::{ClientError, Result};
+use crate::link::connection::Shared;
 use crate::names::by_path::{check_name, done};
-use crate::names::moves::Moves;
+use crate::names::locked::Moves;
 use crate::names::walk::Want;
 use crate::types::Made;
 use crate::{Client, Directory};
 
-/// After this time, what a shard has reported about a directory may be outdated. That costs a request, and nothing else.
-const PLACING_FRESH: Duration = Duration::from_secs(10);
-const PLACINGS_MAX: usize = 4096;
-
-/// Where new directories in a directory are placed, as its shard has reported recently.
-#[derive(Debug, Default)]
-pub(crate) struct Placings(BTreeMap<InodeId, (pb::Placing, Instant)>);
-
-impl Placings {
-    fn of(&self, directory: InodeId) -> Option<pb::Placing> {
-        let (placing, learned) = self.0.get(&directory)?;
-        (learned.elapsed() < PLACING_FRESH).then_some(*placing)
-    }
-
-    fn learn(&mut self, directory: InodeId, placing: pb::Placing) {
-        if placing == pb::Placing::Unknown {
-            return;
-        }
-        // It is cleared when it is full, because most entries are old by then.
-        if self.0.len() >= PLACINGS_MAX && !self.0.contains_key(&directory) {
-            self.0.clear();
-        }
-        self.0.insert(directory, (placing, Instant::now()));
-    }
-}
-
 impl Shared {
-    pub fn learn_placing(&self, directory: InodeId, placing: pb::Placing) {
-        self.placings.lock().learn(directory, placing);
-    }
-
-    /// The mark was set or removed that says whether new directories in it spread.
-    pub fn forget_placing(&self, directory: InodeId) {
-        self.placings.lock().0.remove(&directory);
-    }
-
     /// Has a shard run an operation alone. `None`: it has not happened and will not, and the coordinator can do it.
     async fn write_alone(
         self: &Arc<Self>,
@@ -126,17 +89,17 @@ impl Client {
         match result.result {
             Some(write_result::Result::LocalMkdir(made)) => {
                 let last = InodeId(made.inode.saturating_add(count.saturating_sub(1)));
-                self.shared.learn_placing(parent, made.placing());
+                self.shared.placings.lock().learn(parent, made.placing());
                 // It is on the same shard.
                 if !spreads && made.placing() != pb::Placing::Spreads {
-                    self.shared.learn_placing(last, made.placing());
+                    self.shared.placings.lock().learn(last, made.placing());
                 }
                 Ok(Some(Made { inode: last, at: Some(Time(result.time)) }))
             }
             Some(write_result::Result::Error(error)) => {
                 // The disk has filled up since the shard said that they stay. The next ones may have room elsewhere.
                 if error.code == ShardError::NoSpace.code() {
-                    self.shared.forget_placing(parent);
+                    self.shared.placings.lock().forget(parent);
                 }
                 Err(ClientError::from_shard(&error, what))
             }
@@ -201,23 +164,5 @@ impl Directory {
             };
             (removed, rmdir)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_known_of_directories_is_bounded() {
-        let mut placings = Placings::default();
-        for n in 0..2 * PLACINGS_MAX as u64 {
-            placings.learn(InodeId(n), pb::Placing::Stays);
-        }
-        assert_eq!(placings.0.len(), PLACINGS_MAX);
-        let last = InodeId(2 * PLACINGS_MAX as u64 - 1);
-        placings.learn(last, pb::Placing::Leaves);
-        placings.learn(last, pb::Placing::Unknown);
-        assert_eq!((placings.of(last), placings.of(InodeId(1))), (Some(pb::Placing::Leaves), None));
     }
 }

@@ -9,12 +9,11 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use eggs_proto::pb;
+use eggs_proto::{address, pb};
 use parking_lot::Mutex;
 
-use crate::cluster::users::ADDRESSES_MAX;
 use crate::error::{ClientError, Result};
-use crate::pasted;
+use crate::link::token;
 
 /// The variable that names the file of a login, for programs.
 const FILE_VARIABLE: &str = "EGGS_LOGIN_FILE";
@@ -22,6 +21,8 @@ const FILE_VARIABLE: &str = "EGGS_LOGIN_FILE";
 const USUAL_FILE: &str = "eggsfs/login";
 /// More than any login has.
 const FILE_BYTES_MAX: u64 = 64 << 10;
+/// A cluster has at most five replicas of the registry, and others while they are replaced.
+const ADDRESSES_MAX: usize = 9;
 const FILE_MODE: u32 = 0o600;
 
 /// Held while a file gets more addresses, since several clients of a process may have the same one.
@@ -45,10 +46,10 @@ impl Login {
     /// # Errors
     /// If it is something else, or was cut off or mistyped.
     pub fn parse(text: &str) -> Result<Login> {
-        let login: pb::Login = pasted::read(text)?;
+        let login: pb::Login = token::read(text)?;
         Ok(Login {
-            authority: pasted::array::<pb::Login>(&login.authority)?,
-            secret: pasted::array::<pb::Login>(&login.secret)?,
+            authority: token::array::<pb::Login>(&login.authority)?,
+            secret: token::array::<pb::Login>(&login.secret)?,
             addresses: login.addresses,
             name: login.name,
         })
@@ -56,7 +57,7 @@ impl Login {
 
     /// The login as one word, without a line break. The cluster treats every program that has it as this user.
     pub fn to_line(&self) -> String {
-        pasted::write(&pb::Login {
+        token::write(&pb::Login {
             addresses: self.addresses.clone(),
             authority: self.authority.to_vec().into(),
             name: self.name.clone(),
@@ -218,6 +219,19 @@ fn find(named: Option<&Path>, usual: Option<&Path>) -> Result<Option<Login>> {
         }
         found => found.map(Some),
     }
+}
+
+/// The addresses of the registry's replicas.
+pub(crate) fn registry_addresses(map: &pb::ClusterMapReply) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for store in &map.stores {
+        let is_registry = store.kind() == pb::StoreKind::StoreShuckle;
+        if is_registry && address::is_sound(&store.address) && !addresses.contains(&store.address) {
+            addresses.push(store.address.clone());
+        }
+    }
+    addresses.truncate(ADDRESSES_MAX);
+    addresses
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::Mutex;
 
 use crate::contents::reader::Open;
-use crate::contents::stream::FileStream;
+use crate::contents::reader::stream::FileStream;
 use crate::error::Result;
 
 /// Reads that go on where the one before stopped, before anything is fetched ahead.

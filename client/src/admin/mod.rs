@@ -1,0 +1,9 @@
+//! The cluster itself: its hosts, disks, users and mounts, and fsck.
+
+pub(crate) mod cluster;
+pub(crate) mod fsck;
+pub(crate) mod invitation;
+pub(crate) mod members;
+pub(crate) mod mounts;
+pub(crate) mod space;
+pub(crate) mod users;

@@ -1,0 +1,14 @@
+//! The link to the cluster: connections, the map, logins, and how a request finds the host that answers it. It knows nothing of
+//! paths and files, and imports none of the other folders.
+
+pub(crate) mod admission;
+pub(crate) mod ask;
+pub(crate) mod call;
+pub(crate) mod connection;
+pub(crate) mod hops;
+pub(crate) mod login;
+pub(crate) mod map;
+pub(crate) mod passes;
+pub(crate) mod peer;
+pub(crate) mod placings;
+pub(crate) mod token;

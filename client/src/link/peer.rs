@@ -1,0 +1,36 @@
+//! The connections to one daemon.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_wire::{Channel, Purpose, Trust};
+
+use crate::error::{ClientError, Result};
+
+/// Connections for metadata. What daemons send before it is read is bounded by what was asked for, and nothing else waits
+/// behind it.
+const CALLS: Purpose = Purpose {
+    stream_window: 16 << 20,
+    connection_window: 64 << 20,
+    frame_bytes_max: 1 << 20,
+    ping: [Duration::from_millis(500), Duration::from_millis(750)],
+    pings_idle: true,
+};
+/// Connections that move blocks: pings wait behind these.
+const BLOCKS: Purpose = Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..CALLS };
+
+/// One daemon: a connection for metadata, and one for blocks so that the first never waits behind them.
+#[derive(Debug, Clone)]
+pub(crate) struct Peer {
+    pub address: Arc<str>,
+    pub meta: Channel,
+    pub bulk: Channel,
+}
+
+pub(crate) fn connect(address: &str, trust: Option<&Trust>) -> Result<Peer> {
+    let channel = |purpose: &Purpose, trust: Option<&Trust>| {
+        eggs_wire::connect(address, purpose, trust).map_err(|error| ClientError::Invalid(error.to_string()))
+    };
+    let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
+    Ok(Peer { address: address.into(), meta: channel(&CALLS, trust)?, bulk })
+}

@@ -1,0 +1,55 @@
+//! A cache of where new directories are placed, so that `mkdir` knows whether to ask a shard or the coordinator.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use eggs_proto::{InodeId, pb};
+
+/// After this time, what a shard has reported about a directory may be outdated. That costs a request, and nothing else.
+const PLACING_FRESH: Duration = Duration::from_secs(10);
+const PLACINGS_MAX: usize = 4096;
+
+/// Where new directories in a directory are placed, as its shard has reported recently.
+#[derive(Debug, Default)]
+pub(crate) struct Placings(BTreeMap<InodeId, (pb::Placing, Instant)>);
+
+impl Placings {
+    pub fn of(&self, directory: InodeId) -> Option<pb::Placing> {
+        let (placing, learned) = self.0.get(&directory)?;
+        (learned.elapsed() < PLACING_FRESH).then_some(*placing)
+    }
+
+    pub fn learn(&mut self, directory: InodeId, placing: pb::Placing) {
+        if placing == pb::Placing::Unknown {
+            return;
+        }
+        // It is cleared when it is full, because most entries are old by then.
+        if self.0.len() >= PLACINGS_MAX && !self.0.contains_key(&directory) {
+            self.0.clear();
+        }
+        self.0.insert(directory, (placing, Instant::now()));
+    }
+
+    /// Call this when the mark that says whether new directories in it spread was set or removed.
+    pub fn forget(&mut self, directory: InodeId) {
+        self.0.remove(&directory);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_known_of_directories_is_bounded() {
+        let mut placings = Placings::default();
+        for n in 0..2 * PLACINGS_MAX as u64 {
+            placings.learn(InodeId(n), pb::Placing::Stays);
+        }
+        assert_eq!(placings.0.len(), PLACINGS_MAX);
+        let last = InodeId(2 * PLACINGS_MAX as u64 - 1);
+        placings.learn(last, pb::Placing::Leaves);
+        placings.learn(last, pb::Placing::Unknown);
+        assert_eq!((placings.of(last), placings.of(InodeId(1))), (Some(pb::Placing::Leaves), None));
+    }
+}

@@ -1,0 +1,6 @@
+//! The past: deleted names, versions, snapshots, and how long these are kept.
+
+pub(crate) mod deleted;
+pub(crate) mod purged;
+pub(crate) mod snapshots;
+pub(crate) mod versions;
