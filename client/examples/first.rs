@@ -1,18 +1,17 @@
 //! Stores two files, reads them back and lists their directory.
 
-use eggs_client::{Client, CreateOptions, ListOptions, Options, Replace, Result};
+use eggs_client::{Client, ListOptions, Replace, Result};
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let client = Client::connect(Options::new("127.0.0.1:5000")).await?;
+    let client = Client::builder().address("127.0.0.1:5000").connect().await?;
     client.mkdir_all("/demo").await?;
 
     // A short file. `Replace::File` replaces one of that name; the default refuses.
-    let options = CreateOptions { replace: Replace::File, ..CreateOptions::default() };
-    client.put_bytes("/demo/short", "hello".into(), &options).await?;
+    client.make("/demo/short").replace(Replace::File).file("hello").await?;
 
     // A long file, piece by piece. It has no name until `finish` has returned.
-    let mut writer = client.create("/demo/long", &options).await?;
+    let mut writer = client.make("/demo/long").replace(Replace::File).writer().await?;
     for line in 0..100_000 {
         writer.write(format!("line {line}\n").as_bytes()).await?;
     }

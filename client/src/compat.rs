@@ -1,16 +1,206 @@
-//! The calls of [`Upkeep`] that 0.1.0 had on [`Client`]. They are hidden from the documentation, and stay so that
-//! programs written for 0.1.0 compile.
+//! Calls of earlier releases that have a successor. They stay so that programs keep compiling. They are hidden rather than
+//! deprecated, so that builds which deny warnings pass too. Each only calls its successor.
 
+use std::path::Path as LocalPath;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::{InodeId, ShardId, pb};
+use eggs_proto::{InodeId, ShardId, Time, pb};
+use futures_util::future::BoxFuture;
+use tokio::io::AsyncRead;
 
 use crate::error::Result;
-use crate::types::Span;
+use crate::types::{
+    CreateOptions, Death, Made, MoreAttributes, NewAttributes, Options, Published, Replace, Resolved, Span,
+};
 use crate::upkeep::{BlockVerdict, Placement, Rewrite, Upkeep};
-use crate::{Client, Directory};
+use crate::{Client, ClientBuilder, Directory, FileReader, FileWriter, Login, MountReport, MountWarnings};
 
+#[doc(hidden)]
+impl Client {
+    pub fn connect(options: Options) -> BoxFuture<'static, Result<Client>> {
+        ClientBuilder::from(options).connect()
+    }
+
+    pub fn connect_as(options: Options, login: Login) -> BoxFuture<'static, Result<Client>> {
+        ClientBuilder::from(options).login(login).connect()
+    }
+
+    pub async fn put_bytes(
+        &self,
+        path: impl AsRef<[u8]>,
+        contents: Bytes,
+        options: &CreateOptions,
+    ) -> Result<Published> {
+        self.make(path).options(options).file(contents).await
+    }
+
+    pub async fn create(&self, path: impl AsRef<[u8]>, options: &CreateOptions) -> Result<FileWriter> {
+        self.make(path).options(options).writer().await
+    }
+
+    pub async fn put(
+        &self,
+        path: impl AsRef<[u8]>,
+        input: &mut (dyn AsyncRead + Unpin + Send),
+        options: &CreateOptions,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Published> {
+        self.make(path).options(options).progress(progress).file_from_stream(input).await
+    }
+
+    pub async fn put_file(
+        &self,
+        path: impl AsRef<[u8]>,
+        local: &LocalPath,
+        options: &CreateOptions,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Published> {
+        self.make(path).options(options).progress(progress).file_from_local(local).await
+    }
+
+    pub async fn copy(
+        &self,
+        from: impl AsRef<[u8]>,
+        to: impl AsRef<[u8]>,
+        options: &CreateOptions,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Published> {
+        let source = self.open(from).await?;
+        self.make(to).options(options).progress(progress).copy_of(&source).await
+    }
+
+    pub async fn mkdir(&self, path: impl AsRef<[u8]>, attributes: Option<NewAttributes>) -> Result<InodeId> {
+        Ok(self.make(path).attributes(attributes).directory().await?.inode)
+    }
+
+    pub async fn symlink(
+        &self,
+        path: impl AsRef<[u8]>,
+        target: impl AsRef<[u8]>,
+        options: &CreateOptions,
+    ) -> Result<InodeId> {
+        Ok(self.make(path).options(options).symlink(target).await?.inode)
+    }
+
+    pub async fn mkdir_all_with(
+        &self,
+        path: impl AsRef<[u8]>,
+        attributes: Option<NewAttributes>,
+    ) -> Result<InodeId> {
+        self.mkdir_missing(path.as_ref(), attributes).await
+    }
+
+    pub async fn resolve_at(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Resolved> {
+        self.at(at).lookup(path).await
+    }
+
+    pub async fn open_at(&self, path: impl AsRef<[u8]>, at: Time) -> Result<FileReader> {
+        self.at(at).open(path).await
+    }
+
+    pub async fn deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Vec<Death>> {
+        let (mut listing, mut deaths) = (self.list_deaths(path, at).await?, Vec::new());
+        while let Some(death) = listing.next().await? {
+            deaths.push(death);
+        }
+        Ok(deaths)
+    }
+
+    pub async fn stores(&self) -> Result<Vec<pb::StoreInfo>> {
+        Ok(self.cluster_map().await?.stores)
+    }
+
+    pub async fn groups(&self) -> Result<Vec<pb::GroupPlace>> {
+        Ok(self.cluster_map().await?.groups)
+    }
+
+    pub async fn report_mount(&self, report: MountReport, has_ended: bool) -> Result<()> {
+        self.report_mount_with(report, MountWarnings::default(), has_ended).await
+    }
+}
+
+#[doc(hidden)]
+impl Directory {
+    pub async fn put_bytes(
+        &self,
+        name: impl AsRef<[u8]>,
+        contents: Bytes,
+        options: &CreateOptions,
+    ) -> Result<Published> {
+        self.make(name).options(options).file(contents).await
+    }
+
+    pub async fn create(&self, name: impl AsRef<[u8]>, options: &CreateOptions) -> Result<FileWriter> {
+        self.make(name).options(options).writer().await
+    }
+
+    pub async fn put_file(
+        &self,
+        name: impl AsRef<[u8]>,
+        local: &LocalPath,
+        options: &CreateOptions,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Published> {
+        self.make(name).options(options).progress(progress).file_from_local(local).await
+    }
+
+    pub async fn put_copy(
+        &self,
+        name: impl AsRef<[u8]>,
+        source: &FileReader,
+        options: &CreateOptions,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Published> {
+        self.make(name).options(options).progress(progress).copy_of(source).await
+    }
+
+    pub async fn mkdir(
+        &self,
+        name: impl AsRef<[u8]>,
+        attributes: Option<NewAttributes>,
+    ) -> Result<Directory> {
+        self.make(name).attributes(attributes).directory().await
+    }
+
+    pub async fn mkdir_with(
+        &self,
+        name: impl AsRef<[u8]>,
+        attributes: Option<NewAttributes>,
+        more: MoreAttributes,
+    ) -> Result<Directory> {
+        self.make(name).attributes(attributes).more_attributes(more).directory().await
+    }
+
+    pub async fn make_directory(
+        &self,
+        name: impl AsRef<[u8]>,
+        attributes: Option<NewAttributes>,
+        more: MoreAttributes,
+    ) -> Result<Made> {
+        self.new_directory(name.as_ref(), attributes, more).await
+    }
+
+    pub async fn symlink(
+        &self,
+        name: impl AsRef<[u8]>,
+        target: impl AsRef<[u8]>,
+        options: &CreateOptions,
+    ) -> Result<InodeId> {
+        Ok(self.make_link(name, target, options).await?.inode)
+    }
+
+    pub async fn rename(
+        &self,
+        from: impl AsRef<[u8]>,
+        to: impl AsRef<[u8]>,
+        replace: Replace,
+    ) -> Result<Option<InodeId>> {
+        Ok(self.move_to(from, None, self, to, replace).await?.replaced)
+    }
+}
+
+// 0.1.0 had the calls of `Upkeep` here.
 #[doc(hidden)]
 impl Client {
     pub async fn files_of_shard(

@@ -1,41 +1,18 @@
-//! The client library: a cluster as files and directories.
-//!
-//! ```no_run
-//! # async fn example() -> eggs_client::Result<()> {
-//! use eggs_client::{Client, CreateOptions, Options};
-//! let client = Client::connect(Options::new("127.0.0.1:5000")).await?;
-//! client.mkdir_all("/data").await?;
-//! client.put_bytes("/data/hello", "hello".into(), &CreateOptions::default()).await?;
-//! let contents = client.open("/data/hello").await?.read_all(1 << 20).await?;
-//! # Ok(()) }
-//! ```
-//!
-//! Paths are absolute and may have any bytes (`impl AsRef<[u8]>`: `&str`, `String`, `&[u8]`, `Vec<u8>`,
-//! `Bytes`). A symbolic link in the middle of a path is followed. One at the end is followed by calls that
-//! use what it leads to, such as [`Client::open`], [`Client::list`] and [`Client::directory`], but not by
-//! calls about the name itself, such as [`Client::stat`], [`Client::rename`] and [`Client::unlink`].
-//!
-//! Names are not cached: every call with a path looks it up, with one request per host on the way. A program
-//! that does much in one directory should use a [`Directory`], which needs no look-up. Like a directory
-//! descriptor, it stays the same directory whatever happens to its name.
-//!
-//! Every instant of the past can be read as the present is: [`Client::at`].
-//!
-//! A closed cluster answers only clients with a login: [`Client::connect`] finds the [`Login`] of its user,
-//! and [`Client::connect_as`] takes one.
-//!
-//! It is safe to drop any future or writer before its end. An operation that was not acknowledged may or may
-//! not have happened, and a file that was not finished has no name.
+#![doc = include_str!("tour.md")]
 
-mod admin;
-mod compat;
-mod contents;
+// The manual lists the methods of `Client` in the order of these groups.
+mod builder;
 mod error;
 mod link;
 mod metrics;
 mod names;
-mod past;
 mod types;
+
+mod contents;
+mod past;
+
+mod admin;
+mod compat;
 // The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other programs need nothing of it, and it
 // changes with the janitor.
 #[doc(hidden)]
@@ -45,18 +22,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use eggs_client_core::layout::Rules;
-use eggs_proto::{ClusterId, InodeId, Time};
-use futures_util::future::BoxFuture;
+use eggs_proto::ClusterId;
 use parking_lot::Mutex;
 
-use link::call;
 use link::connection::Shared;
 use upkeep::Keepers;
 
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use admin::space::Space;
+pub use builder::ClientBuilder;
 pub use contents::explain::Explanation;
+pub use contents::new_entry::NewEntry;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;
 pub use contents::read_many::{ManyReader, ReadFile};
 pub use contents::reader::stream::FileStream;
@@ -64,6 +41,7 @@ pub use contents::reader::{Beginning, FileReader};
 pub use contents::span_reader::{FetchEnd, FetchTold};
 pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;
+pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use link::hops::Hop;
 pub use link::login::Login;
@@ -82,8 +60,17 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 
 /// A connection to a cluster; clones share it.
 ///
-/// Its methods are sorted by subject: names and attributes (`names`), reading and writing (`contents`), and the
-/// cluster as a whole (`cluster`). What only the janitor needs is in `upkeep`, which is not documented here.
+/// | to | call |
+/// |---|---|
+/// | connect | [`builder`](Self::builder), [`close`](Self::close), [`metrics`](Self::metrics) |
+/// | create | [`make`](Self::make), [`mkdir_all`](Self::mkdir_all) |
+/// | read | [`open`](Self::open), [`read_paths`](Self::read_paths), [`read_link`](Self::read_link) |
+/// | look up | [`stat`](Self::stat), [`list`](Self::list), [`directory`](Self::directory) |
+/// | move | [`rename`](Self::rename), [`exchange`](Self::exchange), [`publish`](Self::publish) |
+/// | change | [`set_attributes`](Self::set_attributes), [`set_policy`](Self::set_policy) |
+/// | delete | [`unlink`](Self::unlink), [`rmdir`](Self::rmdir), [`purge`](Self::purge) |
+/// | use the past | [`at`](Self::at), [`versions`](Self::versions), [`undelete`](Self::undelete), [`snapshots`](Self::snapshots) |
+/// | administer | [`cluster_map`](Self::cluster_map), [`space`](Self::space), [`users`](Self::users), [`fsck`](Self::fsck) |
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -93,7 +80,8 @@ pub struct Client {
 /// All snapshots, and when they were read.
 type Pinned = (Instant, Arc<Keepers>);
 
-/// A directory that was found once, so that calls need no look-up.
+/// A directory that was found once ([`Client::directory`]), so that calls need no look-up. It stays the same directory whatever happens
+/// to its name.
 #[derive(Debug, Clone)]
 pub struct Directory {
     client: Client,
@@ -104,40 +92,13 @@ pub struct Directory {
     text: Arc<str>,
 }
 
+/// # The connection
 impl Client {
     fn new(shared: Arc<Shared>) -> Client {
         Client { shared, pinned: Arc::default() }
     }
 
-    /// Finds the cluster by asking shuckle, at whichever of the addresses answers. Tries until
-    /// `options.timeout`.
-    ///
-    /// Without [`Options::secret`], the client uses the login in the file that `EGGS_LOGIN_FILE` names, or else the one that
-    /// `eggsctl login` has stored, if that is for one of the addresses. A closed cluster needs a login, unless it runs on this host as the
-    /// same user. The file of the login gets the addresses of hosts that join the registry later.
-    pub fn connect(options: Options) -> BoxFuture<'static, Result<Client>> {
-        Box::pin(async move {
-            let login = match &options.secret {
-                Some(_) => None,
-                None => Login::find_for(&options.shuckle)?,
-            };
-            let is_unused = login.is_none() && options.secret.is_none();
-            let file = login.as_ref().and_then(|_| Login::file());
-            let joined = call::join(options, login, file).await;
-            let joined = joined.map_err(|error| if is_unused { Login::explain(error) } else { error });
-            Ok(Client::new(joined?))
-        })
-    }
-
-    /// Connects to the cluster of a login, and as its user. The login has the addresses, so [`Options::shuckle`] is ignored, and
-    /// [`Options::secret`] as well.
-    pub fn connect_as(options: Options, login: Login) -> BoxFuture<'static, Result<Client>> {
-        Box::pin(async move {
-            let options = Options { shuckle: login.addresses.clone(), secret: None, ..options };
-            Ok(Client::new(call::join(options, Some(login), None).await?))
-        })
-    }
-
+    /// The id that the cluster got when it was created.
     pub fn cluster_id(&self) -> ClusterId {
         self.shared.cluster
     }
@@ -148,6 +109,7 @@ impl Client {
         self.shared.now()
     }
 
+    /// The settings with which this client has connected.
     pub fn options(&self) -> &Options {
         &self.shared.options
     }

@@ -8,7 +8,7 @@ use eggs_wire::Trust;
 
 pub use pb::{NewAttributes, Policies, PolicyKind, Span};
 
-/// How to find a cluster, and how long to wait for it.
+/// The settings of a client. [`ClientBuilder`](crate::ClientBuilder) sets them, and has those that are added later.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Addresses of shuckle, `host:port`. One that answers is enough, since it names the others.
@@ -201,7 +201,7 @@ impl Metadata {
     }
 }
 
-/// What to list, and how.
+/// What to list, and how. Further options are methods of [`Listing`](crate::Listing).
 #[derive(Debug, Clone, Default)]
 pub struct ListOptions {
     /// For the living map: list it as of this instant; unset is now.
@@ -292,7 +292,7 @@ pub struct MoreAttributes {
     pub identity: u64,
 }
 
-/// Options for a new file.
+/// Some options of a new file, as one value. [`NewEntry`](crate::NewEntry) has all of them.
 #[derive(Debug, Clone, Default)]
 pub struct CreateOptions {
     /// If unset: mode 0644 (directories 0755, symbolic links 0777), uid and gid 0, and as mtime the time of

@@ -15,6 +15,7 @@ use crate::types::ShardState;
 const SHARDS_IN_FLIGHT: usize = 8;
 const EDEN_PAGE: u32 = 1000;
 
+/// # Administration: hosts, disks and jobs
 impl Client {
     /// Which host serves which groups, and the state of the disks, fresh from shuckle.
     pub async fn cluster_map(&self) -> Result<pb::ClusterMapReply> {
@@ -115,6 +116,7 @@ impl Client {
     }
 
     /// The files of one shard that are being written.
+    #[doc(hidden)]
     pub async fn eden_files(&self, shard: u8) -> Result<Vec<pb::EdenFile>> {
         let shard = ShardId(shard);
         let mut files: Vec<pb::EdenFile> = Vec::new();

@@ -76,6 +76,7 @@ enum Suspicion {
     StuckLock(ShardId, pb::HeldLock),
 }
 
+/// # Administration: fsck
 impl Client {
     /// Checks every shard's invariants, and then the tree. Finds directories that have another owner
     /// than the directory they are found in, directories that no name leads to, and locks of transactions

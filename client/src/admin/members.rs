@@ -11,17 +11,8 @@ use crate::error::Result;
 /// Between looks at a cluster that is being waited for.
 const LOOKED_EVERY: Duration = Duration::from_millis(200);
 
+/// # Administration: replicas
 impl Client {
-    /// Every data directory that holds replicas, fresh from shuckle, in the order of the ids.
-    pub async fn stores(&self) -> Result<Vec<pb::StoreInfo>> {
-        Ok(self.cluster_map().await?.stores)
-    }
-
-    /// Every replicated group, fresh from shuckle: its leader, its voters, and the progress of each.
-    pub async fn groups(&self) -> Result<Vec<pb::GroupPlace>> {
-        Ok(self.cluster_map().await?.groups)
-    }
-
     /// Sets which stores should have a vote in `group`, and which of them should lead (`None`: no change).
     /// The group's leader makes the change step by step; [`Client::wait_for`] waits for it. `force` allows it
     /// even if too few replicas would be left to be safe. Needs [`crate::Options::secret`].

@@ -63,6 +63,7 @@ pub struct KnownMounts {
     pub now: Time,
 }
 
+/// # Administration: mounts
 impl Client {
     /// All mounts that have reported to the registry. A registry of an earlier version refuses this request.
     pub async fn mounts(&self) -> Result<KnownMounts> {
@@ -81,13 +82,9 @@ impl Client {
         }
     }
 
-    /// Reports a mount of this host, or that it has ended. Its texts must be as [`eggs_proto::names::mount_text`] makes
+    /// Reports a mount of this host, or that it has ended. Its texts and paths must be as [`eggs_proto::names::mount_text`] makes
     /// them. To stay in the list, a mount reports every [`eggs_proto::limits::MOUNT_HEARTBEAT`].
-    pub async fn report_mount(&self, report: MountReport, has_ended: bool) -> Result<()> {
-        self.report_mount_with(report, MountWarnings::default(), has_ended).await
-    }
-
-    /// As [`Client::report_mount`], with warnings. Their paths are texts like the others.
+    #[doc(hidden)]
     pub async fn report_mount_with(
         &self,
         report: MountReport,

@@ -14,6 +14,7 @@ pub struct Space {
     pub available: u64,
 }
 
+/// # Administration: space
 impl Client {
     /// The room of all disks, fresh from shuckle. `None` if some disks have not reported to shuckle's present leader yet.
     pub async fn space(&self) -> Result<Option<Space>> {

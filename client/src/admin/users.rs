@@ -12,6 +12,7 @@ use crate::error::{ClientError, Result};
 use crate::link::login::{Login, registry_addresses};
 use crate::types::{User, UserRole};
 
+/// # Administration: users
 impl Client {
     /// Adds a user, and returns its login. The cluster keeps only a hash of the login, so it cannot return it again. An open cluster
     /// needs no logins, but you can hand them out before you close it. Needs an admin or [`crate::Options::secret`], as all calls here.

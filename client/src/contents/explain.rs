@@ -40,6 +40,7 @@ pub struct Explanation {
     pub map: pb::ClusterMapReply,
 }
 
+/// # Explaining a read
 impl Client {
     /// Reads up to `length` bytes of a file from `offset`, and reports how that went. If the read fails, the
     /// report covers the part before the failure.

@@ -5,6 +5,7 @@ pub(crate) mod blocks_many;
 pub(crate) mod eden;
 pub(crate) mod explain;
 pub(crate) mod local_file;
+pub(crate) mod new_entry;
 pub(crate) mod probes;
 pub(crate) mod put_many;
 pub(crate) mod read_many;

@@ -31,7 +31,7 @@ use crate::contents::eden::{Prepared, Spare, eden_reply};
 use crate::contents::local_file::blocking;
 use crate::contents::span_writer::SpanWriter;
 use crate::contents::unpublished::Unpublished;
-use crate::contents::writer::{published, put_small};
+use crate::contents::writer::{FileWriter, published, put_small};
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{check_name, file_attributes};
 use crate::names::more_attributes::More;
@@ -64,6 +64,7 @@ struct Placed {
     blocks: Option<(WriteSpan, Encoded)>,
 }
 
+/// # Many files at once
 impl Directory {
     /// Writes many files from memory, many in one request. The results are in the order of the files.
     pub fn put_many<'a>(&'a self, files: Vec<SmallFile>) -> BoxFuture<'a, Vec<Result<Published>>> {
@@ -126,7 +127,7 @@ impl Directory {
 
     async fn put_long(&self, file: SmallFile, more: MoreAttributes) -> Result<Published> {
         let options = CreateOptions { size_hint: Some(file.contents.len() as u64), ..options_of(&file) };
-        let mut writer = self.create(&file.name, &options).await?.with(more);
+        let mut writer = FileWriter::new(self, &file.name, &options)?.with(more);
         writer.write(&file.contents).await?;
         writer.finish().await
     }

@@ -53,6 +53,7 @@ pub struct ManyReader {
     ready: VecDeque<Result<ReadFile>>,
 }
 
+/// # Many files at once
 impl Client {
     /// Reads many files. Nothing is asked for before the first [`ManyReader::next`].
     pub fn read_many(&self, files: impl IntoIterator<Item = InodeId>) -> ManyReader {

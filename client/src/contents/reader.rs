@@ -29,7 +29,7 @@ use crate::names::by_path::check_name;
 use crate::names::path::Path;
 use crate::names::view::{DirectoryView, View};
 use crate::names::walk::{Start, Want};
-use crate::types::{CreateOptions, Metadata, Published, Span};
+use crate::types::{Metadata, Span};
 use crate::{Client, Directory};
 
 pub use resume::Beginning;
@@ -57,15 +57,11 @@ pub(crate) struct Open {
     held: Mutex<Option<Instant>>,
 }
 
+/// # Reading files
 impl Client {
     /// Opens a file for reading. Links are followed.
     pub async fn open(&self, path: impl AsRef<[u8]>) -> Result<FileReader> {
-        self.open_at(path, Time::ZERO).await
-    }
-
-    /// Opens what was at the path at the instant `at`.
-    pub async fn open_at(&self, path: impl AsRef<[u8]>, at: Time) -> Result<FileReader> {
-        self.at(at).open(path).await
+        self.at(Time::ZERO).open(path).await
     }
 
     pub(crate) fn open_from<'a>(
@@ -91,6 +87,7 @@ impl Client {
         })
     }
 
+    /// As [`Client::open`], by inode.
     pub async fn open_inode(&self, file: InodeId) -> Result<FileReader> {
         self.at(Time::ZERO).open_inode(file).await
     }
@@ -120,19 +117,6 @@ impl Client {
             }
         })
     }
-
-    /// Copies a file's contents. The copy has the attributes in `options`.
-    pub async fn copy(
-        &self,
-        from: impl AsRef<[u8]>,
-        to: impl AsRef<[u8]>,
-        options: &CreateOptions,
-        progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Published> {
-        let source = self.open(from).await?;
-        let (parent, name) = self.parent_of(to.as_ref()).await?;
-        parent.put_copy(name, &source, options, progress).await
-    }
 }
 
 impl View {
@@ -157,6 +141,7 @@ impl DirectoryView {
     }
 }
 
+/// # Reading files
 impl Directory {
     pub async fn open(&self, name: impl AsRef<[u8]>) -> Result<FileReader> {
         self.at(Time::ZERO).open(name).await
@@ -177,20 +162,6 @@ impl Directory {
             false => None,
         };
         Ok((metadata, reader))
-    }
-
-    /// As [`Client::copy`], but from an open file.
-    pub async fn put_copy(
-        &self,
-        name: impl AsRef<[u8]>,
-        source: &FileReader,
-        options: &CreateOptions,
-        progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Published> {
-        let options = CreateOptions { size_hint: Some(source.size()), ..options.clone() };
-        let mut writer = self.create(name, &options).await?;
-        writer.write_copy(source, progress).await?;
-        writer.finish().await
     }
 }
 

@@ -103,6 +103,7 @@ impl Drop for Unpublished {
     }
 }
 
+/// # Stopping all writers
 impl Client {
     /// Gives up all files that this client and its clones are writing, and waits until the cluster knows.
     /// This is for a program that was asked to stop: no file can be begun afterwards. Files that another

@@ -53,6 +53,7 @@ pub struct Verified {
     pub lost: bool,
 }
 
+/// # Checking a file
 impl Client {
     /// Verifies a file. `report`: tells the registry about blocks that are missing or damaged, so that they
     /// are repaired. `progress` gets the bytes of the file verified so far.

@@ -6,7 +6,6 @@ mod resume;
 use futures_util::future::BoxFuture;
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
-use std::path::Path as LocalPath;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -51,7 +50,7 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
-    fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
+    pub(crate) fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
         let what: Arc<str> = directory.what(name).into();
         let name = Bytes::copy_from_slice(check_name(name, &what)?);
         let eden = EdenFile::new(directory, what.clone(), file_attributes(options));
@@ -160,7 +159,7 @@ impl FileWriter {
     }
 
     /// Takes in all of `input`, and finishes the file.
-    fn write_all_from<'a>(
+    pub(crate) fn write_all_from<'a>(
         mut self,
         input: &'a mut (dyn AsyncRead + Unpin + Send),
         progress: &'a mut (dyn FnMut(u64) + Send),
@@ -317,49 +316,9 @@ enum Coded {
 }
 
 impl Client {
-    /// Writes a whole file from memory.
-    pub async fn put_bytes(
-        &self,
-        path: impl AsRef<[u8]>,
-        contents: Bytes,
-        options: &CreateOptions,
-    ) -> Result<Published> {
-        let (parent, name) = self.parent_of(path.as_ref()).await?;
-        parent.put_bytes(name, contents, options).await
-    }
-
-    /// Begins a file. The name does not lead to it before [`FileWriter::finish`].
-    pub async fn create(&self, path: impl AsRef<[u8]>, options: &CreateOptions) -> Result<FileWriter> {
-        let (parent, name) = self.parent_of(path.as_ref()).await?;
-        FileWriter::new(&parent, &name, options)
-    }
-
-    /// Writes a whole file from a reader. `progress` gets the bytes taken in so far.
-    pub async fn put(
-        &self,
-        path: impl AsRef<[u8]>,
-        input: &mut (dyn AsyncRead + Unpin + Send),
-        options: &CreateOptions,
-        progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Published> {
-        self.create(path, options).await?.write_all_from(input, progress).await
-    }
-
-    /// Writes a whole file from a file of this host. This is the fastest way, because the bytes are read
-    /// directly to where they are coded.
-    pub async fn put_file(
-        &self,
-        path: impl AsRef<[u8]>,
-        local: &LocalPath,
-        options: &CreateOptions,
-        progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Published> {
-        let (parent, name) = self.parent_of(path.as_ref()).await?;
-        parent.put_file(name, local, options, progress).await
-    }
-
     /// Writes `hello, world` and ten zero bytes, as three spans that are stored in three ways: inline, in
     /// blocks, and empty.
+    #[doc(hidden)]
     pub async fn create_test_file(&self, path: impl AsRef<[u8]>) -> Result<Published> {
         self.put_test_file(path.as_ref()).await
     }
@@ -389,51 +348,7 @@ impl Client {
 }
 
 impl Directory {
-    /// Writes a whole file from memory, with one request if it is small.
-    pub async fn put_bytes(
-        &self,
-        name: impl AsRef<[u8]>,
-        contents: Bytes,
-        options: &CreateOptions,
-    ) -> Result<Published> {
-        if contents.len() <= self.rules.inline_bytes_max() as usize {
-            let what = self.what(name.as_ref());
-            let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
-            return self.put_inline(name, contents, options, More::default()).await;
-        }
-        let options = CreateOptions { size_hint: Some(contents.len() as u64), ..options.clone() };
-        let mut writer = FileWriter::new(self, name.as_ref(), &options)?;
-        writer.write(&contents).await?;
-        writer.finish().await
-    }
-
-    /// As [`Client::put_file`].
-    pub async fn put_file(
-        &self,
-        name: impl AsRef<[u8]>,
-        local: &LocalPath,
-        options: &CreateOptions,
-        progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Published> {
-        let path = local.to_owned();
-        let opened = blocking(move || {
-            let file = File::open(&path)?;
-            let size = file.metadata()?.len();
-            Ok((file, size))
-        });
-        let (file, size) =
-            opened.await?.map_err(|error: std::io::Error| ClientError::local(local.display(), error))?;
-        let options = CreateOptions { size_hint: Some(options.size_hint.unwrap_or(size)), ..options.clone() };
-        let mut writer = FileWriter::new(self, name.as_ref(), &options)?;
-        writer.write_file(file, progress).await?;
-        writer.finish().await
-    }
-
-    pub async fn create(&self, name: impl AsRef<[u8]>, options: &CreateOptions) -> Result<FileWriter> {
-        FileWriter::new(self, name.as_ref(), options)
-    }
-
-    async fn put_inline(
+    pub(crate) async fn put_inline(
         &self,
         name: Bytes,
         contents: Bytes,

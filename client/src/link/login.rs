@@ -79,7 +79,7 @@ impl Login {
         find(named_file().as_deref(), usual_file().as_deref())
     }
 
-    /// The login that [`Client::connect`](crate::Client::connect) uses at these addresses. A file that the environment names is
+    /// The login that [`ClientBuilder::connect`](crate::ClientBuilder::connect) uses at these addresses. A file that the environment names is
     /// used for every cluster that the program connects to. The file in the home directory is used only for the cluster of its
     /// login.
     ///

@@ -15,11 +15,11 @@ use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};
 use crate::types::{
     AttributeChanges, CreateOptions, DirectoryPolicies, ListOptions, Metadata, NewAttributes, Policies,
-    PolicyKind, Resolved,
+    PolicyKind,
 };
 use crate::{Client, Directory};
 
-const FILE_MODE: u32 = 0o644;
+pub(crate) const FILE_MODE: u32 = 0o644;
 pub(crate) const DIRECTORY_MODE: u32 = 0o755;
 
 /// What the caller says of a new inode, or what is usual.
@@ -69,6 +69,7 @@ pub(crate) fn optional(inode: u64) -> Option<InodeId> {
     (inode != 0).then_some(InodeId(inode))
 }
 
+/// # Paths, attributes and policies
 impl Client {
     pub(crate) async fn write_one(&self, at: InodeId, op: write_op::Op) -> Result<pb::WriteResult> {
         let results = self.shared.shard_write(at.shard(), vec![pb::WriteOp { op: Some(op) }]).await?;
@@ -78,12 +79,6 @@ impl Client {
     /// The inode that a path leads to now. A link at the end is not followed.
     pub async fn resolve(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
         self.at(Time::ZERO).resolve(path).await
-    }
-
-    /// Everything about what a path leads to at the instant `at`; unset is now. A link at the end is not
-    /// followed.
-    pub async fn resolve_at(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Resolved> {
-        self.at(at).lookup(path).await
     }
 
     /// The path with all links resolved, which is where a write to it goes. The last name may be missing.
@@ -96,6 +91,7 @@ impl Client {
         self.at(Time::ZERO).stat(path).await
     }
 
+    /// The attributes of an inode.
     pub async fn stat_inode(&self, inode: InodeId) -> Result<Metadata> {
         self.at(Time::ZERO).stat_inode(inode).await
     }
@@ -156,34 +152,16 @@ impl Client {
         self.at(options.at).list_inode(directory, options)
     }
 
-    /// Creates a directory.
-    pub async fn mkdir(&self, path: impl AsRef<[u8]>, attributes: Option<NewAttributes>) -> Result<InodeId> {
-        if Path::parse(path.as_ref())?.names.is_empty() {
-            return Err(ClientError::refused(Refusal::Exists, ShardError::Exists, "/"));
-        }
-        let (parent, name) = self.parent_of(path.as_ref()).await?;
-        Ok(parent.mkdir(name, attributes).await?.inode)
-    }
-
-    /// Creates a directory and its missing parents. It may exist already.
+    /// Creates a directory and its missing parents. It may exist already. A reader that sees one of the new directories sees all.
+    ///
+    /// # Errors
+    /// `TooDeep`: more than [`MKDIR_NAMES_MAX`] are missing.
     pub async fn mkdir_all(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
         self.mkdir_missing(path.as_ref(), None).await
     }
 
-    /// As [`Client::mkdir_all`], with attributes. All missing directories are created in one request, so a
-    /// reader that sees one of them sees all. The parents have the default mode.
-    ///
-    /// # Errors
-    /// "too deep" if more than [`MKDIR_NAMES_MAX`] are missing.
-    pub async fn mkdir_all_with(
-        &self,
-        path: impl AsRef<[u8]>,
-        attributes: Option<NewAttributes>,
-    ) -> Result<InodeId> {
-        self.mkdir_missing(path.as_ref(), attributes).await
-    }
-
-    fn mkdir_missing<'a>(
+    /// All missing directories are created in one request. The parents have the default mode.
+    pub(crate) fn mkdir_missing<'a>(
         &'a self,
         path: &'a [u8],
         attributes: Option<NewAttributes>,
@@ -325,17 +303,7 @@ impl Client {
         done(self.write_one(walked.inode, write_op::Op::Unlink(op)).await?, &what)
     }
 
-    /// Creates a symbolic link at `path` that leads to `target`.
-    pub async fn symlink(
-        &self,
-        path: impl AsRef<[u8]>,
-        target: impl AsRef<[u8]>,
-        options: &CreateOptions,
-    ) -> Result<InodeId> {
-        let (parent, name) = self.parent_of(path.as_ref()).await?;
-        parent.symlink(name, target, options).await
-    }
-
+    /// The target of a symbolic link.
     pub async fn read_link(&self, path: impl AsRef<[u8]>) -> Result<Bytes> {
         self.at(Time::ZERO).read_link(path).await
     }
@@ -348,6 +316,7 @@ impl Client {
         self.link_target(walked.inode, walked.spans, walked.all_spans).await.map_err(|error| error.on(what))
     }
 
+    /// As [`Client::read_link`], by inode.
     pub async fn read_link_inode(&self, link: InodeId) -> Result<Bytes> {
         if !link.is_symlink() {
             let what = format_args!("inode {link}");
@@ -396,6 +365,7 @@ impl Client {
         }
     }
 
+    /// Changes mode, owner, times or extended attributes. A link at the end is not followed.
     pub async fn set_attributes(&self, path: impl AsRef<[u8]>, changes: AttributeChanges) -> Result<()> {
         let path = path.as_ref();
         let set = match self.set_attributes_inode(self.resolve(path).await?, changes.clone()).await {
@@ -408,6 +378,7 @@ impl Client {
         set.map_err(|error| error.on(String::from_utf8_lossy(path).into_owned()))
     }
 
+    /// As [`Client::set_attributes`], by inode.
     pub async fn set_attributes_inode(&self, inode: InodeId, changes: AttributeChanges) -> Result<()> {
         self.set_attributes_if(inode, changes, Vec::new(), Vec::new()).await
     }
@@ -446,6 +417,7 @@ impl Client {
         done(result, &format_args!("inode {inode}"))
     }
 
+    /// The policies of a directory: its own, and those that apply there.
     pub async fn policies(&self, path: impl AsRef<[u8]>) -> Result<DirectoryPolicies> {
         let path = Path::parse(path.as_ref())?;
         let what = path.to_string();

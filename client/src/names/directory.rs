@@ -21,7 +21,7 @@ use crate::types::{
 };
 use crate::{Client, Directory};
 
-const LINK_MODE: u32 = 0o777;
+pub(crate) const LINK_MODE: u32 = 0o777;
 
 /// What the shard has made.
 fn made(result: pb::WriteResult, what: &str) -> Result<Made> {
@@ -29,6 +29,7 @@ fn made(result: pb::WriteResult, what: &str) -> Result<Made> {
     Ok(Made { inode: InodeId(reply.inode), at: Some(at) })
 }
 
+/// # Directories by inode
 impl Client {
     /// The directory with this inode, for calls about names and for reading. This sends no request, so the directory has no
     /// policies, neither its own nor inherited ones. To write files with contents, use [`Client::directory_inode`]. `path`
@@ -55,6 +56,7 @@ impl Client {
     }
 }
 
+/// # Names
 impl Directory {
     pub(crate) fn new(
         client: &Client,
@@ -96,6 +98,7 @@ impl Directory {
         &self.policies
     }
 
+    /// Lists the directory. No request is made until the first page is asked for.
     pub fn list(&self, options: ListOptions) -> Listing {
         self.at(options.at).list(options)
     }
@@ -124,44 +127,7 @@ impl Directory {
         Directory::new(&self.client, directory, policies, what)
     }
 
-    /// Creates a directory in this one.
-    pub async fn mkdir(
-        &self,
-        name: impl AsRef<[u8]>,
-        attributes: Option<NewAttributes>,
-    ) -> Result<Directory> {
-        self.mkdir_with(name, attributes, MoreAttributes::default()).await
-    }
-
-    /// As [`Directory::mkdir`], with more attributes.
-    pub async fn mkdir_with(
-        &self,
-        name: impl AsRef<[u8]>,
-        attributes: Option<NewAttributes>,
-        more: MoreAttributes,
-    ) -> Result<Directory> {
-        let what = self.what(name.as_ref());
-        let made = self.make(name.as_ref(), attributes, more).await?;
-        Ok(Directory {
-            client: self.client.clone(),
-            inode: made.inode,
-            policies: self.policies.clone(),
-            rules: self.rules.clone(),
-            text: what.into(),
-        })
-    }
-
-    /// As [`Directory::mkdir_with`]. Also returns when the directory was made.
-    pub async fn make_directory(
-        &self,
-        name: impl AsRef<[u8]>,
-        attributes: Option<NewAttributes>,
-        more: MoreAttributes,
-    ) -> Result<Made> {
-        self.make(name.as_ref(), attributes, more).await
-    }
-
-    fn make<'a>(
+    pub(crate) fn new_directory<'a>(
         &'a self,
         name: &'a [u8],
         attributes: Option<NewAttributes>,
@@ -203,22 +169,15 @@ impl Directory {
         })
     }
 
+    /// Removes an empty directory. Returns when it was deleted.
     pub async fn rmdir(&self, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = self.what(name.as_ref());
         let path = Path::default().join(check_name(name.as_ref(), &what)?);
         self.client.rmdir_from(&self.start(), path, &what).await
     }
 
-    pub async fn symlink(
-        &self,
-        name: impl AsRef<[u8]>,
-        target: impl AsRef<[u8]>,
-        options: &CreateOptions,
-    ) -> Result<InodeId> {
-        Ok(self.make_link(name, target, options).await?.inode)
-    }
-
-    /// As [`Directory::symlink`]. Also returns when the link was made.
+    /// What [`NewEntry::symlink`](crate::NewEntry::symlink) does.
+    #[doc(hidden)]
     pub async fn make_link(
         &self,
         name: impl AsRef<[u8]>,
@@ -239,10 +198,8 @@ impl Directory {
         made(result, &what)
     }
 
-    /// Makes a pipe, socket or device, as mknod(2). `device` counts for devices only.
-    ///
-    /// # Errors
-    /// `Other`: a host runs an earlier version, which would make an empty file.
+    /// What [`NewEntry::special_file`](crate::NewEntry::special_file) does.
+    #[doc(hidden)]
     pub async fn mknod(
         &self,
         name: impl AsRef<[u8]>,
@@ -267,17 +224,7 @@ impl Directory {
         made(result, &what)
     }
 
-    /// Renames within this directory. Returns what was replaced.
-    pub async fn rename(
-        &self,
-        from: impl AsRef<[u8]>,
-        to: impl AsRef<[u8]>,
-        replace: Replace,
-    ) -> Result<Option<InodeId>> {
-        Ok(self.move_to(from, None, self, to, replace).await?.replaced)
-    }
-
-    /// Moves what has a name here to a name in another directory. Returns what was replaced.
+    /// Moves what has a name here to a name in this directory or another one. Returns what was replaced.
     pub async fn rename_to(
         &self,
         from: impl AsRef<[u8]>,
@@ -290,6 +237,7 @@ impl Directory {
 
     /// Moves what has a name here to a name in this directory or another one. `known`: the inode that you expect at the name. If it is
     /// there and is a file, a move to another directory takes one request less.
+    #[doc(hidden)]
     pub async fn move_to(
         &self,
         from: impl AsRef<[u8]>,
@@ -327,11 +275,13 @@ impl Directory {
         self.client.exchange_from((&start, one, &one_text[..]), second, None).await
     }
 
+    /// Removes a file or link.
     pub async fn unlink(&self, name: impl AsRef<[u8]>) -> Result<()> {
         self.remove_file(name).await.map(drop)
     }
 
     /// As [`Directory::unlink`]. Returns the instant at which the name died and the directory changed.
+    #[doc(hidden)]
     pub async fn remove_file(&self, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = self.what(name.as_ref());
         let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);

@@ -25,6 +25,7 @@ const IN_FLIGHT: usize = 16;
 /// Names of one directory, with their places among the paths asked for.
 type Names = Vec<(Bytes, usize)>;
 
+/// # Many paths at once
 impl Client {
     /// The inodes that paths lead to, with links followed, in the order of the paths.
     pub async fn find_many(&self, paths: &[impl AsRef<[u8]> + Sync]) -> Vec<Result<InodeId>> {

@@ -114,6 +114,7 @@ fn bytes(path: &Path, below: &[u8]) -> Vec<u8> {
     names.chain(below.iter().copied()).collect()
 }
 
+/// # Publishing a tree
 impl Client {
     /// Puts a finished directory or file in the place of another one, at one instant, and removes the old one. If nothing is at
     /// `destination`, this is a move. The old one dies under the name of `staging` with `.replaced-by-publish` after it.
@@ -190,7 +191,7 @@ impl Client {
 
     /// `None`: nothing has the name.
     async fn found(&self, path: &[u8]) -> Result<Option<Resolved>> {
-        match self.resolve_at(path, Time::ZERO).await {
+        match self.at(Time::ZERO).lookup(path).await {
             Err(error) if error.is_not_found() => Ok(None),
             found => found.map(Some),
         }
@@ -199,7 +200,7 @@ impl Client {
     /// When an inode got the name that it was given just now.
     async fn named_at(&self, path: &[u8], inode: InodeId) -> Time {
         let about = self.now();
-        let found = self.resolve_at(path, Time::ZERO).await.ok();
+        let found = self.at(Time::ZERO).lookup(path).await.ok();
         found.filter(|found| found.inode == inode).map_or(about, |found| found.created_at)
     }
 

@@ -119,6 +119,7 @@ impl Removals {
 impl Client {
     /// Whether a directory was removed, or is in a tree that [`Client::publish`] is removing, or in one whose removal has just begun
     /// ([`Client::begin_removal`]). If not, `publish` removes nothing in it until [`PUBLISH_PAUSE`] after this call began.
+    #[doc(hidden)]
     pub async fn is_being_removed(&self, mut directory: InodeId) -> Result<bool> {
         for _ in 0..LEVELS_MAX {
             if directory == InodeId::ROOT {
@@ -145,6 +146,7 @@ impl Client {
 
     /// The entry of `parent` that leads to `inode`. This reads all entries before it. `None`: no entry leads to it, or `parent` was
     /// removed.
+    #[doc(hidden)]
     pub async fn entry_of(&self, parent: InodeId, inode: InodeId) -> Result<Option<Entry>> {
         let mut listing = self.list_inode(parent, ListOptions::default());
         loop {

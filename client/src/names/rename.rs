@@ -12,6 +12,7 @@ use crate::names::path::Path;
 use crate::names::walk::{Start, Want};
 use crate::types::{Moved, Replace};
 
+/// # Moving
 impl Client {
     /// Moves a file, link or directory to exactly `to`. Returns what was replaced.
     pub async fn rename(

@@ -111,6 +111,7 @@ impl Client {
 impl Directory {
     /// Removes files and links of a directory that was found in this one, and then the directory itself, with one write if one
     /// shard has both. The results are those of the names, and that of the directory.
+    #[doc(hidden)]
     pub async fn remove_below(
         &self,
         name: impl AsRef<[u8]>,

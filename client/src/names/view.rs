@@ -38,6 +38,7 @@ pub struct DirectoryView {
     pub(crate) at: Time,
 }
 
+/// # Reading the past
 impl Client {
     /// The tree as it was at the instant `at`. If `at` is unset, each call reads the present.
     pub fn at(&self, at: Time) -> View {

@@ -72,21 +72,13 @@ impl Death {
     }
 }
 
+/// # Deleted names
 impl Client {
-    /// Every death of the last name of a path, oldest first. The directories on the way are those at the
-    /// instant `at`; unset is now.
+    /// Every death of the last name of a path, oldest first. A file that is replaced all the time has millions. The directories on
+    /// the way are those at the instant `at`; unset is now.
     ///
     /// # Errors
     /// There was no such directory then. If nothing died there, that is not an error.
-    pub async fn deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Vec<Death>> {
-        let (mut listing, mut deaths) = (self.list_deaths(path, at).await?, Vec::new());
-        while let Some(death) = listing.next().await? {
-            deaths.push(death);
-        }
-        Ok(deaths)
-    }
-
-    /// As [`Client::deaths`], but one after the other: a file that is replaced all the time has millions.
     pub async fn list_deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Deaths> {
         let (directory, name, _) = self.place_of(path.as_ref(), at).await?;
         let options = ListOptions { dead: true, prefix: name.clone(), ..ListOptions::default() };
@@ -132,7 +124,7 @@ impl Client {
                 return Err(self.no_death(deaths.directory(), deaths.name, &what).await);
             }
             // It was there and never died, or the past has nothing of that name.
-            self.resolve_at(path, at).await?;
+            self.at(at).lookup(path).await?;
             return Err(ClientError::refused(Refusal::Exists, "it was not deleted since then", &what));
         };
         if !death.owned {
@@ -309,6 +301,7 @@ impl Client {
 
     /// Records when the removal of a directory and all that is in it begins, for [`Client::removal_began`].
     /// Call it before anything is removed.
+    #[doc(hidden)]
     pub async fn begin_removal(&self, directory: &Resolved) -> Result<()> {
         // What was heard just now is earlier than all that is asked for from here on.
         let now = self.shared.heard();
@@ -340,6 +333,7 @@ impl Client {
     /// When the removal began that ended with this death of a directory. If that was not recorded
     /// ([`Client::begin_removal`]), it is guessed: going back from that death, the last deaths of names in
     /// the directory and below that follow one another within a minute belong to one removal.
+    #[doc(hidden)]
     pub async fn removal_began(&self, death: &Death) -> Result<Time> {
         let metadata = self.stat_inode(death.target).await?;
         if let Some(began) = said_to_begin(&metadata, death.created_at..=death.died_at) {
@@ -365,6 +359,7 @@ impl Client {
     /// The directory at a path, and when the last removal that it came back from began and ended. Some of
     /// what was removed with it may not be back. `None` if it was not removed, or if it is not known when
     /// that began.
+    #[doc(hidden)]
     pub async fn undone_removal(&self, path: impl AsRef<[u8]>) -> Result<Option<(InodeId, Time, Time)>> {
         let directory = self.stat(path.as_ref()).await?;
         // A file may have died a million times under its name.

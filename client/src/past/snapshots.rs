@@ -36,6 +36,7 @@ pub struct Snapshot {
     pub path: String,
 }
 
+/// # Snapshots and retention
 impl Client {
     /// All snapshots, by directory and name.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
@@ -55,6 +56,7 @@ impl Client {
     }
 
     /// As [`Client::snapshot`], for several paths. The name must mean the same instant for all of them. No path counts as `/`.
+    #[doc(hidden)]
     pub fn snapshot_for_all<'a>(
         &'a self,
         name: &'a str,

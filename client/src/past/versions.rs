@@ -99,6 +99,7 @@ pub struct Versions {
     back: Back,
 }
 
+/// # Versions
 impl Client {
     /// What the last name of a path leads to, and what it has led to before, newest first.
     ///

@@ -2,6 +2,7 @@
 
 mod leaders;
 mod metrics;
+mod new_entry;
 mod past;
 mod promised;
 mod resume;

@@ -174,6 +174,8 @@ async fn silent_disks_are_read_around_and_then_not_asked() {
         for stripe in 0..READS {
             asked.push(world.read(&reading, stripe).await);
         }
+        let metrics = reading.client.metrics();
+        assert!(metrics.hedges > 0 && metrics.reconstructions > 0, "{metrics:?}");
         assert!(asked[0].contains(&2), "{asked:?}");
         assert!(asked.iter().any(|services| !services.contains(&2)), "{asked:?}");
     }

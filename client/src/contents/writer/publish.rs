@@ -20,6 +20,7 @@ const MAP_PATIENCE: Duration = Duration::from_secs(1);
 impl Client {
     /// Whether [`FileWriter::publish`] works. It does once all hosts have this version and the cluster has switched to it, which takes
     /// some seconds in a new cluster.
+    #[doc(hidden)]
     pub async fn publishes_on_condition(&self) -> bool {
         let map = self.shared.map();
         if !map.has_level_past {
@@ -57,6 +58,7 @@ impl FileWriter {
     ///
     /// # Errors
     /// `Exists`: the name is taken. You can call this again unless [`FileWriter::has_failed`].
+    #[doc(hidden)]
     pub fn bury(&mut self, name: Bytes) -> BoxFuture<'_, Result<Death>> {
         Box::pin(async move {
             self.check()?;
@@ -126,6 +128,7 @@ impl Directory {
     /// an ordinary file from then on.
     ///
     /// It is an ordinary file from the start if it replaces one, or while a host runs 0.2.0 or earlier.
+    #[doc(hidden)]
     pub async fn put_placeholder(
         &self,
         name: impl AsRef<[u8]>,

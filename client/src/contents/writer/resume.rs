@@ -88,6 +88,7 @@ impl FileWriter {
     }
 }
 
+/// # Unfinished files
 impl Directory {
     /// Continues a file that was left in this directory ([`FileWriter::leave`]). The new writer leaves it, too, when it is dropped.
     /// The caller writes what comes after [`FileWriter::written`].
@@ -142,6 +143,7 @@ impl Directory {
     }
 }
 
+/// # Unfinished files
 impl Client {
     /// Gives up a file that was left, so that its space is free at once.
     pub async fn abandon(&self, unfinished: Unfinished) {

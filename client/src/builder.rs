@@ -1,0 +1,113 @@
+//! Connecting to a cluster.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use crate::Client;
+use crate::error::Result;
+use crate::link::call;
+use crate::link::login::Login;
+use crate::types::{ClusterSecret, Options};
+
+/// # Connecting
+impl Client {
+    /// Begins a connection. Without any setting, it goes to the cluster of `eggsctl up` on this host.
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
+    }
+}
+
+/// Where a cluster is, who connects to it, and how long the client waits ([`Client::builder`]).
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct ClientBuilder {
+    options: Options,
+    /// If there are any, they replace those of `options`.
+    addresses: Vec<String>,
+    login: Option<Login>,
+}
+
+impl From<Options> for ClientBuilder {
+    fn from(options: Options) -> ClientBuilder {
+        ClientBuilder { options, ..ClientBuilder::default() }
+    }
+}
+
+impl ClientBuilder {
+    /// Adds an address of the registry, `host:port`. One that answers is enough, since it names the others. Default: `127.0.0.1:5000`.
+    pub fn address(mut self, address: impl ToString) -> Self {
+        self.addresses.push(address.to_string());
+        self
+    }
+
+    /// Connects to the cluster of this login, as its user. The login has the addresses, so other addresses and the secret are ignored.
+    pub fn login(mut self, login: Login) -> Self {
+        self.login = Some(login);
+        self
+    }
+
+    /// Connects with the cluster secret, which allows everything.
+    pub fn secret(mut self, secret: ClusterSecret) -> Self {
+        self.options.secret = Some(secret);
+        self
+    }
+
+    /// How long an operation is tried before the cluster counts as unreachable. Default: 30 s.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout = timeout;
+        self
+    }
+
+    /// How long a transfer of a block may stand still before it has failed. Default: 10 s.
+    pub fn block_timeout(mut self, timeout: Duration) -> Self {
+        self.options.block_timeout = timeout;
+        self
+    }
+
+    /// How long a metadata replica may be silent before the others are asked too. Default: 0.5 s.
+    pub fn another_after(mut self, silence: Duration) -> Self {
+        self.options.another_after = silence;
+        self
+    }
+
+    /// When a fetch takes longer than usual, or longer than `after_max`, other blocks are fetched too. With `None`, reads work around
+    /// failures only. Default: 1 s.
+    pub fn hedge(mut self, after_max: Option<Duration>) -> Self {
+        self.options.hedge = after_max.is_some();
+        self.options.hedge_after_max = after_max.unwrap_or(self.options.hedge_after_max);
+        self
+    }
+
+    /// How many bytes a sequential read fetches ahead. Default: 32 MiB.
+    pub fn read_ahead(mut self, bytes: u64) -> Self {
+        self.options.read_ahead = bytes;
+        self
+    }
+
+    /// Finds the cluster at whichever address answers. Tries until the timeout.
+    ///
+    /// Without a login or the secret, the client uses the login in the file that `EGGS_LOGIN_FILE` names, or else the one that
+    /// `eggsctl login` has stored, if that is for one of the addresses. A closed cluster needs a login, unless it runs on this host as the
+    /// same user. The file of the login gets the addresses of hosts that join the registry later.
+    pub fn connect(self) -> BoxFuture<'static, Result<Client>> {
+        let ClientBuilder { mut options, addresses, login } = self;
+        Box::pin(async move {
+            if let Some(login) = login {
+                let options = Options { shuckle: login.addresses.clone(), secret: None, ..options };
+                return Ok(Client::new(call::join(options, Some(login), None).await?));
+            }
+            if !addresses.is_empty() {
+                options.shuckle = addresses;
+            }
+            let login = match &options.secret {
+                Some(_) => None,
+                None => Login::find_for(&options.shuckle)?,
+            };
+            let is_unused = login.is_none() && options.secret.is_none();
+            let file = login.as_ref().and_then(|_| Login::file());
+            let joined = call::join(options, login, file).await;
+            joined.map(Client::new).map_err(|error| if is_unused { Login::explain(error) } else { error })
+        })
+    }
+}
