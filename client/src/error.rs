@@ -91,7 +91,10 @@ pub enum Refusal {
     Other,
 }
 
+// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full` and `is_shut_out` compare the reason with the constant
+// from which this file has made it. No other code looks at the words of an error.
 impl ClientError {
+    /// Why the cluster refused. `None` for all other errors.
     pub fn refusal(&self) -> Option<Refusal> {
         match self {
             ClientError::Refused { kind, .. } => Some(*kind),
@@ -112,6 +115,13 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::Other, reason, .. } if reason.ends_with(NOT_KEPT))
     }
 
+    /// Whether a disk is full. [`Refusal::NoSpace`] also stands for too few disks that take blocks, which may only be down.
+    pub fn is_full(&self) -> bool {
+        let full = ShardError::NoSpace.to_string();
+        matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(&full))
+    }
+
+    /// Whether the cluster did not answer in time. A change may or may not have happened.
     pub fn is_unreachable(&self) -> bool {
         matches!(self, ClientError::Unreachable { .. })
     }
@@ -283,10 +293,9 @@ impl ClientError {
 
     /// A closed cluster says which role is missing.
     fn unauthorized(error: &pb::Error, code: impl fmt::Display, path: impl fmt::Display) -> ClientError {
-        let reason = match error.message.starts_with("permission denied") {
-            true => shortened(&error.message),
-            false => code.to_string(),
-        };
+        let code = code.to_string();
+        let is_plain = error.message.is_empty() || error.message.ends_with(&code);
+        let reason = if is_plain { code } else { shortened(&error.message) };
         ClientError::refused(Refusal::PermissionDenied, reason, path)
     }
 
@@ -330,6 +339,9 @@ mod tests {
         assert_eq!(error.to_string(), "4+2 needs 6 FLASH disks that take blocks, there are 4: /f");
         let bare = ClientError::from_shard(&ShardError::NoBlockServices.bare(), "/f");
         assert_eq!(bare.to_string(), "not enough disks take blocks: /f");
+        assert!(!error.is_full() && !bare.is_full());
+        assert!(ClientError::from_shard(&ShardError::NoSpace.with("shard 7: h is full"), "/f").is_full());
+        assert!(ClientError::from_crossdir(&CrossdirError::NoSpace.bare(), "/f").is_full());
         for (said, reason) in [
             ("shard 7", "no space left on device: /f"),
             ("shard 7: the disk of h is full", "no space left on device (the disk of h is full): /f"),

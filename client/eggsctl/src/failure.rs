@@ -143,9 +143,9 @@ impl Failure {
 
 impl From<eggs_trees::Error> for Failure {
     fn from(error: eggs_trees::Error) -> Failure {
-        if let Some(ClientError::Refused { kind, reason, .. }) = error.client_error() {
-            IS_CLUSTER_FULL.fetch_or(says_full(*kind, reason), Relaxed);
-            IS_DENIED.fetch_or(*kind == Refusal::PermissionDenied, Relaxed);
+        if let Some(error) = error.client_error() {
+            IS_CLUSTER_FULL.fetch_or(error.is_full(), Relaxed);
+            IS_DENIED.fetch_or(error.refusal() == Some(Refusal::PermissionDenied), Relaxed);
         }
         if error.refusal() == Some(Refusal::NotFound)
             && error.kind() == ErrorKind::Refused
@@ -186,11 +186,6 @@ fn advice(hint: &Hint) -> Option<String> {
         Hint::LookEarlier => "if it was deleted, --at with a time before that finds it".to_owned(),
         _ => return None,
     })
-}
-
-/// Whether the cluster is full. `NoSpace` also stands for too few disks that take blocks: these may be away, and nothing is full.
-fn says_full(kind: Refusal, reason: &str) -> bool {
-    kind == Refusal::NoSpace && reason.starts_with("no space")
 }
 
 /// Keeps a message on one line, and free of control characters from names.
@@ -235,14 +230,6 @@ impl Operands {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use eggs_proto::{CrossdirError, ShardError};
-
-    #[test]
-    fn only_a_full_cluster_needs_advice_on_space() {
-        let is_full = |reason: String| says_full(Refusal::NoSpace, &reason);
-        assert!(is_full(ShardError::NoSpace.to_string()) && is_full(CrossdirError::NoSpace.to_string()));
-        assert!(!is_full(ShardError::NoBlockServices.to_string()));
-    }
 
     #[test]
     fn messages_name_the_path_and_the_reason() {
