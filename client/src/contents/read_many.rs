@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use eggs_client_core::read::{Damage, Fetch, ReadSpan, ReadStep};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, Time, pb};
