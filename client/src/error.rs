@@ -12,7 +12,8 @@ use eggs_wire_core::ask::shortened;
 
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
-const SHUT_OUT: &str = "permission denied: this cluster is closed; log in with `eggsctl login`, or ask whoever runs it for a login";
+const SHUT_OUT: &str =
+    "permission denied: this cluster is closed; log in with `eggsctl login`, or ask an admin for a login";
 
 /// Ends every reason which says that a part of the past was purged or collected.
 pub(crate) const NOT_KEPT: &str = "not kept any more";
@@ -164,7 +165,7 @@ impl ClientError {
     /// A closed cluster does not accept the login of this user.
     pub(crate) fn login_refused(name: &str) -> ClientError {
         let reason = format!(
-            "permission denied: this cluster is closed and does not accept the login of {name}; ask whoever runs it for a new one, for `eggsctl login`, or forget it with `eggsctl logout`"
+            "permission denied: this cluster is closed and does not accept the login of {name}; ask an admin for a new one and run `eggsctl login`, or remove it with `eggsctl logout`"
         );
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
@@ -173,7 +174,7 @@ impl ClientError {
     #[must_use]
     pub(crate) fn without_pass(mut self, name: &str) -> ClientError {
         if let ClientError::Unreachable { tried, .. } = &mut self {
-            *tried = format!("the pass of {name} has ended and cannot be renewed: {tried}");
+            *tried = format!("the pass of {name} has expired and cannot be renewed: {tried}");
         }
         self
     }
@@ -220,7 +221,7 @@ impl ClientError {
             E::Expired | E::NotWriter => {
                 let hours = EDEN_DEADLINE.as_secs_f64() / 3600.0;
                 let reason = format!(
-                    "the cluster did not hear of the writer for {hours} h, and gave up what it had sent"
+                    "the writer was unreachable for {hours} h, so the cluster discarded the unfinished file"
                 );
                 return ClientError::refused(Refusal::Expired, reason, path);
             }
@@ -310,7 +311,7 @@ impl ClientError {
 
     /// A reply of another kind than was asked for.
     pub(crate) fn other_reply(what: &str) -> ClientError {
-        ClientError::Protocol(format!("{what}: the answer is to something else"))
+        ClientError::Protocol(format!("{what}: unexpected reply"))
     }
 
     fn unknown(error: &pb::Error, path: impl fmt::Display) -> ClientError {

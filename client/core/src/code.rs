@@ -17,7 +17,7 @@ const PIECE: usize = 16 << 10;
 pub enum CodeError {
     #[error("({0}, {1}) blocks cannot be coded")]
     Parameters(usize, usize),
-    #[error("cells of different lengths, too few of them, or indexes that cannot be")]
+    #[error("cells of different lengths, too few of them, or invalid indexes")]
     Cells,
 }
 

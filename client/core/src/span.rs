@@ -9,7 +9,7 @@ use crate::layout::{Layout, LayoutError};
 /// What is wrong with a span.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpanError {
-    #[error("span at {offset}: {size} bytes cannot be")]
+    #[error("span at {offset}: {size} bytes is not a valid size")]
     Size { offset: u64, size: u32 },
     #[error("span at {offset}: storage class {class} and what it holds do not agree")]
     Body { offset: u64, class: u32 },

@@ -165,7 +165,7 @@ impl WriteSpan {
     /// The block service says that the block is durable.
     pub fn written(&mut self, index: usize, attempt: u32, proof: Bytes) {
         if proof.is_empty() || proof.len() > MAC_BYTES_MAX {
-            return self.failed(index, attempt, "the proof is not one".to_owned());
+            return self.failed(index, attempt, "the proof is not valid".to_owned());
         }
         if self.current(index, attempt).is_none() {
             return;

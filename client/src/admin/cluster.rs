@@ -125,13 +125,13 @@ impl Client {
             let op = shard_request::Op::ListEden(pb::ListEden { after_file, limit: EDEN_PAGE });
             let page = match self.shared.shard_read(shard, op).await? {
                 Ok(shard_reply::Result::ListEden(page)) => page,
-                Ok(_) => return Err(ClientError::other_reply("files in writing")),
+                Ok(_) => return Err(ClientError::other_reply("unfinished files")),
                 Err(error) => return Err(ClientError::from_shard(&error, format_args!("shard {shard}"))),
             };
             let forward = page.files.last().is_some_and(|last| last.file > after_file);
             if page.more && !forward {
                 return Err(ClientError::protocol(
-                    "a page of files in writing does not follow the one before",
+                    "a page of unfinished files does not follow the one before",
                 ));
             }
             files.extend(page.files);

@@ -125,7 +125,7 @@ impl Client {
                 (report.directories_reached, report.entries) = (counted.directories_reached, counted.entries);
             }
             if left_out > 0 {
-                let message = format!("{left_out} more look wrong, and were not looked at again");
+                let message = format!("{left_out} more look wrong, and were not checked again");
                 report.add("too many".to_owned(), "/".to_owned(), message);
             }
             let mut paths = BTreeMap::new();

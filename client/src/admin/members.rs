@@ -59,7 +59,7 @@ impl Client {
                     }
                 }
                 Err(error) if error.is_unreachable() && !left.is_zero() => {
-                    tracing::debug!(%error, "waiting for shuckle");
+                    tracing::debug!(%error, "waiting for the registry");
                 }
                 Err(error) => return Err(error),
             }

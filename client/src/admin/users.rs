@@ -18,8 +18,7 @@ impl Client {
     /// needs no logins, but you can hand them out before you close it. Needs an admin or [`crate::Options::secret`], as all calls here.
     pub async fn add_user(&self, name: &str, role: UserRole) -> Result<Login> {
         if !user_name(name) {
-            let why =
-                format!("'{name}' cannot be the name of a user: up to 64 letters, digits and . _ - @ can");
+            let why = format!("'{name}' is not a valid user name: use up to 64 letters, digits and . _ - @");
             return Err(ClientError::Invalid(why));
         }
         let (addresses, secret) = (self.registry_addresses().await?, random()?);

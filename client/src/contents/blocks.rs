@@ -139,7 +139,7 @@ impl Shared {
                 Some(BlockError::Busy) => Err(WriteFailure::Busy(block_error_words(&error))),
                 _ => Err(WriteFailure::Refused(block_error_words(&error))),
             },
-            None => Err(WriteFailure::Refused("an answer that says nothing".to_owned())),
+            None => Err(WriteFailure::Refused("empty reply".to_owned())),
         }
     }
 

@@ -147,7 +147,7 @@ impl Shared {
         match reply.error {
             Some(error) if is_busy(&error) => Ok(Written::None(error)),
             Some(error) => Err(block_error_words(&error)),
-            None if reply.results.len() != asked => Err("another number of answers".to_owned()),
+            None if reply.results.len() != asked => Err("wrong number of results".to_owned()),
             None => Ok(Written::Some(reply.results)),
         }
     }
@@ -179,7 +179,7 @@ impl Shared {
                     Ok(data)
                 }
                 Some(fetched_range::Result::Error(error)) => Err(fetch_failure(&error)),
-                _ => Err(FetchFailure::Unreachable("other bytes than asked for".to_owned())),
+                _ => Err(FetchFailure::Unreachable("wrong number of bytes".to_owned())),
             };
             results.into_iter().zip(lengths).map(data_of).collect()
         })
@@ -201,7 +201,7 @@ impl Shared {
                     let reply = within(WORK_TIMEOUT, client.check(request)).await?;
                     refused(reply.error)?;
                     if reply.results.is_empty() || results.len() + reply.results.len() > blocks.len() {
-                        return Err("an answer that says nothing".to_owned());
+                        return Err("empty reply".to_owned());
                     }
                     results.extend(reply.results);
                 }
@@ -290,7 +290,7 @@ impl Shared {
                     }
                 }
                 Ok(_) => {
-                    places.iter().for_each(|&n| answers[n] = Some(Err("another number of answers".into())));
+                    places.iter().for_each(|&n| answers[n] = Some(Err("wrong number of results".into())));
                 }
                 Err(why) => {
                     self.renew_soon(seen);
@@ -347,7 +347,7 @@ fn proof_of(result: pb::ProvenBlock) -> Result<Bytes, String> {
     match result.result {
         Some(proven_block::Result::Proof(proof)) => Ok(proof),
         Some(proven_block::Result::Error(error)) => Err(block_error_words(&error)),
-        None => Err("an answer that says nothing".to_owned()),
+        None => Err("empty reply".to_owned()),
     }
 }
 

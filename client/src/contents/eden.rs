@@ -208,7 +208,7 @@ impl EdenFile {
         let op = shard_request::Op::StatEden(pb::StatEden { file: file.0, cookie });
         match self.client.shared.shard_read(file.shard(), op).await? {
             Ok(shard_reply::Result::StatEden(told)) => Ok((file, told)),
-            Ok(_) => Err(ClientError::other_reply("file in writing")),
+            Ok(_) => Err(ClientError::other_reply("unfinished file")),
             Err(error) => Err(ClientError::from_shard(&error, &self.what)),
         }
     }
@@ -313,7 +313,7 @@ impl EdenFile {
                 storage: Storage::Blocks { layout, storage_class: span.storage_class },
                 blocks: told.blocks,
             })),
-            _ => Err(ClientError::other_reply("file in writing")),
+            _ => Err(ClientError::other_reply("unfinished file")),
         }
     }
 
@@ -483,7 +483,7 @@ impl EdenFile {
 
 /// A writer cannot continue from another source.
 pub(crate) fn changed(what: &str) -> ClientError {
-    ClientError::refused(Refusal::Changed, "it is not what was being written any more", what)
+    ClientError::refused(Refusal::Changed, "the source has changed since the transfer began", what)
 }
 
 fn without_spans() -> ClientError {

@@ -317,7 +317,7 @@ impl Directory {
                     again[at].push(block);
                 }
                 Err(NotWritten::Busy(why)) => {
-                    tracing::debug!(block = %block.block, block_service = %block.service, %why, "too much to do; placing the block elsewhere");
+                    tracing::debug!(block = %block.block, block_service = %block.service, %why, "block service busy; placing the block elsewhere");
                     machine.failed(block.index, block.attempt, why);
                     crowded.insert(at);
                 }

@@ -270,7 +270,7 @@ impl FileReader {
         Box::pin(async move {
             if self.size() > limit {
                 let words =
-                    format!("{}: {} bytes are more than {limit}", self.open.reading.what, self.size());
+                    format!("{}: {} bytes exceed the limit of {limit}", self.open.reading.what, self.size());
                 return Err(ClientError::Invalid(words));
             }
             let mut stream = self.stream(0);
@@ -405,7 +405,7 @@ impl Open {
                     at = to;
                 }
                 None if moves < MOVES_MAX => moves += 1,
-                None => return Err(self.corrupt(format!("the blocks at {at} are elsewhere each time"))),
+                None => return Err(self.corrupt(format!("the blocks at {at} keep moving"))),
             }
             if at >= range.end {
                 return Ok(pieces);

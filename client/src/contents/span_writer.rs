@@ -75,7 +75,7 @@ impl SpanWriter {
                     tokio::select! {
                         biased;
                         next = writing.next() => {
-                            let nothing = || ClientError::protocol("nothing left to write, and no end");
+                            let nothing = || ClientError::protocol("a write did not finish");
                             self.ended(&mut machine, next.ok_or_else(nothing)?);
                         }
                         () = &mut look => {

@@ -120,7 +120,7 @@ impl Shared {
     fn keep(self: &Arc<Self>, files: &BTreeMap<InodeId, u64>, asked: Duration) -> Result<()> {
         let mut keeper = self.keeper.lock();
         if !files.iter().all(|(&file, &cookie)| keeper.begin(file, cookie, asked)) {
-            return Err(ClientError::Invalid("the client gives up all files".to_owned()));
+            return Err(ClientError::Invalid("the client is shutting down".to_owned()));
         }
         drop(keeper);
         let mut keeping = self.keeping.lock();
@@ -144,7 +144,7 @@ impl Shared {
         let results = match self.shard_write(shard, files.iter().map(extend).collect()).await {
             Ok(results) => results,
             Err(error) => {
-                return tracing::warn!(%shard, %error, "deadlines of files in writing not pushed out yet");
+                return tracing::warn!(%shard, %error, "deadlines of unfinished files not extended yet");
             }
         };
         for ((file, _), result) in files.into_iter().zip(results) {
@@ -153,11 +153,11 @@ impl Shared {
                     // One that was published or given up meanwhile is not written any more; or it was just now, and its writer
                     // has not heard it yet.
                     if self.keeper.lock().forget(file) {
-                        tracing::info!(%file, error = error.message, "a file is not in writing any more");
+                        tracing::info!(%file, error = error.message, "a file is no longer being written");
                     }
                 }
                 Some(write_result::Result::Error(error)) => {
-                    tracing::warn!(%file, error = error.message, "deadline of a file in writing not pushed out yet");
+                    tracing::warn!(%file, error = error.message, "deadline of an unfinished file not extended yet");
                 }
                 _ => self.keeper.lock().kept(file, asked),
             }
@@ -169,7 +169,7 @@ impl Shared {
             op: Some(write_op::Op::AbandonEden(pb::AbandonEden { file: file.0, cookie })),
         };
         if let Err(error) = self.shard_write(shard, files.into_iter().map(abandon).collect()).await {
-            tracing::debug!(%error, "files in writing not given up; their deadlines will");
+            tracing::debug!(%error, "unfinished files not discarded; they will expire");
         }
     }
 }

@@ -88,7 +88,7 @@ impl Client {
                 verified.spans += 1;
                 match &span.body {
                     Body::Zeros if span.crc != Crc::of_zeros(span.size.into()).value => {
-                        verified.note(Some(&span), None, "crc", "its CRC is not that of zeros".to_owned());
+                        verified.note(Some(&span), None, "crc", "its CRC does not match zeros".to_owned());
                     }
                     Body::Inline(bytes) if crc32fast::hash(bytes) != span.crc => {
                         verified.lost = true;
@@ -253,7 +253,7 @@ impl Verified {
                 self.damaged(span, block, &blocks[block], Damage::Corrupt, damaged);
             }
             Wrong::Block { block } => {
-                let words = "the CRC kept of it is not that of its cells".to_owned();
+                let words = "its stored CRC does not match its cells".to_owned();
                 self.note(Some(span), Some((block, &blocks[block])), "crc", words);
             }
             Wrong::Parity { stripe, block } => {

@@ -184,7 +184,7 @@ impl FileWriter {
 
     fn check(&self) -> Result<()> {
         match self.failed {
-            true => Err(ClientError::Invalid(format!("{}: writing failed before", self.what))),
+            true => Err(ClientError::Invalid(format!("{}: an earlier write failed", self.what))),
             false => Ok(()),
         }
     }

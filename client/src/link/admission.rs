@@ -60,7 +60,7 @@ impl Shared {
         let (login, file) = (passes.login.clone(), file.clone());
         self.tasks.spawn_blocking(move || {
             if let Err(error) = login.add_addresses(&file, &seen) {
-                tracing::debug!(%error, "the login file stays as it is");
+                tracing::debug!(%error, "login file not updated");
             }
         });
     }
@@ -135,7 +135,7 @@ impl Shared {
                 return;
             }
             if let Err(error) = shared.get_pass(passes, RENEW_TIMEOUT).await {
-                tracing::debug!(%error, "no new pass; the old one serves");
+                tracing::debug!(%error, "pass not renewed; keeping the old one");
             }
         });
     }

@@ -89,7 +89,7 @@ fn unreachable(group: GroupId, unanswered: &Unanswered, map: &Map, after: Durati
     let said: Vec<String> =
         unanswered.said.iter().map(|(address, words)| format!("{}: {words}", place(address))).collect();
     let tried = match &said[..] {
-        [] => format!("{what}: the registry knows of no replica of it"),
+        [] => format!("{what}: the registry lists no replicas"),
         said => format!("{what}: {}", said.join("; ")),
     };
     ClientError::Unreachable { tried, after }

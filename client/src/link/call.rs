@@ -144,7 +144,7 @@ impl Shared {
         lane.settled = true;
         match answer {
             Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
-            Ok(_) => Err(ClientError::protocol("a shard's answer to a write has other results than asked")),
+            Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
             // The whole request was refused: so was each of its operations.
             Err(error) => {
                 let refused = pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
@@ -185,7 +185,7 @@ impl Shared {
             Err(outcome) => return outcome,
         };
         let outcome = replies::of_shard(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("a shard's answer says nothing"));
+        let nothing = || hopeless(ClientError::protocol("empty reply from a shard"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
 
@@ -246,7 +246,7 @@ impl Shared {
             Err(outcome) => return outcome,
         };
         let outcome = replies::of_crossdir(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("the coordinator's answer says nothing"));
+        let nothing = || hopeless(ClientError::protocol("empty reply from the coordinator"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
 
@@ -302,7 +302,7 @@ impl Shared {
             Err(outcome) => return outcome,
         };
         let outcome = replies::of_registry(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("shuckle's answer says nothing"));
+        let nothing = || hopeless(ClientError::protocol("empty reply from the registry"));
         let refused = |error| ClientError::from_registry(&error);
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| answer.map_err(refused)))
     }
@@ -339,7 +339,7 @@ impl Shared {
                 self.keep_way_in(&map, peer);
                 Ok(map)
             }
-            _ => Err(ClientError::protocol("shuckle did not answer with a map")),
+            _ => Err(ClientError::protocol("the registry did not answer with a map")),
         }
     }
 }
@@ -381,21 +381,21 @@ pub(crate) fn find(
 ) -> BoxFuture<'static, Result<Arc<Shared>>> {
     Box::pin(async move {
         if options.shuckle.is_empty() {
-            return Err(ClientError::Invalid("no address of shuckle was given".to_owned()));
+            return Err(ClientError::Invalid("no registry address was given".to_owned()));
         }
         // Not yet known which cluster: only `Hello` may say so.
         let nobody = Arc::new(Shared::new(options.clone(), ClusterId([0; 16]), trust.clone(), None));
         let hello = match nobody.registry(registry_request::Op::Hello(pb::Hello {}), options.timeout).await? {
             registry_reply::Result::Hello(hello) => hello,
-            _ => return Err(ClientError::protocol("shuckle did not say which cluster it is of")),
+            _ => return Err(ClientError::protocol("the registry did not name its cluster")),
         };
         if hello.version != PROTOCOL_VERSION {
             let versions =
-                format!("shuckle speaks version {}, this client {PROTOCOL_VERSION}", hello.version);
+                format!("the registry speaks version {}, this client {PROTOCOL_VERSION}", hello.version);
             return Err(ClientError::protocol(versions));
         }
         let cluster = ClusterId::from_bytes(&hello.cluster_id)
-            .ok_or_else(|| ClientError::protocol("shuckle's cluster id is invalid"))?;
+            .ok_or_else(|| ClientError::protocol("the registry's cluster id is not valid"))?;
         if let Some(trust) = &trust {
             trust.learn_level(hello.level);
         }

@@ -41,7 +41,7 @@ pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
         text.chars().filter(|letter| !letter.is_whitespace() && !AROUND.contains(letter)).collect();
     let name = M::NAME;
     let Some(digits) = word.strip_prefix(M::PREFIX) else {
-        let why = format!("this is not the line of {name}, which begins with {}", M::PREFIX);
+        let why = format!("this is not {name}: that begins with {}", M::PREFIX);
         return Err(ClientError::Invalid(why));
     };
     let digits = match digits.split_once(M::PREFIX) {
@@ -54,15 +54,13 @@ pub(crate) fn read<M: Token>(text: &str) -> Result<M> {
         M::decode_slice(message).ok().filter(|_| is_whole)
     });
     message.ok_or_else(|| {
-        ClientError::Invalid(format!(
-            "this is the line of {name}, but cut off or mistyped: copy all of it again"
-        ))
+        ClientError::Invalid(format!("this is {name}, but cut off or mistyped: copy all of it again"))
     })
 }
 
 /// A field of 32 bytes.
 pub(crate) fn array<M: Token>(bytes: &[u8]) -> Result<[u8; 32]> {
-    let wrong = |_| ClientError::Invalid(format!("this is the line of {}, but of another version", M::NAME));
+    let wrong = |_| ClientError::Invalid(format!("this is {} of another version", M::NAME));
     <[u8; 32]>::try_from(bytes).map_err(wrong)
 }
 
@@ -134,6 +132,6 @@ mod tests {
         }
         assert!(read::<pb::Login>(&format!("{one}{word}")).is_err());
         let words = read::<pb::Invitation>(&word).unwrap_err().to_string();
-        assert!(words.contains("the line of an invitation"), "{words}");
+        assert!(words.contains("is not an invitation"), "{words}");
     }
 }

@@ -185,7 +185,7 @@ impl Client {
                 let missing = walked.rest.len();
                 if missing > MKDIR_NAMES_MAX {
                     let why = format!(
-                        "{missing} directories are missing, at most {MKDIR_NAMES_MAX} are made at once"
+                        "{missing} directories are missing, at most {MKDIR_NAMES_MAX} can be created at once"
                     );
                     return Err(ClientError::refused(Refusal::TooDeep, why, what));
                 }
@@ -341,7 +341,7 @@ impl Client {
                 [span] if size < PATH_BYTES_MAX as u64 => match &span.body {
                     Body::Inline(target) if crc32fast::hash(target) == span.crc => Ok(target.clone()),
                     _ => {
-                        let what_is = "what the link says".to_owned();
+                        let what_is = "the target of the link".to_owned();
                         Err(ClientError::Corrupt { file: link, path: what, what: what_is })
                     }
                 },

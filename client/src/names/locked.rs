@@ -62,7 +62,7 @@ impl Moves {
             pb::MoveOutcome::MoveOver => {
                 // A replica that does not know the move yet will learn of it.
                 if !self.patience.sleep(self.backoff.pause(entropy())).await {
-                    return Err(ClientError::protocol("a name stays locked by a move that is over"));
+                    return Err(ClientError::protocol("a name is still locked by a finished move"));
                 }
                 return Ok(None);
             }

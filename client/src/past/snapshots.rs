@@ -70,7 +70,7 @@ impl Client {
                 if self.shared.map().has_level_past { self.snapshots().await? } else { Vec::new() };
             named.retain(|snapshot| snapshot.name == name);
             if named.is_empty() {
-                return Err(refused(Refusal::NotFound, "no snapshot has this name"));
+                return Err(refused(Refusal::NotFound, "unknown snapshot"));
             }
             named.sort_by_key(|snapshot| snapshot.instant);
             let mut meant = BTreeMap::new();
@@ -78,9 +78,8 @@ impl Client {
                 let found = self.snapshots_for(&named, path).await?;
                 if found.is_empty() {
                     let (path, others) = (String::from_utf8_lossy(path), instants(named.iter()));
-                    let reason = format!(
-                        "it is not a snapshot of {path}; if you mean it all the same, use its time: {others}"
-                    );
+                    let reason =
+                        format!("it is not a snapshot of {path}; to use it anyway, give its time: {others}");
                     return Err(refused(Refusal::Other, &reason));
                 }
                 meant.extend(found.into_iter().map(|snapshot| (snapshot.instant, snapshot)));

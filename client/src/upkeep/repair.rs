@@ -73,7 +73,7 @@ impl Upkeep {
         let block = blocks.get(index).ok_or_else(|| ClientError::Invalid(format!("no block {index}")))?;
         let cell = layout.cell_size() as u64;
         if join(block.cell_crcs.iter().map(|&crc| Crc::new(crc, cell))).value != block.crc {
-            return Err(corrupt(format!("block {index}: its CRC is not that of its cells")));
+            return Err(corrupt(format!("block {index}: its CRC does not match its cells")));
         }
         let stripes = layout.stripes();
         let step = (ROUND_BYTES / layout.stripe_size()).max(1);
