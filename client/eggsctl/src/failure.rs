@@ -7,7 +7,7 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use eggs_client::{ClientError, Refusal};
+use eggs_client::Refusal;
 use eggs_proto::Time;
 pub use eggs_trees::posix_words;
 use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, times};
