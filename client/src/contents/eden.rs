@@ -14,7 +14,7 @@ use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op, write_resul
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::contents::span_writer::{SpanWriter, Written};
+use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result};
 use crate::link::connection::Shared;
@@ -488,12 +488,4 @@ pub(crate) fn changed(what: &str) -> ClientError {
 
 fn without_spans() -> ClientError {
     ClientError::protocol("a file without spans")
-}
-
-pub(crate) fn eden_reply(result: pb::WriteResult, what: &str) -> Result<pb::EdenReply> {
-    match result.result {
-        Some(write_result::Result::Eden(reply)) => Ok(reply),
-        Some(write_result::Result::Error(error)) => Err(ClientError::from_shard(&error, what)),
-        _ => Err(ClientError::other_reply("write")),
-    }
 }

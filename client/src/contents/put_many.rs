@@ -27,9 +27,9 @@ use tokio::sync::Semaphore;
 
 use crate::Directory;
 use crate::contents::blocks_many::NotWritten;
-use crate::contents::eden::{Prepared, Spare, eden_reply};
+use crate::contents::eden::{Prepared, Spare};
 use crate::contents::local_file::blocking;
-use crate::contents::span_writer::SpanWriter;
+use crate::contents::span_writer::{SpanWriter, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{FileWriter, published, put_small};
 use crate::error::{ClientError, Result};

@@ -13,7 +13,6 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
-use crate::contents::eden::eden_reply;
 use crate::error::{ClientError, Result};
 use crate::link::connection::Shared;
 
@@ -149,4 +148,12 @@ impl SpanWriter {
 
 fn is_refused(result: &pb::WriteResult, code: ShardError) -> bool {
     matches!(&result.result, Some(write_result::Result::Error(error)) if error.code == code.code())
+}
+
+pub(crate) fn eden_reply(result: pb::WriteResult, what: &str) -> Result<pb::EdenReply> {
+    match result.result {
+        Some(write_result::Result::Eden(reply)) => Ok(reply),
+        Some(write_result::Result::Error(error)) => Err(ClientError::from_shard(&error, what)),
+        _ => Err(ClientError::other_reply("write")),
+    }
 }
