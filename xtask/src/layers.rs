@@ -35,7 +35,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("eggs-client", &["eggs-proto", "eggs-wire-core", "eggs-wire", "eggs-client-core"]),
-    ("eggs-trees", &["eggs-proto", "eggs-client", "eggs-glob", "eggs-janitor-core"]),
+    ("eggs-trees", &["eggs-proto", "eggs-client", "eggs-glob", "eggs-janitor-core", "eggs-mount-point"]),
     ("eggs-janitor-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-janitor", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-janitor-core"]),
     ("eggs-mount-core", &["eggs-proto"]),

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use eggs_client::{
     Client, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options, Refusal, Replace,
 };
-use eggs_proto::InodeId;
 use eggs_trees::{Event, Trees};
 
 use crate::commands::close::is_closed;
@@ -212,29 +211,15 @@ impl Context {
 
 /// Prints the events that all commands treat alike.
 pub fn print_event(command: &str, event: Event<'_>) {
-    if let Event::Refused(error) = event {
-        Failure::from(error.clone()).print(command);
+    match event {
+        Event::Refused(error) => Failure::from(error.clone()).print(command),
+        event => crate::copies::print_event(command, event, ""),
     }
 }
 
 /// The library's error with the path that was typed.
 pub fn failure(subject: impl fmt::Display, error: ClientError) -> Failure {
     eggs_trees::Error::of(subject, error).into()
-}
-
-pub fn copy_failure(local: impl fmt::Display, subject: impl fmt::Display, error: ClientError) -> Failure {
-    eggs_trees::Error::of_copy(local, subject, error).into()
-}
-
-/// The library's error about the contents of a file. If only the blocks of this file are unreachable, the command
-/// continues with other files.
-pub async fn contents_failure(
-    client: &Client,
-    file: InodeId,
-    subject: impl fmt::Display,
-    error: ClientError,
-) -> Failure {
-    eggs_trees::Error::of_contents(client, file, subject, error).await.into()
 }
 
 /// Attributes of new files and directories of this user.

@@ -184,6 +184,15 @@ fn advice(hint: &Hint) -> Option<String> {
                 .to_owned()
         }
         Hint::LookEarlier => "if it was deleted, --at with a time before that finds it".to_owned(),
+        Hint::CopyRecursively => "-r copies directories".to_owned(),
+        Hint::CopySocketItself => "-r copies the socket itself".to_owned(),
+        Hint::CopyWithinCluster => "`eggsctl cp` copies within the cluster".to_owned(),
+        Hint::CopyFile => "`eggsctl put`, `get` and `cp` copy files".to_owned(),
+        Hint::NameClusterPath => "write a path in the cluster as eggs:/path".to_owned(),
+        Hint::DoNotDelete { or_skip_mounts: false } => "--delete would remove it".to_owned(),
+        Hint::DoNotDelete { .. } => format!("--delete would remove it; {}", advice(&Hint::SkipMounts)?),
+        Hint::SkipMounts => "`eggsctl sync --one-file-system` leaves mounts out".to_owned(),
+        Hint::RemoveInstead => "`eggsctl rm -r` removes a whole directory".to_owned(),
         _ => return None,
     })
 }

@@ -1,54 +1,31 @@
 //! A progress bar on standard error: only on a terminal, only when the work takes over a second.
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use eggs_trees::Progress;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinHandle;
 
-use crate::transfer::partial::is_partial;
-
 /// Shorter work gets no bar.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const REDRAWN_EVERY: Duration = Duration::from_millis(100);
 
-/// Removes the bar when it is dropped, and ends the search for what there is to do.
+/// Removes the bar when it is dropped.
 #[derive(Debug)]
 pub struct Shown {
     task: Option<JoinHandle<()>>,
-    progress: Arc<Progress>,
 }
 
 /// Must be called within a runtime.
 pub fn start() -> (Progress, Shown) {
     let progress = Progress::new();
-    let task = std::io::stderr().is_terminal().then(|| tokio::spawn(show(progress.clone())));
-    (progress.clone(), Shown { task, progress: Arc::new(progress) })
-}
-
-impl Shown {
-    /// Adds up the sizes of local trees in the background, if the bar can be seen.
-    pub fn scan(&self, trees: Vec<PathBuf>) {
-        if trees.is_empty() || self.task.is_none() {
-            return;
-        }
-        let progress = Arc::downgrade(&self.progress);
-        // This task is not joined: it only makes the bar more accurate, and ends with it.
-        tokio::task::spawn_blocking(move || {
-            for found in trees.iter().flat_map(|tree| walkdir::WalkDir::new(tree).min_depth(1)) {
-                let Some(progress) = progress.upgrade() else { return };
-                let found = found.ok().filter(|found| !is_partial(found.file_name().as_encoded_bytes()));
-                if let Some(file) =
-                    found.and_then(|found| found.metadata().ok()).filter(std::fs::Metadata::is_file)
-                {
-                    progress.expect_bytes(file.len());
-                }
-            }
-        });
-    }
+    let task = std::io::stderr().is_terminal().then(|| {
+        // From the first read on, operations add up the sizes of local trees and keep the path that is being compared.
+        progress.counts();
+        tokio::spawn(show(progress.clone()))
+    });
+    (progress, Shown { task })
 }
 
 impl Drop for Shown {
@@ -104,8 +81,6 @@ impl Drop for Line {
 }
 
 async fn show(progress: Progress) {
-    // From the first read on, it keeps the path that is being compared.
-    progress.counts();
     let started = Instant::now();
     tokio::time::sleep(SHOWN_AFTER).await;
     let style =

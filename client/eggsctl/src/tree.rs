@@ -3,47 +3,17 @@
 //! The newest ones are visited first, so the number of waiting directories is at most about the depth of the tree times
 //! its width. A directory in which something was refused is left as *broken*, and so are those above it.
 
-use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use eggs_client::{ClientError, Entry, FileReader, Listing, View};
-use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
-use crate::context::failure;
 use crate::failure::{Failure, Outcome};
 
 /// Directories worked on at the same time.
 const DIRECTORIES_AT_ONCE: usize = 16;
-
-/// Opens a file that was listed in `directory`. If that was a placeholder, its inode may be gone by now: then this opens the file that
-/// has its name. `None`: no file has it. A link is not followed.
-pub async fn open_listed(
-    view: &View,
-    directory: InodeId,
-    entry: &Entry,
-) -> Result<Option<FileReader>, ClientError> {
-    let mut file = entry.target;
-    loop {
-        match view.open_inode(file).await {
-            Err(error) if error.is_not_found() && view.time().is_unset() => {}
-            opened => return opened.map(Some),
-        }
-        file = match view
-            .client()
-            .names_in(directory, format!("inode {directory}"))?
-            .lookup(&entry.name)
-            .await
-        {
-            Ok(found) if found.inode.is_file() && found.inode != file => found.inode,
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => return Ok(None),
-        };
-    }
-}
 
 /// The work on each directory.
 pub trait Visitor: Send + Sync + 'static {
@@ -62,30 +32,6 @@ pub struct Entered<N> {
     pub children: Vec<N>,
     /// Some file in it was refused (and that has been printed).
     pub broken: bool,
-}
-
-/// The next page of a directory that is visited. The past may lack names whose old versions were collected. That is printed after the
-/// last page, and sets `broken`. The rest of the directory, and everything below it, can be read all the same.
-pub async fn next_page(
-    listing: &mut Listing,
-    path: impl Display,
-    command: &str,
-    broken: &mut bool,
-) -> Outcome<Option<Vec<Entry>>> {
-    let page = listing.next_page().await.map_err(|error| failure(path, error));
-    match page {
-        Err(failure) if is_over(listing, &failure) => {
-            failure.print(command);
-            *broken = true;
-            Ok(None)
-        }
-        page => page,
-    }
-}
-
-/// Whether a listing failed only after its last page.
-pub fn is_over(listing: &Listing, failure: &Failure) -> bool {
-    listing.has_ended() && !failure.is_final()
 }
 
 /// A directory with its visitor. [`visit_all`] knows nothing else of them, so it is compiled once and not for each [`Visitor`].

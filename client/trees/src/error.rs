@@ -47,6 +47,22 @@ pub enum Hint {
     PurgeOnly,
     /// If the directory was deleted, an instant before that finds it.
     LookEarlier,
+    /// The source is a directory. Use [`CopyOptions::recursive`](crate::CopyOptions::recursive).
+    CopyRecursively,
+    /// The source is a socket. [`CopyOptions::recursive`](crate::CopyOptions::recursive) copies it as such.
+    CopySocketItself,
+    /// Both paths are in the cluster. Use [`Trees::copy`](crate::Trees::copy).
+    CopyWithinCluster,
+    /// The source of a sync is a file. Use `put`, `get` or `copy`.
+    CopyFile,
+    /// Use [`Location::Cluster`](crate::Location::Cluster).
+    NameClusterPath,
+    /// [`SyncOptions::delete`](crate::SyncOptions::delete) would remove the source. [`Hint::SkipMounts`] may help, too.
+    DoNotDelete { or_skip_mounts: bool },
+    /// Sync with [`SyncOptions::one_file_system`](crate::SyncOptions::one_file_system).
+    SkipMounts,
+    /// A sync never empties its destination. Use [`Trees::remove`](crate::Trees::remove).
+    RemoveInstead,
 }
 
 impl Error {
@@ -66,6 +82,11 @@ impl Error {
     /// A local file or directory that could not be read or written.
     pub(crate) fn io(subject: impl fmt::Display, error: &io::Error) -> Error {
         Error::refused(subject, posix_words(error))
+    }
+
+    /// A task has panicked, or its runtime is shutting down.
+    pub(crate) fn of_task(error: tokio::task::JoinError) -> Error {
+        Error::refused("", format!("a task ended early: {error}"))
     }
 
     /// Stands for refusals that were reported already.

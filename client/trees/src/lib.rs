@@ -6,32 +6,42 @@
 //! the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation still has its summary.
 
 mod checksum;
+mod copy;
+mod copy_options;
 mod directory_paths;
 mod error;
 mod find;
+mod get;
 pub mod glob;
 mod history;
 mod in_order;
 mod inspect;
 mod list;
+mod local;
 pub mod moment;
 mod observer;
+mod overlap;
 pub mod path;
 pub mod policy;
 mod progress;
 mod publish;
 mod purge;
+mod put;
 mod remove;
 mod retention;
 mod run;
 pub mod sizes;
 mod snapshot;
 mod spread;
+mod sync;
 pub mod times;
 mod totals;
+mod transfer;
 mod tree_path;
+mod unfinished;
 mod verify;
 mod walk;
+mod xattrs;
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,6 +49,7 @@ use std::sync::Arc;
 use eggs_client::Client;
 
 pub use checksum::{Algorithm, Checksum, ChecksumOptions};
+pub use copy_options::{Copied, CopyOptions, NotKept};
 pub use directory_paths::DirectoryPaths;
 pub use eggs_glob::Pattern;
 pub use error::{Error, ErrorKind, Failed, Hint, Result, posix_words};
@@ -48,17 +59,23 @@ pub use in_order::WalkOptions;
 pub use inspect::{Details, Inspection, rebuilt_blocks};
 pub use list::{ListedEntry, ListingOptions, Order};
 pub use moment::Moment;
-pub use observer::{Event, Observer};
+pub use observer::{Event, Observer, Restart, SyncChange};
 pub use path::ClusterPath;
 pub use progress::{Counts, Progress};
 pub use publish::Published;
 pub use purge::{PurgeOnly, PurgeOptions, Purged};
+pub use put::Input;
 pub use remove::{RemoveOptions, Removed};
 pub use retention::{Collectable, FormerPolicy, KeptUntil};
 pub use snapshot::{SnapshotOf, SnapshotOptions};
 pub use spread::Disks;
+pub use sync::Synced;
+pub use sync::ends::Location;
+pub use sync::options::{SyncOptions, SyncPattern};
 pub use totals::{Totals, TotalsOptions};
+pub use transfer::RESUMED_BYTES_MIN;
 pub use tree_path::TreePath;
+pub use unfinished::UnfinishedFile;
 pub use verify::{Verification, VerifyOptions};
 
 /// Runs operations on trees with one client. Clones are cheap.

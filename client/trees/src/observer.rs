@@ -1,5 +1,8 @@
 //! What operations report while they run.
 
+use std::fmt;
+use std::path::Path;
+
 use eggs_client::{Entry, Metadata, Verified};
 use eggs_proto::{InodeId, Time};
 
@@ -28,6 +31,60 @@ pub enum Event<'a> {
     NotVerified { path: &'a TreePath, error: &'a Error },
     /// The collector would remove this deleted name. `size` is that of the file, if the file goes with the name.
     Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
+    /// A device was not copied to this host, because only root can make one. That is no failure.
+    Skipped(&'a Error),
+    /// A recursive `get` is about to overwrite this local file, which differs from its original in size or time.
+    Overwriting(&'a Path),
+    /// A large file continues after the `bytes` that an interrupted run has copied. Here and below, `path` is in the cluster.
+    Resumed { path: &'a str, bytes: u64 },
+    /// The local part of a large file is being compared with its original, which takes a while.
+    CheckingPartial { path: &'a str, bytes: u64 },
+    /// What an interrupted run has copied of a large file cannot be continued.
+    StartedOver { path: &'a str, reason: Restart },
+    /// The copy of a large file has failed or was dropped. The same call continues it after `bytes`. If the copy is `in_cluster`, that
+    /// works for an hour.
+    Interrupted { path: &'a str, bytes: u64, in_cluster: bool },
+    /// A dry run of a sync would change this path below the destination.
+    WouldSync { change: SyncChange, path: &'a [u8], is_directory: bool },
+}
+
+/// What a sync does to a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SyncChange {
+    Add,
+    /// Copies it again, or sets its attributes.
+    Update,
+    Remove,
+}
+
+/// Why a large file is copied from its beginning again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Restart {
+    LocalFileChanged,
+    /// The source of a copy within the cluster, or its attributes.
+    SourceChanged,
+    /// The cluster has removed what was sent.
+    Expired,
+    SentPartUnusable,
+    PartialFileMissing,
+    PartialFileUnusable,
+    /// The file that was being fetched.
+    Replaced,
+}
+
+impl fmt::Display for Restart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Restart::LocalFileChanged => "the local file has changed, or is another one",
+            Restart::SourceChanged => "the source or its attributes have changed, or it is another file",
+            Restart::Expired => "what was sent has expired",
+            Restart::SentPartUnusable => "what was sent cannot be used",
+            Restart::PartialFileMissing => "the partial file is gone",
+            Restart::PartialFileUnusable => "the partial file cannot be used",
+            Restart::Replaced => "the file in the cluster was replaced",
+        })
+    }
 }
 
 /// Gets the events of operations. Every `Fn(Event)` is one.

@@ -3,12 +3,13 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::str::FromStr;
 
 use eggs_client::{Metadata, View};
 use eggs_proto::names::{self, NameError};
 
-use crate::{Error, Result};
+use crate::{Error, Hint, Result};
 
 /// Marks a path as one in the cluster. `sync` needs it, and the other commands accept it.
 pub const IN_CLUSTER: &str = "eggs:";
@@ -120,6 +121,21 @@ pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath
 pub(crate) async fn stat_behind_links(view: &View, path: &ClusterPath) -> Result<Metadata> {
     let real = behind_links(view, path).await?;
     view.stat(real.as_bytes()).await.map_err(|error| Error::of(path, error))
+}
+
+/// The path in `eggs:/path`, for an operand that is not always a path in the cluster.
+pub fn marked(typed: &OsStr) -> Option<&[u8]> {
+    typed.as_bytes().strip_prefix(IN_CLUSTER.as_bytes()).filter(|path| path.starts_with(b"/"))
+}
+
+/// Refuses `eggs:/path` where a local path is expected, unless this host has a directory `eggs:` there.
+pub fn check_local(typed: &Path) -> Result {
+    if marked(typed.as_os_str()).is_some() && !Path::new(IN_CLUSTER).is_dir() {
+        return Err(
+            Error::refused(typed.display(), "a local path is expected").with_hint(Hint::CopyWithinCluster)
+        );
+    }
+    Ok(())
 }
 
 impl FromStr for ClusterPath {

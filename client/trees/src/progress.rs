@@ -1,8 +1,8 @@
 //! Counts the files and bytes of operations while they run, and limits their rate.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,6 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 struct Counters {
     files: AtomicU64,
-    /// Bytes of the files that are complete.
-    copied_bytes: AtomicU64,
     /// Bytes of all files, with those that were refused halfway.
     bytes: AtomicU64,
     /// The bytes among them that an interrupted run had copied.
@@ -24,10 +22,8 @@ struct Counters {
     comparing: Mutex<String>,
     /// The number of [`Progress::copying`] that have not ended.
     copying: AtomicU64,
-    /// [`Progress::counts`] was called, so paths are worth formatting.
+    /// [`Progress::counts`] was called, so paths are worth formatting and sizes worth adding up.
     is_read: AtomicBool,
-    /// The most bytes per second, and the time at which all bytes counted so far may have been sent at this rate.
-    limit: OnceLock<(u64, Mutex<Instant>)>,
 }
 
 thread_local! {
@@ -39,6 +35,8 @@ thread_local! {
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     counts: Arc<Counters>,
+    /// The most bytes per second, and the time at which all bytes counted so far may have been sent at this rate.
+    limit: Option<Arc<(u64, Mutex<Instant>)>>,
 }
 
 /// How far operations have come.
@@ -75,18 +73,13 @@ impl Progress {
         }
     }
 
-    /// A counter for the library, which reports how far a file is, while the bar needs the difference.
-    pub fn counter(&self) -> impl FnMut(u64) + Send + use<> {
-        self.counter_of(1.0)
+    pub(crate) fn is_read(&self) -> bool {
+        self.counts.is_read.load(Relaxed)
     }
 
-    /// The same for a file of which only a share is sent: the rest are holes.
-    pub fn counter_of(&self, share: f64) -> impl FnMut(u64) + Send + use<> {
-        self.counter_from(0, share)
-    }
-
-    /// The same for a file whose first `before` bytes were copied by another run.
-    pub fn counter_from(&self, mut before: u64, share: f64) -> impl FnMut(u64) + Send + use<> {
+    /// A counter for the client, which reports how far a file is. Its first `before` bytes were copied by another run. Only `share` of
+    /// its bytes are sent: the rest are holes.
+    pub(crate) fn counter(&self, mut before: u64, share: f64) -> impl FnMut(u64) + Send + use<> {
         let progress = self.clone();
         progress.counts.bytes.fetch_add(before, Relaxed);
         progress.counts.before.fetch_add(before, Relaxed);
@@ -98,22 +91,22 @@ impl Progress {
         }
     }
 
-    pub fn expect_bytes(&self, bytes: u64) {
+    pub(crate) fn expect_bytes(&self, bytes: u64) {
         self.counts.bytes_total.fetch_add(bytes, Relaxed);
     }
 
-    /// From now on, [`Progress::copying`] delays work that counts more bytes per second than this.
-    pub fn limit(&self, bytes_per_second: u64) {
-        let _ = self.counts.limit.set((bytes_per_second.max(1), Mutex::new(Instant::now())));
+    /// A clone whose [`Progress::copying`] delays work that counts more bytes per second than this.
+    pub(crate) fn limited(&self, bytes_per_second: u64) -> Progress {
+        Progress { limit: Some(Arc::new((bytes_per_second, Mutex::new(Instant::now())))), ..self.clone() }
     }
 
-    pub fn bytes(&self, bytes: u64) {
+    pub(crate) fn bytes(&self, bytes: u64) {
         self.counts.bytes.fetch_add(bytes, Relaxed);
         self.hold_back(bytes as f64);
     }
 
     fn hold_back(&self, bytes: f64) {
-        let Some((rate, sent)) = self.counts.limit.get() else { return };
+        let Some((rate, sent)) = self.limit.as_deref() else { return };
         let continues_at = {
             let mut sent = sent.lock();
             // Time in which nothing was sent is not made up for.
@@ -123,11 +116,11 @@ impl Progress {
         CONTINUES_AT.set(Some(continues_at));
     }
 
-    /// Does work that copies, no faster than [`Progress::limit`] allows.
+    /// Does work that copies, no faster than [`Progress::limited`] allows.
     ///
     /// The work is not polled while it is too early. Its thread must not sleep instead: a task cannot be aborted in its sleep, and would
     /// wake up in a runtime that has been shut down, where every timer panics.
-    pub async fn copying<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn copying<T>(&self, work: impl Future<Output = T>) -> T {
         self.counts.copying.fetch_add(1, Relaxed);
         let mut work = std::pin::pin!(work);
         loop {
@@ -149,27 +142,16 @@ impl Progress {
         }
     }
 
-    /// A file is compared with its copy. The bar names it while nothing is copied.
-    pub fn comparing(&self, path: impl FnOnce() -> String) {
+    /// A file is compared with its copy. [`Counts`] names it while nothing is copied.
+    pub(crate) fn comparing(&self, path: impl FnOnce() -> String) {
         self.counts.compared.fetch_add(1, Relaxed);
-        if self.counts.is_read.load(Relaxed) {
+        if self.is_read() {
             *self.counts.comparing.lock() = path();
         }
     }
 
-    pub fn files(&self, files: u64) {
+    pub(crate) fn files(&self, files: u64) {
         self.counts.files.fetch_add(files, Relaxed);
-    }
-
-    /// A file of this size is complete under its name.
-    pub fn copied(&self, bytes: u64) {
-        self.files(1);
-        self.counts.copied_bytes.fetch_add(bytes, Relaxed);
-    }
-
-    /// The files that are complete, and their bytes.
-    pub fn all_copied(&self) -> (u64, u64) {
-        (self.counts.files.load(Relaxed), self.counts.copied_bytes.load(Relaxed))
     }
 }
 
@@ -193,8 +175,7 @@ mod tests {
     /// A thread that sleeps would panic here: this runtime has no other one.
     #[tokio::test]
     async fn work_over_the_limit_waits_and_can_be_aborted() {
-        let progress = Progress::new();
-        progress.limit(1 << 20);
+        let progress = Progress::new().limited(1 << 20);
         let started = Instant::now();
         let work = async {
             for _ in 0..3 {

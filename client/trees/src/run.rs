@@ -3,9 +3,14 @@
 use std::sync::Arc;
 
 use eggs_client::Client;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use crate::{Error, ErrorKind, Event, Failed, Progress, Result, Trees};
+
+/// Files of one directory waiting for their turn at the same time.
+const FILES_AT_ONCE: usize = 32;
 
 /// One call of an operation.
 #[derive(Debug, Clone)]
@@ -48,6 +53,25 @@ impl Run {
         }
         self.0.refused.lock().get_or_insert_with(|| (error.clone(), 0)).1 += 1;
         self.report(Event::Refused(&error))
+    }
+
+    /// Tolerates the error of a result. Returns true if there was one.
+    pub(crate) fn is_refused(&self, result: Result) -> Result<bool> {
+        result.map_or_else(|error| self.tolerate(error).map(|()| true), |()| Ok(false))
+    }
+
+    /// Does `work` for every item, many at once. Returns true if some were refused.
+    pub(crate) async fn each<I, F>(&self, items: Vec<I>, work: impl Fn(I) -> F) -> Result<bool>
+    where
+        F: Future<Output = Result>,
+    {
+        let (mut items, mut refused) = (items.into_iter(), false);
+        let mut running: FuturesUnordered<F> = items.by_ref().take(FILES_AT_ONCE).map(&work).collect();
+        while let Some(result) = running.next().await {
+            refused |= self.is_refused(result)?;
+            running.extend(items.next().map(&work));
+        }
+        Ok(refused)
     }
 
     /// The result of the operation. It has failed if anything was tolerated.

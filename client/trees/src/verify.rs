@@ -5,12 +5,11 @@ use std::sync::Arc;
 use eggs_client::{ListOptions, Verified};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use crate::path::stat_behind_links;
 use crate::run::Run;
+use crate::transfer::Budget;
 use crate::walk::{self, Entered, Visitor};
 use crate::{ClusterPath, Error, Event, Failed, Hint, Result, TreePath, Trees};
 
@@ -137,12 +136,12 @@ impl VerifyTree {
     /// Returns true if a file was refused.
     async fn files(&self, files: Vec<Node>) -> Result<bool> {
         self.run.progress().expect_bytes(files.iter().map(|file| file.size).sum());
-        each(files, &self.run, |file| self.file(file)).await
+        self.run.each(files, |file| self.file(file)).await
     }
 
     async fn file(&self, Node { path, inode, size }: Node) -> Result {
-        let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await?;
-        let mut counter = self.run.progress().counter();
+        let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await;
+        let mut counter = self.run.progress().counter(0, 1.0);
         let verified = match self.run.client().verify(inode, !self.options.no_repair, &mut counter).await {
             // It was removed after it was listed.
             Err(error) if error.is_not_found() => return Ok(()),
@@ -181,32 +180,4 @@ impl Visitor for VerifyTree {
     async fn leave(&self, _: &Node, _: bool) -> Result {
         Ok(())
     }
-}
-
-/// Bounds the memory of files in flight to 256 MiB.
-struct Budget(Semaphore);
-
-impl Budget {
-    fn new() -> Budget {
-        Budget(Semaphore::new(256))
-    }
-
-    async fn room(&self, bytes: u64) -> Result<tokio::sync::SemaphorePermit<'_>> {
-        let mib = (2 * bytes.div_ceil(1 << 20)).clamp(4, 192) as u32;
-        self.0.acquire_many(mib).await.map_err(|_| Error::stopped())
-    }
-}
-
-/// Does `work` for many files at once. Returns true if one was refused.
-async fn each<F: Future<Output = Result>>(
-    files: Vec<Node>,
-    run: &Run,
-    work: impl Fn(Node) -> F,
-) -> Result<bool> {
-    let (mut running, mut refused) = (stream::iter(files).map(work).buffer_unordered(32), false);
-    while let Some(done) = running.next().await {
-        refused |= done.is_err();
-        done.or_else(|error| run.tolerate(error))?;
-    }
-    Ok(refused)
 }

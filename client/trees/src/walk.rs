@@ -161,7 +161,7 @@ async fn visit_all(roots: Vec<Box<dyn Visit>>, tolerate: Tolerate) -> Result {
                 waiting.extend(jobs);
             }
             Ok(Err(error)) => return Err(error),
-            Err(error) => return Err(Error::refused("", format!("a task ended early: {error}"))),
+            Err(error) => return Err(Error::of_task(error)),
         }
     }
     if refused { Err(Error::incomplete()) } else { Ok(()) }

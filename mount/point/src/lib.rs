@@ -14,7 +14,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-pub use table::{Mounted, SUBTYPE};
+pub use table::{Mounted, SUBTYPE, split_source};
 
 /// Unmounts for users who are not root; of the Debian package fuse3.
 const HELPER: &str = "fusermount3";
@@ -58,6 +58,16 @@ pub fn is_dead(mountpoint: &Path) -> bool {
     let asking = thread::Builder::new().name("eggs-dead".to_owned()).spawn(ask);
     let refused = asking.ok().and_then(|_| answer.recv_timeout(DEAD_WITHIN).ok()).flatten();
     matches!(refused, Some(Errno::NOTCONN | Errno::CONNABORTED))
+}
+
+/// The name of this host, as its mounts report it to the registry.
+pub fn this_host() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let is_odd = |c: char| c.is_control() || c.is_whitespace() || c == ',';
+    Some(name.trim())
+        .filter(|name| !name.is_empty() && !name.contains(is_odd))
+        .unwrap_or("localhost")
+        .to_owned()
 }
 
 /// Checks that a place is an empty directory. It looks into what is mounted there.

@@ -77,6 +77,15 @@ impl Mounted {
     }
 }
 
+/// The addresses and the path of a source: `HOST:PORT:/PATH`, several addresses with commas, or a path alone.
+pub fn split_source(source: &[u8]) -> (Option<&[u8]>, &[u8]) {
+    match source.windows(2).position(|two| two == b":/") {
+        Some(colon) => (Some(&source[..colon]), &source[colon + 1..]),
+        None if source.starts_with(b"/") => (None, source),
+        None => (Some(source).filter(|source| !source.is_empty()), b"/"),
+    }
+}
+
 /// `36 35 0:51 / /mnt rw,nosuid shared:1 - fuse.eggsfs 127.0.0.1:5000:/ rw,user_id=0`: the fields before the dash vary in number.
 fn parse(line: &[u8]) -> Option<Mounted> {
     let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();

@@ -81,7 +81,9 @@ impl Doctor {
             };
             (root, below)
         };
-        let begun = async { if is_served { unfinished::all(client).await } else { Vec::new() } };
+        let begun = async {
+            if is_served { eggs_trees::Trees::new(client).unfinished_files().await } else { Vec::new() }
+        };
         let (probed, (policies, below), begun) = tokio::join!(probe::all(&map), policies, begun);
         let shuckle = context.global.shuckle();
         let root = policies.as_ref().map_or_else(|_| defaults(), Policies::clone);

@@ -7,6 +7,7 @@ use clap::Args;
 use eggs_client::Replace;
 
 use crate::context::{Context, create_options, failure};
+use crate::destination::is_directory;
 use crate::failure::{Failure, Outcome};
 use crate::paths::{ClusterPath, marked};
 
@@ -32,7 +33,7 @@ impl Ln {
         let client = context.client().await?;
         let target = marked(&self.target).unwrap_or(self.target.as_bytes());
         let mut path = self.path.clone();
-        if path.is_root() || super::mv::is_directory(client, &path).await? {
+        if path.is_root() || is_directory(client, &path).await? {
             let name = target.rsplit(|&byte| byte == b'/').find(|name| !name.is_empty());
             let name = name.ok_or_else(|| Failure::refused(&path, "file exists"))?;
             eggs_proto::names::validate(name).map_err(|error| Failure::refused(&path, error))?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use eggs_client::{AttributeChanges, Client, NewAttributes, Refusal};
+use eggs_client::{AttributeChanges, Client, MoreAttributes, NewAttributes, Refusal};
 use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
 
@@ -10,7 +10,6 @@ use crate::context::{Context, attributes, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::modes::octal_mode;
 use crate::paths::ClusterPath;
-use crate::xattrs::{self, Xattrs};
 
 /// Create directories
 #[derive(Debug, Args)]
@@ -39,7 +38,7 @@ impl Mkdir {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
         let mut operands = Operands::new(context.command);
-        let mark: Xattrs =
+        let mark: Vec<_> =
             self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from_static(b"1"))).into_iter().collect();
         for path in &self.paths {
             let made = if self.parents {
@@ -53,10 +52,23 @@ impl Mkdir {
     }
 }
 
-async fn make(client: &Client, path: &ClusterPath, attributes: NewAttributes, mark: &Xattrs) -> Outcome {
+async fn make(
+    client: &Client,
+    path: &ClusterPath,
+    attributes: NewAttributes,
+    mark: &[(Bytes, Bytes)],
+) -> Outcome {
     let Some(name) = path.name() else { return Err(Failure::refused(path, "file exists")) };
     let made = match client.directory(path.parent().as_bytes()).await {
-        Ok(above) => above.mkdir_with(name, Some(attributes), xattrs::more(mark)).await,
+        Ok(above) => {
+            above
+                .mkdir_with(
+                    name,
+                    Some(attributes),
+                    MoreAttributes { xattrs: mark.to_vec(), ..MoreAttributes::default() },
+                )
+                .await
+        }
         Err(error) => Err(error),
     };
     made.map(drop).map_err(|error| failure(path, error))
@@ -66,7 +78,7 @@ async fn make_with_parents(
     client: &Client,
     path: &ClusterPath,
     last: NewAttributes,
-    mark: &Xattrs,
+    mark: &[(Bytes, Bytes)],
     no_spread: bool,
 ) -> Outcome {
     let on_path = |error| failure(path, error);
@@ -77,7 +89,7 @@ async fn make_with_parents(
     if mark.is_empty() {
         return Ok(());
     }
-    let changes = AttributeChanges { set_xattrs: mark.clone(), ..AttributeChanges::default() };
+    let changes = AttributeChanges { set_xattrs: mark.to_vec(), ..AttributeChanges::default() };
     client.set_attributes_inode(made, changes).await.map_err(on_path)
 }
 

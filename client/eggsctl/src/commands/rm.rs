@@ -1,15 +1,14 @@
 //! `rm`: removes files and links, and with `-r` whole directories.
 
 use clap::Args;
-use eggs_client::{Client, Unfinished};
-use eggs_proto::{InodeId, Time};
+use eggs_client::Client;
+use eggs_proto::Time;
 use eggs_trees::{RemoveOptions, Trees};
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Operands, Outcome};
 use crate::paths::ClusterPath;
 use crate::prompt;
-use crate::transfer::notes::{Begun, Note};
 use eggs_trees::glob;
 
 /// Remove files, links and (with -r) directories
@@ -61,30 +60,14 @@ impl Rm {
 
     async fn remove(&self, trees: &Trees, path: &ClusterPath) -> Outcome {
         if self.unfinished && !path.is_root() {
-            return self.give_up(trees.client(), path).await;
+            return match trees.remove_unfinished(path).await? || self.force {
+                true => Ok(()),
+                false => Err(Failure::refused(path, "no interrupted copy to it was begun here")),
+            };
         }
         trees
             .remove(path, &RemoveOptions::new().recursive(self.recursive).ignore_missing(self.force))
             .await?;
-        Ok(())
-    }
-
-    /// Gives up a file that an interrupted run has begun.
-    async fn give_up(&self, client: &Client, path: &ClusterPath) -> Outcome {
-        let (above, name) = (path.parent(), path.name().unwrap_or_default());
-        let directory = client.directory(above.as_bytes()).await.map_err(|error| failure(&above, error))?;
-        let (note, file, cookie) = match Note::take_put(client.cluster_id(), directory.inode(), name) {
-            Some((note, Some(Begun::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),
-            Some(_) if self.force => return Ok(()),
-            Some(_) => return Err(Failure::refused(path, "no interrupted copy to it was begun here")),
-            None => return Err(Failure::refused(path, "a copy to it is under way")),
-        };
-        client.abandon(Unfinished { file, cookie }).await;
-        let left = client.eden_files(file.shard().0).await.map_err(|error| failure(path, error))?;
-        if left.iter().any(|left| left.file == file.0 && !left.expired) {
-            return Err(Failure::refused(path, "the cluster has not removed it yet; try again"));
-        }
-        note.remove();
         Ok(())
     }
 }

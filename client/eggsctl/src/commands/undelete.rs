@@ -9,19 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use clap::Args;
-use eggs_client::{Client, ClientError, Refusal, Replace};
+use eggs_client::{Client, ClientError, Refusal};
 use eggs_proto::{InodeId, Time};
 use serde::Serialize;
 
 use self::search::search;
 use self::tree::{ENTRIES_MAX, Node, Plan, UndeleteTree};
-use super::cp::CopyTree;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, json_time};
 use crate::paths::ClusterPath;
-use crate::progress::{self, Progress};
+use crate::progress;
 use crate::times;
 
 /// Bring back what was deleted
@@ -98,15 +97,15 @@ impl Undelete {
         let client = context.client().await?;
         let at = self.at.time(client, std::slice::from_ref(&self.path)).await?;
         let counts = Arc::new(Counts::default());
-        let replace = if self.replace { Replace::File } else { Replace::Refuse };
-        let copier = || CopyTree::new(&client.at(at), replace, Progress::new(), context.command).exactly();
+        let copier =
+            (context.trees().await?, eggs_trees::CopyOptions::new().at(at).no_clobber(!self.replace));
         let mut tree = UndeleteTree {
             command: context.command,
             client: client.clone(),
             // This is known once the directory itself is back.
             what: What::AsOf(at),
             replace: self.replace,
-            copier: self.copy.then(|| Arc::new(copier())),
+            copier: self.copy.then_some(copier),
             plan: self.dry_run.then(|| Plan::new(context.out())),
             counts: counts.clone(),
             moved: Mutex::default(),

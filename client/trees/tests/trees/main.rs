@@ -1,5 +1,6 @@
 //! The operations against a whole cluster in this process.
 
+mod copy;
 mod past;
 mod read;
 mod remove;

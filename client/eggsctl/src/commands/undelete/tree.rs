@@ -16,7 +16,6 @@ use futures_util::future::join_all;
 
 use super::search::search;
 use super::{Counts, What, explained};
-use crate::commands::cp::CopyTree;
 use crate::commands::rm::remove_tree;
 use crate::context::failure;
 use crate::failure::{Failure, Outcome};
@@ -41,7 +40,7 @@ pub struct UndeleteTree {
     /// Delete what has a name that is needed.
     pub replace: bool,
     /// Copies what lives elsewhere. `None`: it is only named.
-    pub copier: Option<Arc<CopyTree>>,
+    pub copier: Option<(eggs_trees::Trees, eggs_trees::CopyOptions)>,
     /// Set in a dry run.
     pub plan: Option<Plan>,
     pub counts: Arc<Counts>,
@@ -243,7 +242,7 @@ impl UndeleteTree {
                 }
                 plan.say("+ ", node)?;
             }
-            None => copier.copy_into(into, entry, node.path.clone()).await?,
+            None => copier.0.copy_past_entry(into, entry, node.path.clone(), &copier.1).await?,
         }
         self.counts.copied.fetch_add(1, Relaxed);
         Ok(())

@@ -11,15 +11,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::notes::KEPT_FOR;
-use super::partial::{self, Writer, writer_of};
-use crate::local::make_directory;
+use super::make_directory;
+use super::partial::{self, Author, author_of};
 
+/// Notes and partial files are removed after this time. The cluster removes what was sent to it much sooner.
+pub(crate) const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A partial file whose writer would not be seen is left over when it has not changed for this time.
 const UNCHANGED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes a directory to copy into, or tidies the one that is there.
-pub fn make_or_tidy(directory: &Path) -> std::io::Result<()> {
+pub(crate) fn make_or_tidy(directory: &Path) -> std::io::Result<()> {
     let was_there = directory.is_dir();
     make_directory(directory)?;
     if was_there {
@@ -29,25 +30,25 @@ pub fn make_or_tidy(directory: &Path) -> std::io::Result<()> {
 }
 
 /// Removes the partial files that no run will finish.
-pub fn remove_leftovers(directory: &Path) {
+pub(crate) fn remove_leftovers(directory: &Path) {
     remove_by(SystemTime::now(), directory, KEPT_FOR);
 }
 
 /// Removes the partial files that no run is writing, also those that one could continue: the directory is to be removed.
-pub fn remove_unused(directory: &Path) {
+pub(crate) fn remove_unused(directory: &Path) {
     remove_by(SystemTime::now(), directory, UNCHANGED_FOR);
 }
 
 fn remove_by(now: SystemTime, directory: &Path, large_kept_for: Duration) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let Some(writer) = writer_of(entry.file_name().as_bytes()) else { continue };
+        let Some(author) = author_of(entry.file_name().as_bytes()) else { continue };
         let Ok(found) = entry.metadata() else { continue };
         let changed = Duration::new(found.ctime().unsigned_abs(), found.ctime_nsec() as u32);
         let unchanged = now.duration_since(SystemTime::UNIX_EPOCH + changed).unwrap_or_default();
-        let kept_for = match writer {
-            Writer::OfThisBoot => Duration::ZERO,
-            Writer::Other => UNCHANGED_FOR,
-            Writer::AnyRun => large_kept_for,
+        let kept_for = match author {
+            Author::OfThisBoot => Duration::ZERO,
+            Author::Other => UNCHANGED_FOR,
+            Author::AnyRun => large_kept_for,
         };
         if unchanged >= kept_for {
             remove_unlocked(&entry.path(), &found, unchanged);
@@ -74,7 +75,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::transfer::partial::Partial;
+    use crate::local::partial::Partial;
 
     const LARGE: &str = ".eggsctl-0123456789abcdef.partial";
     const OF_ANOTHER_HOST: &str = ".eggsctl-00000000-0123456789abcdef.partial";

@@ -1,6 +1,6 @@
 //! Copies into the cluster, of files of this host or of the cluster. Large ones continue where an interrupted run stopped.
 //!
-//! The cluster keeps an unfinished file for an hour after its writer was last seen. A note ([`super::notes`]) holds the file's id and
+//! The cluster keeps an unfinished file for an hour after its writer was last seen. A note ([`crate::local::notes`]) holds the file's id and
 //! cookie, and the identity of its source. If the source has changed, the copy starts over.
 
 use std::fmt::Display;
@@ -8,50 +8,46 @@ use std::fs::File;
 use std::sync::Arc;
 
 use eggs_client::{
-    Client, ClientError, CreateOptions, Directory, FileReader, FileWriter, MoreAttributes, Refusal, Replace,
+    ClientError, CreateOptions, Directory, FileReader, FileWriter, MoreAttributes, Refusal, Replace,
     Unfinished,
 };
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 
-use super::notes::{Begun, Identity, Note};
-use super::{RESUMED_BYTES_MIN, Underway, can_continue, say};
-use crate::commands::put::LocalFile;
-use crate::context::{contents_failure, copy_failure, failure};
-use crate::failure::{Failure, Outcome};
-use crate::output::size;
-use crate::progress::Progress;
+use super::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
+use crate::local::notes::{Begun, Identity, Note};
+use crate::local::read::LocalFile;
+use crate::{Error, Event, Restart, Result};
 
 /// What a copy is made from.
-pub enum Source<'a> {
+pub(crate) enum Original<'a> {
     Local(&'a LocalFile, File),
     /// A file of the cluster, whose contents never change, and its path for people.
     Cluster(&'a FileReader, &'a (dyn Display + Sync)),
 }
 
 /// A file that is sent.
-pub struct Sending<'a> {
-    pub client: &'a Client,
-    pub progress: &'a Progress,
-    pub command: &'static str,
-    pub source: Source<'a>,
-    pub directory: &'a Directory,
-    pub name: &'a [u8],
+pub(crate) struct Sending<'a> {
+    pub(crate) transfer: &'a Transfer,
+    pub(crate) source: Original<'a>,
+    pub(crate) directory: &'a Directory,
+    pub(crate) name: &'a [u8],
     /// The whole path of the copy, for people.
-    pub to: &'a (dyn Display + Sync),
-    pub options: CreateOptions,
-    pub more: MoreAttributes,
+    pub(crate) to: &'a (dyn Display + Sync),
+    pub(crate) options: CreateOptions,
+    pub(crate) more: MoreAttributes,
     /// Which part of its bytes are not holes.
-    pub share: f64,
-    /// How to run the command again if it is interrupted, after "run the same command".
-    pub again: &'static str,
+    pub(crate) share: f64,
 }
 
-/// The cluster keeps what was sent for this time.
-pub const WITHIN_AN_HOUR: &str = " within an hour";
+/// The size of the largest spans of files in a directory; 0 if it has no rule for them.
+pub(crate) fn span_bytes_max(directory: &Directory) -> u64 {
+    let rule = directory.policies().span.as_ref().and_then(|span| span.rules.last());
+    rule.map_or(0, |rule| rule.max_size.into())
+}
 
-/// The result of an interrupted run.
-enum Left {
+/// What an interrupted run has left in the cluster.
+enum Remains {
     Nothing,
     Part(Box<FileWriter>, Unfinished),
     /// The file is complete: the run was killed after giving it its name.
@@ -59,49 +55,49 @@ enum Left {
 }
 
 impl Sending<'_> {
-    /// Boxed, because this future is part of those of whole commands.
-    pub fn run(&self) -> BoxFuture<'_, Outcome> {
+    /// Boxed, because this future is part of those of whole operations.
+    pub(crate) fn run(&self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             let bytes = match &self.source {
-                Source::Local(file, _) => file.metadata.len(),
-                Source::Cluster(file, _) => file.size(),
+                Original::Local(file, _) => file.metadata.len(),
+                Original::Cluster(file, _) => file.size(),
             };
             let sent = match bytes >= RESUMED_BYTES_MIN {
                 true => self.resumable().await,
                 false => self.at_once().await,
             };
             match sent {
-                Ok(outcome) => outcome,
-                Err(error) => Err(self.failure(error).await),
+                Ok(result) => result,
+                Err(error) => Err(self.error(error).await),
             }
         })
     }
 
     /// `Ok(Err(…))`: the local file has changed while it was read.
-    async fn resumable(&self) -> eggs_client::Result<Outcome> {
-        let taken = Note::take_put(self.client.cluster_id(), self.directory.inode(), self.name);
+    async fn resumable(&self) -> eggs_client::Result<Result> {
+        let taken = Note::take_put(self.transfer.client().cluster_id(), self.directory.inode(), self.name);
         let Some((mut note, begun)) = taken else { return self.at_once().await };
         let made_from = self.identity();
-        let (mut writer, unfinished) = match self.left(&made_from, begun).await? {
-            Left::Part(writer, unfinished) => (*writer, unfinished),
-            Left::Whole => {
+        let (mut writer, unfinished) = match self.remains(&made_from, begun).await? {
+            Remains::Part(writer, unfinished) => (*writer, unfinished),
+            Remains::Whole => {
                 note.remove();
                 return Ok(Ok(()));
             }
-            Left::Nothing => {
+            Remains::Nothing => {
                 let mut writer = self.create().await?;
                 let unfinished = writer.leave().await?;
                 let Unfinished { file, cookie } = unfinished;
                 if note.write(&Begun::Put { file: file.0, cookie, source: made_from }).is_err() {
-                    self.client.abandon(unfinished).await;
+                    self.transfer.client().abandon(unfinished).await;
                     return self.at_once().await;
                 }
                 (writer, unfinished)
             }
         };
-        let underway = Underway::new(self.command, self.to, self.again);
+        let underway = Underway::new(self.transfer, self.to, true);
         underway.has(writer.written());
-        let mut count = self.progress.counter_from(writer.written(), self.share);
+        let mut count = self.transfer.progress.counter(writer.written(), self.share);
         let mut progress = |bytes| {
             note.renew();
             underway.has(self.kept(bytes));
@@ -113,7 +109,7 @@ impl Sending<'_> {
         {
             underway.end();
             drop(writer);
-            self.client.abandon(unfinished).await;
+            self.transfer.client().abandon(unfinished).await;
             note.remove();
             return Ok(Err(changed));
         }
@@ -127,15 +123,15 @@ impl Sending<'_> {
         underway.end();
         if sent.is_err() {
             // The cluster would refuse it again, so give its space back now.
-            self.client.abandon(unfinished).await;
+            self.transfer.client().abandon(unfinished).await;
         }
         note.remove();
         sent.map(Ok)
     }
 
     /// Sends the file so that its space is given back when this is interrupted. Returns the same as [`Sending::resumable`].
-    async fn at_once(&self) -> eggs_client::Result<Outcome> {
-        let mut count = self.progress.counter_of(self.share);
+    async fn at_once(&self) -> eggs_client::Result<Result> {
+        let mut count = self.transfer.progress.counter(0, self.share);
         let mut writer = self.create().await?;
         self.write(&mut writer, &mut count).await?;
         if let Err(changed) = self.check_unchanged() {
@@ -145,44 +141,45 @@ impl Sending<'_> {
         writer.finish().await.map(|_| Ok(()))
     }
 
-    async fn left(&self, made_from: &Identity, begun: Option<Begun>) -> eggs_client::Result<Left> {
+    async fn remains(&self, made_from: &Identity, begun: Option<Begun>) -> eggs_client::Result<Remains> {
         let Some(Begun::Put { file, cookie, source: was_made_from }) = begun else {
-            return Ok(Left::Nothing);
+            return Ok(Remains::Nothing);
         };
         let unfinished = Unfinished { file: InodeId(file), cookie };
-        let why = if was_made_from != *made_from {
+        let path = &self.to.to_string();
+        let reason = if was_made_from != *made_from {
             match self.source {
-                Source::Local(..) => "the local file has changed, or is another one",
-                Source::Cluster(..) => "the source or its attributes have changed, or it is another file",
+                Original::Local(..) => Restart::LocalFileChanged,
+                Original::Cluster(..) => Restart::SourceChanged,
             }
         } else {
             match self.resume(unfinished).await {
                 Ok(writer) => {
                     if writer.written() > 0 {
-                        say(self.command, self.to, format!("resumed at {}", size(writer.written())));
+                        self.transfer.inform(Event::Resumed { path, bytes: writer.written() });
                     }
-                    return Ok(Left::Part(Box::new(writer), unfinished));
+                    return Ok(Remains::Part(Box::new(writer), unfinished));
                 }
                 Err(error) if error.refusal().is_none() || can_continue(&error) => return Err(error),
                 Err(error) if error.refusal() == Some(Refusal::Expired) => {
                     let there = self.directory.lookup(self.name).await;
                     if there.is_ok_and(|there| there.inode == unfinished.file) {
-                        return Ok(Left::Whole);
+                        return Ok(Remains::Whole);
                     }
-                    "what was sent has expired"
+                    Restart::Expired
                 }
-                Err(_) => "what was sent cannot be used",
+                Err(_) => Restart::SentPartUnusable,
             }
         };
-        self.client.abandon(unfinished).await;
-        say(self.command, self.to, format!("{why}; starting over"));
-        Ok(Left::Nothing)
+        self.transfer.client().abandon(unfinished).await;
+        self.transfer.inform(Event::StartedOver { path, reason });
+        Ok(Remains::Nothing)
     }
 
     fn identity(&self) -> Identity {
         match &self.source {
-            Source::Local(file, _) => Identity::of(&file.metadata),
-            Source::Cluster(file, _) => {
+            Original::Local(file, _) => Identity::of(&file.metadata),
+            Original::Cluster(file, _) => {
                 let attributes = self.options.attributes.unwrap_or_default();
                 Identity::of_copy(file.inode(), attributes, &self.more.xattrs)
             }
@@ -192,11 +189,10 @@ impl Sending<'_> {
     /// How many of the bytes that were taken in another run can continue after. A copy within the cluster takes in a whole span before
     /// it sends it.
     fn kept(&self, bytes: u64) -> u64 {
-        let rules = self.directory.policies().span.as_ref().map_or(&[][..], |span| &span.rules);
-        let span = rules.last().map_or(1, |rule| u64::from(rule.max_size).max(1));
+        let span = span_bytes_max(self.directory).max(1);
         match self.source {
-            Source::Local(..) => bytes,
-            Source::Cluster(..) => bytes.saturating_sub(1) / span * span,
+            Original::Local(..) => bytes,
+            Original::Cluster(..) => bytes.saturating_sub(1) / span * span,
         }
     }
 
@@ -213,8 +209,8 @@ impl Sending<'_> {
     async fn resume(&self, unfinished: Unfinished) -> eggs_client::Result<FileWriter> {
         let (directory, name, options) = (self.directory, self.name, &self.options);
         let writer = match &self.source {
-            Source::Local(_, source) => directory.resume(name, unfinished, source, options).await?,
-            Source::Cluster(source, _) => directory.resume_copy(name, unfinished, source, options).await?,
+            Original::Local(_, source) => directory.resume(name, unfinished, source, options).await?,
+            Original::Cluster(source, _) => directory.resume_copy(name, unfinished, source, options).await?,
         };
         Ok(writer.with(self.more.clone()))
     }
@@ -226,31 +222,31 @@ impl Sending<'_> {
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> eggs_client::Result<()> {
         match &self.source {
-            Source::Local(file, source) => {
+            Original::Local(file, source) => {
                 let on_local = |error| ClientError::Local {
                     what: file.path.display().to_string(),
                     error: Arc::new(error),
                 };
                 writer.write_file(source.try_clone().map_err(on_local)?, progress).await
             }
-            Source::Cluster(source, _) => writer.write_copy_rest(source, progress).await,
+            Original::Cluster(source, _) => writer.write_copy_rest(source, progress).await,
         }
     }
 
-    fn check_unchanged(&self) -> Outcome {
+    fn check_unchanged(&self) -> Result {
         match &self.source {
-            Source::Local(file, _) => file.check_unchanged(),
-            Source::Cluster(..) => Ok(()),
+            Original::Local(file, _) => file.check_unchanged(),
+            Original::Cluster(..) => Ok(()),
         }
     }
 
     /// Names the file that the error is about: the source or the copy.
-    async fn failure(&self, error: ClientError) -> Failure {
+    async fn error(&self, error: ClientError) -> Error {
         match &self.source {
-            Source::Local(file, _) => copy_failure(file.path.display(), self.to, error),
-            Source::Cluster(file, path) => match error.refusal() {
-                Some(Refusal::Exists | Refusal::IsDirectory) => failure(self.to, error),
-                _ => contents_failure(self.client, file.inode(), path, error).await,
+            Original::Local(file, _) => Error::of_copy(file.path.display(), self.to, error),
+            Original::Cluster(file, path) => match error.refusal() {
+                Some(Refusal::Exists | Refusal::IsDirectory) => Error::of(self.to, error),
+                _ => Error::of_contents(self.transfer.client(), file.inode(), path, error).await,
             },
         }
     }

@@ -38,23 +38,23 @@ impl Kind {
 
 /// The attributes of a file, link or directory that are compared.
 #[derive(Debug, Clone)]
-pub struct State {
+pub(crate) struct State {
     kind: Kind,
     size: u64,
-    pub mtime: Time,
+    pub(crate) mtime: Time,
     /// The coarsest step that its file system may round times to. Programs can set a round modification time anywhere, but only the
     /// file system sets the time of the last change. So both must be round.
     time_step: i64,
     /// Only for a file or link in the cluster.
-    pub crc: Option<u32>,
-    pub mode: u32,
-    pub uid: u32,
-    pub gid: u32,
-    pub xattrs: Xattrs,
+    pub(crate) crc: Option<u32>,
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) xattrs: Xattrs,
 }
 
 impl State {
-    pub fn of(found: &Metadata) -> State {
+    pub(crate) fn of(found: &Metadata) -> State {
         let kind = match (found.special_file(), found.kind) {
             (Some(special), _) => Kind::Special(special, found.device),
             (None, InodeType::Directory) => Kind::Directory,
@@ -66,7 +66,7 @@ impl State {
         State { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs }
     }
 
-    pub fn local(found: &std::fs::Metadata, xattrs: Xattrs) -> State {
+    pub(crate) fn local(found: &std::fs::Metadata, xattrs: Xattrs) -> State {
         let kind = match (special_file(found), found.file_type()) {
             (Some((special, device)), _) => Kind::Special(special, device),
             (None, kind) if kind.is_dir() => Kind::Directory,
@@ -97,11 +97,11 @@ impl State {
             .map(|time| Time(time.cast_unsigned()))
     }
 
-    pub fn is_link(&self) -> bool {
+    pub(crate) fn is_link(&self) -> bool {
         self.kind == Kind::Link
     }
 
-    pub fn is_directory(&self) -> bool {
+    pub(crate) fn is_directory(&self) -> bool {
         self.kind == Kind::Directory
     }
 
@@ -110,13 +110,13 @@ impl State {
     }
 
     /// The bytes to copy.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         if self.kind == Kind::File { self.size } else { 0 }
     }
 }
 
 /// The contents of a link are its target.
-pub fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
+pub(crate) fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
     if is_link {
         return Ok(crc32fast::hash(path.read_link()?.as_os_str().as_bytes()));
     }
@@ -130,7 +130,7 @@ pub fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Difference {
+pub(crate) enum Difference {
     None,
     /// Permissions, owners, users' extended attributes that the source has, and of directories the time.
     Attributes,
@@ -149,7 +149,7 @@ enum Stamp {
 
 /// The contents of a directory of the destination.
 #[derive(Debug)]
-pub struct There {
+pub(crate) struct Fingerprints {
     /// Only root may give files away, or make programs that run as another user.
     keeps_owners: bool,
     compares_contents: bool,
@@ -164,9 +164,9 @@ pub struct There {
     attributes: HashSet<u64>,
 }
 
-impl There {
-    pub fn new(keeps_owners: bool, compares_contents: bool) -> There {
-        There {
+impl Fingerprints {
+    pub(crate) fn new(keeps_owners: bool, compares_contents: bool) -> Fingerprints {
+        Fingerprints {
             keeps_owners,
             compares_contents,
             time_step: TIME_STEPS[0],
@@ -179,7 +179,7 @@ impl There {
         }
     }
 
-    pub fn add(&mut self, name: &[u8], state: &State) {
+    pub(crate) fn add(&mut self, name: &[u8], state: &State) {
         let names = if state.is_directory() { &mut self.directories } else { &mut self.others };
         names.insert(self.hasher.hash_one(name));
         self.time_step = self.time_step.min(state.time_step);
@@ -224,9 +224,9 @@ impl There {
         source.rounded(step).into_iter().any(|time| self.has(name, source, &Stamp::Time(time)))
     }
 
-    /// Whether a file with this name and size exists, and the contents must be compared. Without --checksum that is so if a local file
+    /// Whether a file with this name and size exists, and the contents must be compared. Unless checksums are asked for, that is so if a local file
     /// has the time of the source rounded, although its file system does not seem to round that much.
-    pub fn may_be_same(&self, name: &[u8], source: &State) -> bool {
+    pub(crate) fn may_be_same(&self, name: &[u8], source: &State) -> bool {
         let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
             && match self.compares_contents {
@@ -236,12 +236,12 @@ impl There {
     }
 
     /// Whether a file of the cluster has these contents.
-    pub fn has_crc(&self, name: &[u8], source: &State, crc: u32) -> bool {
+    pub(crate) fn has_crc(&self, name: &[u8], source: &State, crc: u32) -> bool {
         self.has(name, source, &Stamp::Crc(crc))
     }
 
     /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the cluster checksums, too.
-    pub fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
+    pub(crate) fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {
             return Difference::Missing;
@@ -265,7 +265,7 @@ impl There {
     }
 
     /// The destination has a directory where the source has a file, or the reverse.
-    pub fn has_other_kind(&self, name: &[u8], is_directory: bool) -> bool {
+    pub(crate) fn has_other_kind(&self, name: &[u8], is_directory: bool) -> bool {
         let names = if is_directory { &self.others } else { &self.directories };
         names.contains(&self.hasher.hash_one(name))
     }
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn what_differs_is_told() {
         let marked = |name: &'static str| -> Xattrs { vec![(name.into(), "1".into())] };
-        let mut there = There::new(true, false);
+        let mut there = Fingerprints::new(true, false);
         there.add(b"a", &file(3, 1_500_000_001));
         there.add(b"d", &State { kind: Kind::Directory, ..file(4096, 5) });
         let pipe = |mode, mtime| {
@@ -316,7 +316,7 @@ mod tests {
             assert_eq!(there.difference(name, &state, None), difference, "{} {state:?}", name.escape_ascii());
         }
         assert!(there.has_other_kind(b"d", false) && !there.has_other_kind(b"d", true));
-        let mut there = There::new(false, false);
+        let mut there = Fingerprints::new(false, false);
         there.add(b"a", &State { uid: 9, ..file(3, 1) });
         assert_eq!(there.difference(b"a", &State { mode: 0o4644, ..file(3, 1) }, None), Difference::None);
     }
@@ -328,7 +328,7 @@ mod tests {
         for (time, time_step) in
             [8 * SECOND, -8 * SECOND].into_iter().flat_map(|time| TIME_STEPS.map(|step| (time, step)))
         {
-            let mut there = There::new(true, false);
+            let mut there = Fingerprints::new(true, false);
             there.add(b"a", &State { time_step, ..at(time) });
             for (later, difference) in [
                 (time_step - 1, Difference::None),
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn contents_are_compared_of_files_of_the_same_size() {
-        let mut there = There::new(true, true);
+        let mut there = Fingerprints::new(true, true);
         there.add(b"a", &State { crc: Some(1), ..file(3, 1) });
         assert!(there.may_be_same(b"a", &file(3, 2)) && !there.may_be_same(b"a", &file(4, 2)));
         assert!(there.has_crc(b"a", &file(3, 2), 1) && !there.has_crc(b"a", &file(3, 2), 2));

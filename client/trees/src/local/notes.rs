@@ -17,8 +17,8 @@ use eggs_client::NewAttributes;
 use eggs_proto::{ClusterId, InodeId};
 use serde::{Deserialize, Serialize};
 
-/// Notes and partial files are removed after this time. The cluster removes what was sent to it much sooner.
-pub const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+use super::leftovers::KEPT_FOR;
+
 /// More than any note has.
 const NOTE_BYTES_MAX: u64 = 64 << 10;
 /// How often a note is opened when other processes replace or remove it at that moment.
@@ -27,19 +27,19 @@ const OPENED_MAX: usize = 8;
 /// A transfer that was begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Begun {
+pub(crate) enum Begun {
     /// A file that is sent to a cluster, or copied within it, made from `source`. The cookie lets any process write it.
     Put { file: u64, cookie: u64, source: Identity },
     /// A file that is fetched into `partial`. `written` names the boot and mount in which that was written.
     Get { cluster: String, file: u64, partial: OsString, partial_inode: u64, written: Option<String> },
-    /// A directory that `get -r` has made, and that does not have its permissions and time yet.
+    /// A directory that `get` has made, and that does not have its permissions and time yet.
     Directory { inode: u64 },
 }
 
 /// Tells whether the source of a copy has changed. Programs can set the modification time of a local file, but not the time of its last
 /// change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub(crate) struct Identity {
     inode: u64,
     size: u64,
     /// Seconds and nanoseconds.
@@ -51,7 +51,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub fn of(file: &Metadata) -> Identity {
+    pub(crate) fn of(file: &Metadata) -> Identity {
         Identity {
             inode: file.ino(),
             size: file.len(),
@@ -63,7 +63,7 @@ impl Identity {
 
     /// Of a file in the cluster. Its contents never change, but its attributes do, and an unfinished copy keeps those that it was begun
     /// with. Size and times are 0: an earlier `eggsctl` that finds the note takes it for that of no local file, and starts over.
-    pub fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> Identity {
+    pub(crate) fn of_copy(source: InodeId, attributes: NewAttributes, xattrs: &[(Bytes, Bytes)]) -> Identity {
         let NewAttributes { mode, uid, gid, mtime } = attributes;
         let numbers = format!("{mode} {uid} {gid} {mtime:?}");
         let mut parts = vec![numbers.as_bytes()];
@@ -74,7 +74,7 @@ impl Identity {
 
 /// A note that this process has locked. Dropping it keeps the file, unless that is empty.
 #[derive(Debug)]
-pub struct Note {
+pub(crate) struct Note {
     path: PathBuf,
     file: File,
     stays: bool,
@@ -83,12 +83,16 @@ pub struct Note {
 impl Note {
     /// Locks the note about a transfer, and returns what an interrupted run has written there. `None` when another process has the
     /// lock, or no notes can be written.
-    pub fn take(about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
+    pub(crate) fn take(about: &[&[u8]]) -> Option<(Note, Option<Begun>)> {
         Note::take_in(&folder()?, about)
     }
 
     /// The note about a file that is sent to `name` in a directory of a cluster.
-    pub fn take_put(cluster: ClusterId, directory: InodeId, name: &[u8]) -> Option<(Note, Option<Begun>)> {
+    pub(crate) fn take_put(
+        cluster: ClusterId,
+        directory: InodeId,
+        name: &[u8],
+    ) -> Option<(Note, Option<Begun>)> {
         Note::take(&[b"put", &cluster.0, &directory.0.to_le_bytes(), name])
     }
 
@@ -118,7 +122,7 @@ impl Note {
     }
 
     /// Replaces the contents in one step.
-    pub fn write(&mut self, begun: &Begun) -> io::Result<()> {
+    pub(crate) fn write(&mut self, begun: &Begun) -> io::Result<()> {
         // Only the process with the lock writes there.
         let new = self.path.with_extension("new");
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
@@ -130,12 +134,12 @@ impl Note {
     }
 
     /// Makes the note new again, because the transfer makes progress.
-    pub fn renew(&self) {
+    pub(crate) fn renew(&self) {
         let _ = self.file.set_modified(SystemTime::now());
     }
 
     /// Removes the note: the transfer is complete, or was given up.
-    pub fn remove(mut self) {
+    pub(crate) fn remove(mut self) {
         self.stays = false;
     }
 }

@@ -10,34 +10,35 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use eggs_client::{Client, View};
-use eggs_mount::Mounted;
+use eggs_mount_point::{Mounted, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
 use rustix::fs::{major, minor};
 use rustix::io::Errno;
 
-use crate::commands::mounts::this_host;
-use crate::context::failure;
-use crate::failure::{Failure, Outcome};
-use crate::paths::{ClusterPath, unescape};
-use crate::{local, mount_helper};
+use crate::path::unescape;
+use crate::transfer::destination::INTO_ITSELF;
+use crate::{ClusterPath, Error, Hint, Result, local};
+
+/// Why a sync that removes files is refused.
+pub(crate) const SOURCE_INSIDE: &str = "the source is inside the destination";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     IntoCluster,
     OutOfCluster,
 }
 
 /// A copy of a directory between this host and the cluster. The destination need not exist.
-pub struct Ends<'a> {
-    pub local: &'a Path,
-    pub cluster: &'a ClusterPath,
-    pub direction: Direction,
+pub(crate) struct CopyEnds<'a> {
+    pub(crate) local: &'a Path,
+    pub(crate) cluster: &'a ClusterPath,
+    pub(crate) direction: Direction,
     /// The copy removes what the source does not have.
-    pub removes: bool,
-    pub one_file_system: bool,
+    pub(crate) removes: bool,
+    pub(crate) one_file_system: bool,
     /// Whether the copy leaves out the directory with this path below its ends.
-    pub leaves_out: &'a (dyn Fn(&Path) -> bool + Sync),
+    pub(crate) leaves_out: &'a (dyn Fn(&Path) -> bool + Sync),
 }
 
 /// A part of the local end that is in a mount of some cluster.
@@ -49,28 +50,29 @@ struct Part {
     path: PathBuf,
 }
 
-impl<'a> Ends<'a> {
+impl<'a> CopyEnds<'a> {
     /// A copy that takes everything and removes nothing.
-    pub fn new(local: &'a Path, cluster: &'a ClusterPath, direction: Direction) -> Ends<'a> {
-        Ends { local, cluster, direction, removes: false, one_file_system: false, leaves_out: &|_| false }
+    pub(crate) fn new(local: &'a Path, cluster: &'a ClusterPath, direction: Direction) -> CopyEnds<'a> {
+        CopyEnds { local, cluster, direction, removes: false, one_file_system: false, leaves_out: &|_| false }
     }
 
     /// Refuses the copy if a mount leads from one end into the other. `view` is the tree that a source in the cluster is in.
-    pub async fn check(&self, view: &View) -> Outcome {
+    pub(crate) async fn check(&self, view: &View) -> Result {
         let client = view.client();
         for part in self.parts() {
             let cluster = real_path(view, Path::new(OsStr::from_bytes(self.cluster.as_bytes()))).await?;
             let shown = part.in_cluster(client).await?;
-            if let Some(harm) = self.harm(&part.below, &shown, &cluster)
+            if let Some((harm, is_removed)) = self.harm(&part.below, &shown, &cluster)
                 && self.is_reached(view, &part, &shown, &cluster).await?
                 && is_of(client, &part.mounted).await?
             {
-                let way_out = match part.is_inside() {
-                    true => "; `eggsctl sync --one-file-system` leaves mounts out",
-                    false => "",
-                };
-                let why = format!("a mount leads from there to eggs:{}: {harm}{way_out}", shown.display());
-                return Err(Failure::refused(part.path.display(), why));
+                let why = format!("a mount leads from there to eggs:{}: {harm}", shown.display());
+                let error = Error::refused(part.path.display(), why);
+                return Err(match (is_removed, part.is_inside()) {
+                    (true, or_skip_mounts) => error.with_hint(Hint::DoNotDelete { or_skip_mounts }),
+                    (false, true) => error.with_hint(Hint::SkipMounts),
+                    (false, false) => error,
+                });
             }
         }
         Ok(())
@@ -101,8 +103,9 @@ impl<'a> Ends<'a> {
         parts
     }
 
-    /// What the copy would do if the part `below` its local end is the directory `shown` of the cluster.
-    fn harm(&self, below: &Path, shown: &Path, cluster: &Path) -> Option<&'static str> {
+    /// What the copy would do if the part `below` its local end is the directory `shown` of the cluster, and whether that is to remove its
+    /// source.
+    fn harm(&self, below: &Path, shown: &Path, cluster: &Path) -> Option<(&'static str, bool)> {
         // The path of the inner one of the two, below the end that it is in.
         let (inner, is_in_local) = match (cluster.strip_prefix(shown), shown.strip_prefix(cluster)) {
             (Ok(rest), _) => (below.join(rest), true),
@@ -112,17 +115,17 @@ impl<'a> Ends<'a> {
         if (self.leaves_out)(&inner) {
             None
         } else if shown == cluster || is_in_local == (self.direction == Direction::IntoCluster) {
-            Some("cannot copy a directory into itself")
+            Some((INTO_ITSELF, false))
         } else if self.removes {
-            Some("SRC is in DST, and --delete would remove it")
+            Some((SOURCE_INSIDE, true))
         } else {
             // A directory may be copied to one above it, as within the cluster. The copy of a mount inside it may go anywhere.
-            Some("the copy could overwrite its own source").filter(|_| below != Path::new(""))
+            Some(("the copy could overwrite its own source", false)).filter(|_| below != Path::new(""))
         }
     }
 
     /// Whether the copy both reads and changes the present tree there. Writing now does not change the past.
-    async fn is_reached(&self, view: &View, part: &Part, shown: &Path, cluster: &Path) -> Outcome<bool> {
+    async fn is_reached(&self, view: &View, part: &Part, shown: &Path, cluster: &Path) -> Result<bool> {
         match self.direction {
             // The cluster has no such path as `.eggs/at/TIME`.
             Direction::IntoCluster => Ok(exists(view, shown).await? && !part.shows_past()),
@@ -140,8 +143,8 @@ impl Part {
     }
 
     /// Its path in the cluster of the mount, if that is the cluster of `client`.
-    async fn in_cluster(&self, client: &Client) -> Outcome<PathBuf> {
-        let (_, mounted) = mount_helper::split(self.mounted.source.as_bytes());
+    async fn in_cluster(&self, client: &Client) -> Result<PathBuf> {
+        let (_, mounted) = split_source(self.mounted.source.as_bytes());
         let mounted = PathBuf::from(OsString::from_vec(unescape(mounted)));
         let mut path = real_path(&client.at(Time::ZERO), &mounted).await?;
         path.extend(self.mounted.root.iter().skip(1));
@@ -162,15 +165,15 @@ fn is_seen_at(mounted: &Mounted, path: &Path) -> bool {
         .is_some_and(|device| format!("{}:{}", major(device), minor(device)) == mounted.device())
 }
 
-async fn exists(view: &View, path: &Path) -> Outcome<bool> {
+async fn exists(view: &View, path: &Path) -> Result<bool> {
     match view.resolve(path.as_os_str().as_bytes()).await {
-        Err(error) if error.refusal().is_none() => Err(failure(path.display(), error)),
+        Err(error) if error.refusal().is_none() => Err(Error::of(path.display(), error)),
         found => Ok(found.is_ok()),
     }
 }
 
 /// A path of the cluster with the links resolved, as far as it exists.
-async fn real_path(view: &View, path: &Path) -> Outcome<PathBuf> {
+async fn real_path(view: &View, path: &Path) -> Result<PathBuf> {
     for above in path.ancestors() {
         match view.real_path(above.as_os_str().as_bytes()).await {
             Ok(real) => {
@@ -179,26 +182,26 @@ async fn real_path(view: &View, path: &Path) -> Outcome<PathBuf> {
                 return Ok(real);
             }
             Err(error) if error.refusal().is_some() => {}
-            Err(error) => return Err(failure(path.display(), error)),
+            Err(error) => return Err(Error::of(path.display(), error)),
         }
     }
     Ok(path.to_owned())
 }
 
 /// Whether a mount is of the cluster of `client`. The two may name it by different addresses.
-async fn is_of(client: &Client, mounted: &Mounted) -> Outcome<bool> {
+async fn is_of(client: &Client, mounted: &Mounted) -> Result<bool> {
     let (host, source) = (this_host(), mount_text(mounted.source.as_bytes()));
     // A registry of 0.1.0 lists no mounts, and one that has just begun to lead lacks some.
     let known = client.mounts().await.map(|known| known.mounts).unwrap_or_default();
     if known.iter().any(|known| known.alive && known.report.host == host && known.report.source == source) {
         return Ok(true);
     }
-    let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+    let map = client.cluster_map().await.map_err(|error| Error::of("", error))?;
     let mut ours = resolved(map.stores.into_iter().map(|store| store.address).collect()).await;
     // The cluster may be on another host, and then these addresses mean something else here.
     ours.retain(|address| !address.ip().is_loopback());
     ours.extend(resolved(client.options().shuckle.clone()).await);
-    let theirs = mount_helper::split(mounted.source.as_bytes()).0.unwrap_or_default();
+    let theirs = split_source(mounted.source.as_bytes()).0.unwrap_or_default();
     let theirs = String::from_utf8_lossy(theirs).split(',').map(str::to_owned).collect();
     Ok(!resolved(theirs).await.is_disjoint(&ours))
 }

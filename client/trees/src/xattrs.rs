@@ -10,35 +10,35 @@ use rustix::fs::{XattrFlags, fsetxattr, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
 /// Names and values, in the order of the names.
-pub type Xattrs = Vec<(Bytes, Bytes)>;
+pub(crate) type Xattrs = Vec<(Bytes, Bytes)>;
 
 /// The most bytes that the names of one file have together in Linux.
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
-pub fn is_of_user(name: &[u8]) -> bool {
+pub(crate) fn is_of_user(name: &[u8]) -> bool {
     name.starts_with(b"user.")
 }
 
-/// Whether the attribute belongs to a place, not to a file: the label that SELinux gives every file, and the cluster's
+/// Whether the attribute belongs to a location, not to a file: the label that SELinux gives every file, and the cluster's
 /// notes about directories (`eggs.…`).
-fn is_of_place(name: &[u8]) -> bool {
+fn is_of_location(name: &[u8]) -> bool {
     name == b"security.selinux" || name.starts_with(b"eggs.")
 }
 
 /// Whether this user may read and set the attribute.
 fn is_kept(name: &[u8]) -> bool {
     let may_set = is_of_user(name) || name.starts_with(b"system.posix_acl_");
-    !is_of_place(name) && (may_set || rustix::process::geteuid().is_root())
+    !is_of_location(name) && (may_set || rustix::process::geteuid().is_root())
 }
 
 /// The attributes that copies of a file in the cluster keep.
-pub fn of(metadata: &Metadata) -> Xattrs {
+pub(crate) fn of(metadata: &Metadata) -> Xattrs {
     metadata.xattrs.iter().filter(|(name, _)| is_kept(name)).cloned().collect()
 }
 
 /// The attributes that copies of a local file keep; links are not followed. The second value is false if the file has
 /// others, too.
-pub fn of_local(path: &Path) -> (Xattrs, bool) {
+pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
     let (mut few, mut many) = ([0; 1 << 10], Vec::<u8>::new());
     let names = match llistxattr(path, &mut few) {
         Ok(length) => &few[..length],
@@ -50,7 +50,7 @@ pub fn of_local(path: &Path) -> (Xattrs, bool) {
         // The file system has no extended attributes.
         Err(_) => &[],
     };
-    let names = names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && !is_of_place(name));
+    let names = names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && !is_of_location(name));
     let (mut kept, mut bytes, mut all) = (Xattrs::new(), 0, true);
     let mut value = Vec::<u8>::new();
     for name in names {
@@ -69,13 +69,13 @@ pub fn of_local(path: &Path) -> (Xattrs, bool) {
 }
 
 /// For a new file in the cluster.
-pub fn more(xattrs: &Xattrs) -> MoreAttributes {
+pub(crate) fn more(xattrs: &Xattrs) -> MoreAttributes {
     MoreAttributes { xattrs: xattrs.clone(), ..MoreAttributes::default() }
 }
 
 /// Sets them on a local file. Returns false if not all can be set here. The file keeps its other attributes: trees that
 /// an earlier version stored have none in the cluster, while their local files may have tags and ratings.
-pub fn give(file: &File, xattrs: &Xattrs) -> bool {
+pub(crate) fn give(file: &File, xattrs: &Xattrs) -> bool {
     let mut all = true;
     for (name, value) in xattrs {
         all &= fsetxattr(file, &name[..], value, XattrFlags::empty()).is_ok();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_of_a_place_stays_there() {
+    fn what_is_of_a_location_stays_there() {
         for (name, kept) in [
             (&b"user.a"[..], true),
             (b"system.posix_acl_access", true),

@@ -8,65 +8,60 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 
-use super::SyncTree;
-use super::ends::To;
-use super::state::State;
-use crate::failure::Outcome;
-use crate::tree::{self, Entered, Visitor};
-use eggs_trees::TreePath;
+use super::ends::WriteEnd;
+use super::visit::{Removal, SyncTree};
+use crate::walk::{self, Entered, Visitor};
+use crate::{Result, SyncChange, TreePath};
 
-/// What is removed from one directory of the destination.
-pub struct Doomed {
-    pub to: To,
-    /// Below DST.
-    pub path: TreePath,
-    /// The attributes that the directory gets back afterwards.
-    pub state: State,
-    pub files: Vec<Bytes>,
-    pub directories: Vec<Bytes>,
+/// Reports what [`remove`] would remove.
+pub(crate) fn plan(syncer: &SyncTree, removals: &[Removal]) -> Result {
+    for Removal { path, files, directories, .. } in removals {
+        for (names, is_directory) in [(files, false), (directories, true)] {
+            for name in names {
+                syncer.planned(SyncChange::Remove, path, name, is_directory)?;
+            }
+            syncer.summary.lock().removed += names.len() as u64;
+        }
+    }
+    Ok(())
 }
 
-/// Returns true if something was refused.
-pub async fn remove(syncer: &Arc<SyncTree>, doomed: Vec<Doomed>) -> Outcome<bool> {
-    let mut broken = false;
-    for Doomed { to, path, state, files, directories } in doomed {
-        let copier = &syncer.copier;
+pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Result {
+    let (copier, run) = (&syncer.copier, &syncer.copier.transfer.run);
+    for Removal { to, path, state, files, directories } in removals {
         copier.open_up(&to)?;
-        syncer.counts.removed.fetch_add(files.len() as u64, Relaxed);
-        broken |= copier.remove_files(&to, files).await?;
+        syncer.summary.lock().removed += files.len() as u64;
+        copier.remove_files(&to, files).await?;
         for name in directories {
-            // Without --exclude the whole directory can go.
-            let whole = syncer.sync.exclude.is_empty() && copier.remove_whole(&to, &name).await?;
+            // If nothing is excluded, the whole directory can go.
+            let whole = syncer.options.exclude.is_empty() && copier.remove_whole(&to, &name).await?;
             if !whole {
                 let (above, path) = (to.clone(), path.join(&name));
                 let directory = Node { above, path, name, kept: AtomicBool::new(false) };
-                let visitor = Arc::new(RemoveTree(syncer.clone()));
-                match tree::visit(visitor, vec![directory], syncer.command).await {
-                    Err(failure) if failure.is_final() => return Err(failure),
-                    removed => broken |= removed.is_err(),
-                }
+                let visitor = Arc::new(RemoveExcept(syncer.clone()));
+                run.is_refused(walk::visit(visitor, vec![directory], run).await)?;
             }
-            syncer.counts.removed.fetch_add(1, Relaxed);
+            syncer.summary.lock().removed += 1;
         }
         copier.finish(&to, &state).await?;
     }
-    Ok(broken)
+    Ok(())
 }
 
 /// Removes a directory, except excluded entries and the directories that hold them.
-struct RemoveTree(Arc<SyncTree>);
+struct RemoveExcept(Arc<SyncTree>);
 
 struct Node {
-    above: To,
+    above: WriteEnd,
     path: TreePath,
     name: Bytes,
     kept: AtomicBool,
 }
 
-impl Visitor for RemoveTree {
+impl Visitor for RemoveExcept {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Outcome<Entered<Node>> {
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
         let copier = &self.0.copier;
         let mut entered = Entered { children: Vec::new(), broken: false };
         let to = copier.arrive(&node.above.below(&node.name), None).await?;
@@ -91,7 +86,7 @@ impl Visitor for RemoveTree {
         Ok(entered)
     }
 
-    async fn leave(&self, node: &Node, broken: bool) -> Outcome {
+    async fn leave(&self, node: &Node, broken: bool) -> Result {
         // A directory is not empty if something further down was kept.
         if !broken && !node.kept.load(Relaxed) {
             self.0.copier.remove_empty(&node.above, &node.name).await?;

@@ -24,7 +24,7 @@ const RANDOM_DIGITS: usize = 16;
 const CREATED_MAX: usize = 8;
 
 /// Names the boot of this host. `None` where the kernel does not say it.
-pub fn boot_id() -> Option<&'static str> {
+pub(crate) fn boot_id() -> Option<&'static str> {
     static ID: LazyLock<Option<String>> =
         LazyLock::new(|| fs::read_to_string(BOOT_ID).ok().map(|id| id.trim().to_owned()));
     ID.as_deref()
@@ -36,7 +36,7 @@ fn boot_digits() -> Option<&'static str> {
 
 /// Which process may still write a partial file, as far as the name tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writer {
+pub(crate) enum Author {
     /// One of this boot, so that its lock is seen here.
     OfThisBoot,
     /// One of another host or of an earlier boot, or one of version 0.1.0, which locks nothing.
@@ -46,25 +46,25 @@ pub enum Writer {
 }
 
 /// `None` if the name is not exactly that of a partial file.
-pub fn writer_of(name: &[u8]) -> Option<Writer> {
+pub(crate) fn author_of(name: &[u8]) -> Option<Author> {
     let name = name.strip_prefix(b".eggsctl-")?.strip_suffix(b".partial")?;
     let mut parts = name.split(|&byte| byte == b'-');
     match (parts.next()?, parts.next(), parts.next()) {
-        (random, None, _) if is_hex(random, RANDOM_DIGITS) => Some(Writer::AnyRun),
+        (random, None, _) if is_hex(random, RANDOM_DIGITS) => Some(Author::AnyRun),
         (boot, Some(random), None) if is_hex(boot, BOOT_DIGITS) && is_hex(random, RANDOM_DIGITS) => {
             let is_this = boot_digits().is_some_and(|this| this.as_bytes() == boot);
-            Some(if is_this { Writer::OfThisBoot } else { Writer::Other })
+            Some(if is_this { Author::OfThisBoot } else { Author::Other })
         }
         (process, Some(number), None) if is_number(process) && process != b"0" && is_number(number) => {
-            Some(Writer::Other)
+            Some(Author::Other)
         }
         _ => None,
     }
 }
 
 /// Whether it is the name of a partial file, which is not one of the user's files.
-pub fn is_partial(name: &[u8]) -> bool {
-    writer_of(name).is_some()
+pub(crate) fn is_partial(name: &[u8]) -> bool {
+    author_of(name).is_some()
 }
 
 fn is_hex(digits: &[u8], length: usize) -> bool {
@@ -78,7 +78,7 @@ fn is_number(digits: &[u8]) -> bool {
 }
 
 /// Opens a partial file, but not what a link of its name leads to.
-pub fn open(path: &Path) -> io::Result<File> {
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
 }
@@ -86,31 +86,31 @@ pub fn open(path: &Path) -> io::Result<File> {
 /// The temporary name of a file or link that is not complete yet. Dropping this removes what has the name, unless that is for a
 /// later run.
 #[derive(Debug)]
-pub struct Partial {
+pub(crate) struct Partial {
     path: PathBuf,
     stays: bool,
 }
 
 impl Partial {
     /// Creates a file in the same directory as `local`. It is locked until the returned `File` and its clones are closed.
-    pub fn create(local: &Path) -> io::Result<(Partial, File)> {
+    pub(crate) fn create(local: &Path) -> io::Result<(Partial, File)> {
         Partial::create_file(local, false)
     }
 
     /// The same for a large file. Dropping the `Partial` leaves it for [`Partial::resume`].
-    pub fn create_resumable(local: &Path) -> io::Result<(Partial, File)> {
+    pub(crate) fn create_resumable(local: &Path) -> io::Result<(Partial, File)> {
         Partial::create_file(local, true)
     }
 
     /// Links cannot be locked, so other runs leave this one alone for a day.
-    pub fn create_link(local: &Path, target: &[u8]) -> io::Result<Partial> {
+    pub(crate) fn create_link(local: &Path, target: &[u8]) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         std::os::unix::fs::symlink(OsStr::from_bytes(target), &partial.path)?;
         Ok(partial)
     }
 
     /// The same for a pipe, socket or device.
-    pub fn create_special(local: &Path, special: SpecialFile, device: Device) -> io::Result<Partial> {
+    pub(crate) fn create_special(local: &Path, special: SpecialFile, device: Device) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);
         let kind = FileType::from_raw_mode((special as u32) << 12);
         rustix::fs::mknodat(CWD, &partial.path, kind, Mode::RUSR | Mode::WUSR, device.0.into())?;
@@ -119,7 +119,7 @@ impl Partial {
 
     /// The file that an interrupted run has left at `path`. Whoever can write to the directory may have put another one there: so it
     /// must be a regular file of this user, with this inode and no second name. Anything else is removed.
-    pub fn resume(path: PathBuf, inode: u64) -> io::Result<(Partial, File)> {
+    pub(crate) fn resume(path: PathBuf, inode: u64) -> io::Result<(Partial, File)> {
         let file = open(&path)?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::from(Errno::AGAIN));
@@ -165,16 +165,16 @@ impl Partial {
         Err(io::Error::from(Errno::AGAIN))
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn remove(mut self) {
+    pub(crate) fn remove(mut self) {
         self.stays = false;
     }
 
     /// Gives the file its own name. If that fails, the file is removed.
-    pub fn rename(mut self, local: &Path, no_clobber: bool) -> io::Result<()> {
+    pub(crate) fn rename(mut self, local: &Path, no_clobber: bool) -> io::Result<()> {
         self.stays = false;
         let renamed = match no_clobber {
             true => rustix::fs::renameat_with(CWD, &self.path, CWD, local, RenameFlags::NOREPLACE),
@@ -218,9 +218,9 @@ mod tests {
     fn only_names_of_partial_files_are_taken_for_such() {
         let this = boot_digits().map(|digits| format!(".eggsctl-{digits}-0123456789abcdef.partial"));
         for (name, writer) in [
-            (this.as_deref().unwrap_or("unknown"), this.as_ref().map(|_| Writer::OfThisBoot)),
-            (".eggsctl-0123456789abcdef.partial", Some(Writer::AnyRun)),
-            (".eggsctl-4711-0.partial", Some(Writer::Other)),
+            (this.as_deref().unwrap_or("unknown"), this.as_ref().map(|_| Author::OfThisBoot)),
+            (".eggsctl-0123456789abcdef.partial", Some(Author::AnyRun)),
+            (".eggsctl-4711-0.partial", Some(Author::Other)),
             (".eggsctl-0-1.partial", None),
             (".eggsctl-+7-1.partial", None),
             (".eggsctl-7-01.partial", None),
@@ -232,7 +232,7 @@ mod tests {
             (".eggsctl-4711-0.partial~", None),
             ("eggsctl-4711-0.partial", None),
         ] {
-            assert_eq!(writer_of(name.as_bytes()), writer, "{name}");
+            assert_eq!(author_of(name.as_bytes()), writer, "{name}");
         }
     }
 
@@ -241,7 +241,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (partial, file) = Partial::create(&directory.path().join("f")).unwrap();
         assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
-        assert!(writer_of(partial.path().file_name().unwrap().as_bytes()).is_some());
+        assert!(author_of(partial.path().file_name().unwrap().as_bytes()).is_some());
         assert!(open(partial.path()).unwrap().try_lock().is_err(), "its writer has the lock");
         assert_eq!(count(&directory), 1);
         drop(partial);

@@ -1,0 +1,53 @@
+//! What `put`, `get`, `cp` and `sync` print about their copies.
+
+use eggs_trees::{Copied, Event, Failed, NotKept};
+
+use crate::failure::{Failure, Outcome};
+use crate::output::{complain, count, size};
+
+/// Prints an event of a copy. `flags` must be added to the command to continue it, as in " with -T".
+pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
+    let (path, words) = match event {
+        Event::Skipped(why) => return Failure::from(why.clone()).print(command),
+        Event::Overwriting(path) => return Failure::refused(path.display(), "overwriting it").print(command),
+        Event::Resumed { path, bytes } => (path, format!("resumed at {}", size(bytes))),
+        Event::CheckingPartial { path, bytes } => {
+            (path, format!("checking the {} that are here", size(bytes)))
+        }
+        Event::StartedOver { path, reason } => (path, format!("{reason}; starting over")),
+        Event::Interrupted { path, bytes, in_cluster } => {
+            let within = if in_cluster { " within an hour" } else { "" };
+            (path, format!("stopped at {}; run the same command{flags}{within} to continue", size(bytes)))
+        }
+        _ => return,
+    };
+    // Unlike failures, these are also printed after a signal: they may say how to continue.
+    Failure::refused(path, words).line(command).inspect(|line| complain(line));
+}
+
+/// Prints what was overwritten without being named, and which attributes the copies lack. Neither is a failure.
+pub fn print_remarks(command: &str, copied: &Copied) {
+    let files = |files| count(files, "file", "files");
+    if copied.overwritten_same > 0 {
+        let files = files(copied.overwritten_same);
+        complain(&format!("eggsctl: {command}: overwritten: {files} with the same size and time"));
+    }
+    let NotKept { hard_links, xattrs, access, times, .. } = copied.not_kept;
+    let lacking = [
+        ("the hard links of", hard_links),
+        ("some extended attributes of", xattrs),
+        ("the owners or permissions of", access),
+        ("the times before 1678 or after 2261 of", times),
+    ];
+    let lacking = lacking.iter().filter(|(_, number)| *number > 0);
+    let lacking: Vec<String> = lacking.map(|(what, number)| format!("{what} {}", files(*number))).collect();
+    if !lacking.is_empty() {
+        complain(&format!("eggsctl: {command}: not kept: {}", lacking.join(", ")));
+    }
+}
+
+/// Ends a command with the result of its copy.
+pub fn finish(command: &str, result: Result<Copied, Failed<Copied>>) -> Outcome {
+    print_remarks(command, result.as_ref().unwrap_or_else(|failed| failed.summary()));
+    Ok(result.map(drop)?)
+}

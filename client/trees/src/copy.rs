@@ -1,0 +1,357 @@
+//! Copies within the cluster.
+
+use std::sync::{Arc, OnceLock};
+
+use eggs_client::{
+    AttributeChanges, Client, CreateOptions, Directory, Entry, FileReader, ListOptions, Metadata,
+    MoreAttributes, NewAttributes, Replace, View,
+};
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+
+use crate::path::behind_links;
+use crate::run::Run;
+use crate::transfer::Transfer;
+use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
+use crate::transfer::sending::{Original, Sending};
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Result, TreePath, Trees, xattrs};
+
+impl Trees {
+    /// Copies a file, link or directory within the cluster, with its permissions and the extended attributes of users.
+    ///
+    /// The copy gets exactly the path `to`. If both are directories, the contents of `from` are added to `to`. With
+    /// [`CopyOptions::at`], an old version can be copied to its own path.
+    pub fn copy<'a>(
+        &'a self,
+        from: &'a ClusterPath,
+        to: &'a ClusterPath,
+        options: &'a CopyOptions,
+    ) -> BoxFuture<'a, Result<Copied, Failed<Copied>>> {
+        Box::pin(async move {
+            let transfer = Transfer::new(&Run::new(self));
+            let view = self.client.at(options.at).with_whole_trees();
+            let (exactly, keeps_access_times) = (options.preserve, options.preserve);
+            let copier = Arc::new(CopyTree {
+                transfer,
+                view,
+                replace: options.replace(),
+                exactly,
+                keeps_access_times,
+            });
+            let result = copy(&copier, from, to, options.recursive).await;
+            copier.transfer.finish(result)
+        })
+    }
+
+    /// For `eggsctl undelete --copy`: see [`CopyTree::copy_into`].
+    #[doc(hidden)]
+    pub fn copy_past_entry<'a>(
+        &'a self,
+        into: Directory,
+        entry: Entry,
+        path: TreePath,
+        options: &'a CopyOptions,
+    ) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let run = Run::new(self);
+            let copier = CopyTree::exact(Transfer::new(&run), &self.client.at(options.at), options.replace());
+            Ok(run.finish(Arc::new(copier).copy_into(into, entry, path).await, ())?)
+        })
+    }
+}
+
+/// Copies files, links and directories.
+pub(crate) struct CopyTree {
+    transfer: Transfer,
+    /// Where the originals are. Copies are made in the present.
+    view: View,
+    replace: Replace,
+    /// Copies keep owners and modification times. Otherwise they belong to the user who copies.
+    exactly: bool,
+    keeps_access_times: bool,
+}
+
+pub(crate) struct Node {
+    from: TreePath,
+    /// What `from` leads to. Below the operands nothing is looked up by its path: a tree may be deeper than paths are long.
+    source: InodeId,
+    to: TreePath,
+    /// Where `to` is; its own name is made there.
+    parent: Directory,
+    attributes: NewAttributes,
+    more: MoreAttributes,
+    /// The copy.
+    made: OnceLock<InodeId>,
+}
+
+async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, recursive: bool) -> Result {
+    let (view, client) = (&copier.view, copier.view.client());
+    let source = match source.means_directory() {
+        true => &behind_links(view, source).await?,
+        false => source,
+    };
+    // Writing now does not change the past.
+    let is_now = view.time().is_unset();
+    let found = view.stat(source).await.map_err(|error| Error::of(source, error))?;
+    if !found.is_directory() {
+        let is_read = !recursive || !is_link_or_special(found.inode);
+        if is_now && (source == to || is_read && is_same_file(client, source, to).await?) {
+            return Err(Error::refused(source, "source and destination are the same file"));
+        }
+        if is_read {
+            return copier.copy_file(source, to).await;
+        }
+        let into = client.directory(to.parent()).await.map_err(|error| Error::of(to, error))?;
+        return copier.copy_inode(found.inode, Some(&found), &source.into(), &to.into(), &into).await;
+    }
+    if !recursive {
+        return Err(Error::refused(source, "is a directory").with_hint(Hint::CopyRecursively));
+    }
+    if is_now && to.is_within(source) {
+        return Err(Error::refused(to, INTO_ITSELF));
+    }
+    let above = to.parent();
+    let parent = client.directory(&above).await.map_err(|error| Error::of(&above, error))?;
+    // Its path may lead there through links.
+    let existing = client.directory(to).await.ok();
+    let nearest = existing.as_ref().unwrap_or(&parent).inode();
+    if is_now && is_below(client, nearest, found.inode).await.map_err(|error| Error::of(&above, error))? {
+        return Err(Error::refused(to, INTO_ITSELF));
+    }
+    let node = copier.node(found.inode, Some(&found), source.into(), to.into(), parent);
+    walk::visit(copier.clone(), vec![node], &copier.transfer.run).await
+}
+
+/// Whether it is a link, pipe, socket or device.
+fn is_link_or_special(inode: InodeId) -> bool {
+    inode.is_symlink() || inode.special_file().is_some()
+}
+
+/// Whether both lead to one file.
+async fn is_same_file(client: &Client, one: &ClusterPath, other: &ClusterPath) -> Result<bool> {
+    let other = match client.open(other.as_bytes()).await {
+        Ok(other) => other.inode(),
+        // Nothing there, or no file.
+        Err(error) if error.refusal().is_some() => return Ok(false),
+        Err(error) => return Err(Error::of(other, error)),
+    };
+    let one = client.open(one.as_bytes()).await.map_err(|error| Error::of(one, error))?;
+    Ok(one.inode() == other)
+}
+
+impl CopyTree {
+    /// Makes copies that keep owners and modification times.
+    pub(crate) fn exact(transfer: Transfer, view: &View, replace: Replace) -> CopyTree {
+        CopyTree { transfer, view: view.clone(), replace, exactly: true, keeps_access_times: false }
+    }
+
+    /// Copies an entry of the past, with everything in it, into a directory under its own name. `path` is the path of the entry.
+    pub(crate) async fn copy_into(self: &Arc<Self>, into: Directory, entry: Entry, path: TreePath) -> Result {
+        if !entry.target.is_directory() {
+            return self.copy_entry(InodeId::NULL, path.clone(), path, &into, entry).await;
+        }
+        let node = self.node(entry.target, entry.metadata.as_ref(), path.clone(), path, into);
+        walk::visit(self.clone(), vec![node], &self.transfer.run).await
+    }
+
+    fn node(
+        &self,
+        source: InodeId,
+        found: Option<&Metadata>,
+        from: TreePath,
+        to: TreePath,
+        parent: Directory,
+    ) -> Node {
+        let (attributes, more) = (self.attributes(found, 0o755), self.more(found));
+        Node { from, source, to, parent, attributes, more, made: OnceLock::new() }
+    }
+
+    /// The attributes of a copy.
+    fn attributes(&self, of: Option<&Metadata>, usual_mode: u32) -> NewAttributes {
+        match of {
+            Some(of) if self.exactly => {
+                let mtime = Some(of.mtime.0).filter(|_| !of.mtime.is_unset());
+                NewAttributes { mode: of.mode, uid: of.uid, gid: of.gid, mtime }
+            }
+            Some(of) => own_copy(of),
+            None => own_attributes(usual_mode),
+        }
+    }
+
+    /// Access lists and attributes of the system go only with exact copies.
+    fn more(&self, of: Option<&Metadata>) -> MoreAttributes {
+        let mut xattrs = of.map(xattrs::of).unwrap_or_default();
+        xattrs.retain(|(name, _)| self.exactly || xattrs::is_of_user(name));
+        MoreAttributes { atime: self.access_time(of), ..xattrs::more(&xattrs) }
+    }
+
+    fn access_time(&self, of: Option<&Metadata>) -> Option<Time> {
+        of.map(|of| of.atime).filter(|atime| self.keeps_access_times && !atime.is_unset())
+    }
+
+    fn options(&self, of: Option<&Metadata>, size_hint: Option<u64>) -> CreateOptions {
+        CreateOptions { attributes: Some(self.attributes(of, 0o644)), replace: self.replace, size_hint }
+    }
+
+    /// Copies an open file, with the attributes in `found`. `to` is in the directory `into`.
+    async fn send(
+        &self,
+        file: &FileReader,
+        found: Option<&Metadata>,
+        from: &TreePath,
+        to: &TreePath,
+        into: &Directory,
+    ) -> Result {
+        let sending = Sending {
+            transfer: &self.transfer,
+            source: Original::Cluster(file, from),
+            directory: into,
+            name: to.name().unwrap_or_default(),
+            to,
+            options: self.options(found, Some(file.size())),
+            more: self.more(Some(file.metadata())),
+            share: 1.0,
+        };
+        sending.run().await?;
+        self.transfer.copied(file.size());
+        Ok(())
+    }
+
+    /// Copies a file that was named. Links are followed at both ends.
+    async fn copy_file(&self, from: &ClusterPath, to: &ClusterPath) -> Result {
+        let client = self.view.client();
+        let to = &named_file(client, to, self.replace).await?;
+        let file = self.view.open(from).await.map_err(|error| Error::of(from, error))?;
+        self.transfer.progress.expect_bytes(file.size());
+        let into = client.directory(to.parent()).await.map_err(|error| Error::of(to, error))?;
+        self.send(&file, Some(file.metadata()), &from.into(), &to.into(), &into).await
+    }
+
+    /// Copies a link, pipe, socket or device. `to` is in the directory `into`.
+    async fn copy_inode(
+        &self,
+        inode: InodeId,
+        found: Option<&Metadata>,
+        from: &TreePath,
+        to: &TreePath,
+        into: &Directory,
+    ) -> Result {
+        let (client, name, options) =
+            (self.view.client(), to.name().unwrap_or_default(), self.options(found, None));
+        let (on_source, on_copy) = (|error| Error::of(from, error), |error| Error::of(to, error));
+        let made = match inode.special_file() {
+            Some(special) => {
+                let device = match found {
+                    Some(found) => found.device,
+                    None => self.view.stat_inode(inode).await.map_err(on_source)?.device,
+                };
+                into.mknod(name, special, device, &options).await.map_err(on_copy)?.inode
+            }
+            None => {
+                let target = client.read_link_inode(inode).await.map_err(on_source)?;
+                into.symlink(name, &target, &options).await.map_err(on_copy)?
+            }
+        };
+        // These do not get their access times when they are made.
+        if let Some(atime) = self.access_time(found) {
+            let changes = AttributeChanges { atime: Some(atime), ..AttributeChanges::default() };
+            client.set_attributes_inode(made, changes).await.map_err(on_copy)?;
+        }
+        self.transfer.copied(0);
+        Ok(())
+    }
+
+    /// A file, link, pipe, socket or device of a directory that is copied. `listed_in` is that directory; the past does not need it.
+    async fn copy_entry(
+        &self,
+        listed_in: InodeId,
+        from: TreePath,
+        to: TreePath,
+        into: &Directory,
+        entry: Entry,
+    ) -> Result {
+        let listed = entry.metadata.as_ref();
+        if is_link_or_special(entry.target) {
+            return self.copy_inode(entry.target, listed, &from, &to, into).await;
+        }
+        let size = listed.map_or(0, |found| found.size);
+        let _room = self.transfer.budget.room(size).await;
+        self.transfer.progress.expect_bytes(size);
+        let opened = walk::open_listed(&self.view, listed_in, &entry).await;
+        let Some(file) = opened.map_err(|error| Error::of(&from, error))? else { return Ok(()) };
+        // The file may have replaced the one that was listed.
+        let found = if file.inode() == entry.target { listed } else { Some(file.metadata()) };
+        self.send(&file, found, &from, &to, into).await
+    }
+
+    /// Copies entries of the directory `source` at `from`, except directories, into the one at `to`. Returns true if some were refused.
+    pub(crate) async fn copy_files(
+        &self,
+        source: InodeId,
+        from: &TreePath,
+        to: &TreePath,
+        into: &Directory,
+        entries: Vec<Entry>,
+    ) -> Result<bool> {
+        let copy =
+            |entry: Entry| self.copy_entry(source, from.join(&entry.name), to.join(&entry.name), into, entry);
+        self.transfer.run.each(entries, copy).await
+    }
+}
+
+impl Visitor for CopyTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let directory = match node.to.name() {
+            Some(name) => make_or_find(&node.parent, name, node.attributes, node.more.clone()).await,
+            None => Ok(node.parent.clone()),
+        };
+        let directory = directory.map_err(|error| Error::of(&node.to, error))?;
+        let _ = node.made.set(directory.inode());
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let options = ListOptions { attributes: true, ..ListOptions::default() };
+        let mut listing = self.view.list_inode(node.source, options);
+        while let Some(page) =
+            walk::next_page(&mut listing, &node.from, &self.transfer.run, &mut entered.broken).await?
+        {
+            let (below, files): (Vec<Entry>, Vec<Entry>) =
+                page.into_iter().partition(|entry| entry.target.is_directory());
+            entered.children.extend(below.into_iter().map(|entry| {
+                let (from, to) = (node.from.join(&entry.name), node.to.join(&entry.name));
+                self.node(entry.target, entry.metadata.as_ref(), from, to, directory.clone())
+            }));
+            entered.broken |= self.copy_files(node.source, &node.from, &node.to, &directory, files).await?;
+        }
+        Ok(entered)
+    }
+
+    /// Sets the times last, because adding files changes them. A directory that existed before also gets the permissions and the owner.
+    async fn leave(&self, node: &Node, _: bool) -> Result {
+        let Some(&made) = node.made.get().filter(|_| self.exactly) else { return Ok(()) };
+        let NewAttributes { mode, uid, gid, mtime } = node.attributes;
+        let changes = AttributeChanges {
+            mode: Some(mode),
+            uid: Some(uid),
+            gid: Some(gid),
+            mtime: mtime.map(Time),
+            atime: node.more.atime,
+            ..AttributeChanges::default()
+        };
+        let set = self.view.client().set_attributes_inode(made, changes).await;
+        set.map_err(|error| Error::of(&node.to, error))
+    }
+}
+
+/// Attributes of a copy that belongs to this user. A program that runs as its owner must not run as another user.
+fn own_copy(of: &Metadata) -> NewAttributes {
+    let mut copy = own_attributes(of.mode);
+    if copy.uid != of.uid {
+        copy.mode &= !0o4000;
+    }
+    if copy.gid != of.gid {
+        copy.mode &= !0o2000;
+    }
+    copy
+}

@@ -1,0 +1,83 @@
+//! The options and the summary of `put`, `get` and `copy`.
+
+use std::ops::AddAssign;
+
+use eggs_client::Replace;
+use eggs_proto::Time;
+
+/// Options of [`Trees::put`](crate::Trees::put), [`Trees::get`](crate::Trees::get) and [`Trees::copy`](crate::Trees::copy). All are off at
+/// first.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct CopyOptions {
+    pub(crate) recursive: bool,
+    pub(crate) no_clobber: bool,
+    pub(crate) preserve: bool,
+    pub(crate) at: Time,
+}
+
+impl CopyOptions {
+    pub fn new() -> CopyOptions {
+        CopyOptions::default()
+    }
+
+    /// Copies directories with everything in them. Links, pipes, sockets and devices in them are copied as such.
+    pub fn recursive(self, recursive: bool) -> CopyOptions {
+        CopyOptions { recursive, ..self }
+    }
+
+    /// Refuses to replace a file.
+    pub fn no_clobber(self, no_clobber: bool) -> CopyOptions {
+        CopyOptions { no_clobber, ..self }
+    }
+
+    /// Within the cluster, also keeps owners, groups, access lists, and modification and access times.
+    pub fn preserve(self, preserve: bool) -> CopyOptions {
+        CopyOptions { preserve, ..self }
+    }
+
+    /// Reads sources in the cluster as they were at this time. An unset time is the present.
+    pub fn at(self, at: Time) -> CopyOptions {
+        CopyOptions { at, ..self }
+    }
+
+    pub(crate) fn replace(&self) -> Replace {
+        if self.no_clobber { Replace::Refuse } else { Replace::File }
+    }
+}
+
+/// What was copied.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Copied {
+    /// Everything but directories.
+    pub files: u64,
+    /// The sizes of those files, including holes and what an interrupted run had copied.
+    pub bytes: u64,
+    /// Local files that a recursive `get` has overwritten, although they had the size and time of their originals.
+    pub overwritten_same: u64,
+    pub not_kept: NotKept,
+}
+
+/// How many copies lack an attribute of their originals. That is no failure.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NotKept {
+    /// Files with several names, each of which becomes a file of its own.
+    pub hard_links: u64,
+    /// Files and directories with extended attributes that this user may not read or set.
+    pub xattrs: u64,
+    /// Files and directories whose owners or permissions the disk refuses.
+    pub access: u64,
+    /// Files with times before 1678 or after 2261, which the cluster cannot store.
+    pub times: u64,
+}
+
+impl AddAssign for NotKept {
+    fn add_assign(&mut self, other: NotKept) {
+        self.hard_links += other.hard_links;
+        self.xattrs += other.xattrs;
+        self.access += other.access;
+        self.times += other.times;
+    }
+}

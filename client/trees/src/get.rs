@@ -1,0 +1,228 @@
+//! Copies files and directories out of the cluster.
+//!
+//! Each file is written under a temporary name beside its own and renamed when it is complete, so that no program ever sees
+//! half a file (GE-1). Temporary files are removed when they are dropped, except large ones, which the next run
+//! continues. Until then only their owner can read them. The same holds for directories until they are filled.
+
+pub(crate) mod files;
+mod large;
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use eggs_client::{ListOptions, Metadata, file_time};
+use eggs_proto::InodeId;
+use futures_util::future::BoxFuture;
+
+use crate::local::leftovers::{make_or_tidy, remove_leftovers};
+use crate::local::write::Attributes;
+use crate::local::{NO_NAME, ShortPath};
+use crate::overlap::{CopyEnds, Direction};
+use crate::run::Run;
+use crate::transfer::Transfer;
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Copied, CopyOptions, Error, Event, Failed, Hint, Result, Trees};
+use files::{Downloader, Listed};
+use large::{begin_to_fill, is_half_filled};
+
+impl Trees {
+    /// Copies files and directories out of the cluster, with their permissions, modification times and extended attributes. Root also
+    /// keeps owners and devices.
+    ///
+    /// `destination` has the same meaning as for [`Trees::put`]. If it is a device, pipe or link, the copy is written to it. A file
+    /// appears when it is complete. Local files that are overwritten cannot be restored: see [`Event::Overwriting`].
+    pub fn get<'a>(
+        &'a self,
+        sources: &'a [ClusterPath],
+        destination: &'a Path,
+        options: &'a CopyOptions,
+    ) -> BoxFuture<'a, Result<Copied, Failed<Copied>>> {
+        Box::pin(async move {
+            let transfer = Transfer::new(&Run::new(self));
+            let view = self.client.at(options.at).with_whole_trees();
+            let downloader = Arc::new(Downloader { transfer, view, no_clobber: options.no_clobber });
+            let result = get(&downloader, sources, destination, options.recursive).await;
+            downloader.transfer.finish(result)
+        })
+    }
+}
+
+async fn get(
+    downloader: &Arc<Downloader>,
+    sources: &[ClusterPath],
+    destination: &Path,
+    recursive: bool,
+) -> Result {
+    let Transfer { run, progress, budget, .. } = &downloader.transfer;
+    let is_directory = destination.is_dir();
+    let into = sources.len() > 1 || destination.as_os_str().as_bytes().ends_with(b"/");
+    if into && !is_directory {
+        let reason = if destination.exists() { "not a directory" } else { "no such file or directory" };
+        return Err(Error::refused(destination.display(), reason));
+    }
+    let (files, trees) = (Vec::new(), Vec::new());
+    let mut plan = GetPlan { downloader, destination, is_directory, into, recursive, files, trees };
+    for source in sources {
+        run.is_refused(plan.add(source).await)?;
+    }
+    let fetch = |(path, local): (ClusterPath, PathBuf)| async move {
+        let file = downloader.view.open(&path).await.map_err(|error| Error::of(&path, error))?;
+        progress.expect_bytes(file.size());
+        let _room = budget.room(file.size()).await;
+        match is_directory {
+            true => downloader.fetch(&path, file, local).await,
+            false => downloader.fetch_exactly(&path, file, local).await,
+        }
+    };
+    run.each(plan.files, fetch).await?;
+    // With `into` it is below one that was there, and gets its attributes whenever it is filled.
+    let half_filled = match &plan.trees[..] {
+        [Node { local, attributes: Some(_), .. }] if !into => begin_to_fill(local),
+        _ => None,
+    };
+    let visited = walk::visit(downloader.clone(), plan.trees, run).await;
+    if let Some(note) = half_filled
+        && !visited.as_ref().is_err_and(Error::is_final)
+    {
+        note.remove();
+    }
+    visited
+}
+
+/// The sources, sorted into files and trees.
+struct GetPlan<'a> {
+    downloader: &'a Downloader,
+    destination: &'a Path,
+    is_directory: bool,
+    /// Directories are copied into the destination under their own names.
+    into: bool,
+    recursive: bool,
+    /// Each with the path of its copy.
+    files: Vec<(ClusterPath, PathBuf)>,
+    trees: Vec<Node>,
+}
+
+pub(crate) struct Node {
+    path: ClusterPath,
+    inode: InodeId,
+    local: PathBuf,
+    /// Attributes for the directory. None for an existing one that the caller named.
+    attributes: Option<Attributes>,
+}
+
+impl GetPlan<'_> {
+    /// Decides what to do with a source. A pipe, socket or device is made at once.
+    async fn add(&mut self, source: &ClusterPath) -> Result {
+        let Downloader { transfer, view, no_clobber } = self.downloader;
+        let mut found = view.stat(source).await.map_err(|error| Error::of(source, error))?;
+        if found.is_symlink()
+            && let Ok(directory) = view.directory(source).await
+        {
+            found = view.stat_inode(directory.inode()).await.map_err(|error| Error::of(source, error))?;
+        }
+        let local = |is_inside: bool| match source.name() {
+            _ if !is_inside => Ok(self.destination.to_owned()),
+            Some(name) => Ok(self.destination.join(OsStr::from_bytes(name))),
+            None => Err(Error::refused(source, NO_NAME)),
+        };
+        if !found.is_directory() {
+            if source.means_directory() {
+                return Err(Error::refused(source, "not a directory"));
+            }
+            let local = local(self.is_directory)?;
+            if self.recursive && self.is_directory && !no_clobber {
+                report_overwriting(transfer, &local, &local, Some(&found))?;
+            }
+            if let Some(special) = found.special_file().filter(|_| self.recursive) {
+                return self.downloader.make_special(special, &found, &local)?.map_or(Ok(()), Err);
+            }
+            self.files.push((source.clone(), local));
+            return Ok(());
+        }
+        if !self.recursive {
+            return Err(Error::refused(source, "is a directory").with_hint(Hint::CopyRecursively));
+        }
+        let local = local(self.into)?;
+        CopyEnds::new(&local, source, Direction::OutOfCluster).check(view).await?;
+        let is_ours = self.into || !self.is_directory || is_half_filled(&local);
+        let attributes = is_ours.then(|| Attributes::of(&found));
+        self.trees.push(Node { path: source.clone(), inode: found.inode, local, attributes });
+        Ok(())
+    }
+}
+
+/// Called before a file is copied to `local`. `shown` is the same path, for people. A file with the size and time of its original is only
+/// counted, since a second run finds all that the first has copied.
+fn report_overwriting(
+    transfer: &Transfer,
+    local: &Path,
+    shown: &Path,
+    original: Option<&Metadata>,
+) -> Result {
+    // A directory is not overwritten.
+    let Some(found) = local.symlink_metadata().ok().filter(|found| !found.is_dir()) else { return Ok(()) };
+    let there = (found.len(), found.modified().ok().map(file_time));
+    if original.is_none_or(|original| (original.size, Some(original.mtime)) != there) {
+        return transfer.run.report(Event::Overwriting(shown));
+    }
+    transfer.summary().overwritten_same += 1;
+    Ok(())
+}
+
+impl Visitor for Downloader {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let on_local = |error: std::io::Error| Error::io(node.local.display(), &error);
+        let short = ShortPath::to(&node.local).map_err(on_local)?;
+        let may_overwrite = !self.no_clobber && short.path().is_dir();
+        match node.attributes {
+            Some(_) => make_or_tidy(short.path()).map_err(on_local)?,
+            None => remove_leftovers(short.path()),
+        }
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let options = ListOptions { attributes: true, ..ListOptions::default() };
+        let mut listing = self.view.list_inode(node.inode, options);
+        while let Some(page) =
+            walk::next_page(&mut listing, &node.path, &self.transfer.run, &mut entered.broken).await?
+        {
+            let mut files = Vec::with_capacity(page.len());
+            for entry in page {
+                // Names become local paths, and an invalid one could lead elsewhere.
+                if let Err(error) = eggs_proto::names::validate(&entry.name) {
+                    self.transfer.run.tolerate(Error::refused(node.path.join(&entry.name), error))?;
+                    entered.broken = true;
+                } else if entry.target.is_directory() {
+                    let attributes = entry.metadata.as_ref().map_or_else(Attributes::usual, Attributes::of);
+                    entered.children.push(Node {
+                        path: node.path.join(&entry.name),
+                        inode: entry.target,
+                        local: node.local.join(OsStr::from_bytes(&entry.name)),
+                        attributes: Some(attributes),
+                    });
+                } else {
+                    if may_overwrite {
+                        let name = OsStr::from_bytes(&entry.name);
+                        let (local, shown) = (short.path().join(name), node.local.join(name));
+                        report_overwriting(&self.transfer, &local, &shown, entry.metadata.as_ref())?;
+                    }
+                    files.push(entry);
+                }
+            }
+            let listed = Listed { path: &node.path, inode: node.inode, local: short.path() };
+            entered.broken |= self.get_files(listed, files).await?;
+        }
+        Ok(entered)
+    }
+
+    /// Sets the attributes after the directory was filled. It may have no write permission, and filling it changes its
+    /// modification time.
+    async fn leave(&self, node: &Node, _: bool) -> Result {
+        let Some(attributes) = &node.attributes else { return Ok(()) };
+        let given = attributes.give_to_path(&node.local);
+        self.transfer.lacks(given.map_err(|error| Error::io(node.local.display(), &error))?);
+        Ok(())
+    }
+}

@@ -1,0 +1,239 @@
+//! Fetches files into a local directory. Small files are read in batches, and one thread writes a whole batch.
+
+use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::io::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use eggs_client::{Entry, FileReader, Metadata, ReadFile, SMALL_FILE_BYTES_MAX, View};
+use eggs_proto::{InodeId, SpecialFile};
+use tokio::task::JoinHandle;
+
+use super::large::{fetch_error, fetch_resumable};
+use crate::local::behind_links;
+use crate::local::partial::Partial;
+use crate::local::write::{Attributes, check_replaceable, make_link, make_special_file};
+use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
+use crate::{ClusterPath, Error, Event, NotKept, Result, walk};
+
+/// The most small files in one batch …
+const BATCH_FILES: usize = 128;
+/// … and their bytes.
+const BATCH_BYTES: usize = 4 << 20;
+/// Batches that are being written at the same time.
+const BATCHES_IN_FLIGHT: usize = 2;
+/// The most memory that the small files of a directory take from the budget: for the windows of the library that reads
+/// them, and for these batches.
+const MANY_ROOM: u64 = 24 << 20;
+
+/// Copies files of the cluster into local directories.
+pub(crate) struct Downloader {
+    pub(crate) transfer: Transfer,
+    pub(crate) view: View,
+    pub(crate) no_clobber: bool,
+}
+
+/// The directory of the cluster in which files were listed, and the local one for their copies.
+#[derive(Clone, Copy)]
+pub(crate) struct Listed<'a> {
+    pub(crate) path: &'a ClusterPath,
+    pub(crate) inode: InodeId,
+    pub(crate) local: &'a Path,
+}
+
+/// A small file that was read and must be written.
+struct Small {
+    local: PathBuf,
+    metadata: Metadata,
+    contents: Bytes,
+}
+
+/// A batch that is being written, with the results of [`Small::write`].
+type Writing = JoinHandle<Vec<Result<(u64, NotKept)>>>;
+
+impl Downloader {
+    /// Copies files and links of a directory. Returns true if some were refused.
+    pub(crate) async fn get_files(&self, listed: Listed<'_>, entries: Vec<Entry>) -> Result<bool> {
+        let size = |entry: &Entry| entry.metadata.as_ref().map(|found| found.size);
+        self.transfer.progress.expect_bytes(entries.iter().filter_map(size).sum());
+        let is_small = |entry: &Entry| {
+            entry.target.is_file() && size(entry).is_some_and(|size| size <= SMALL_FILE_BYTES_MAX)
+        };
+        let (small, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_small);
+        let mut broken = !small.is_empty() && self.get_small(listed, small).await?;
+        broken |= self.transfer.run.each(others, |entry| self.get_entry(listed, entry)).await?;
+        Ok(broken)
+    }
+
+    async fn get_entry(&self, listed: Listed<'_>, entry: Entry) -> Result {
+        let path = listed.path.join(&entry.name);
+        let local = listed.local.join(OsStr::from_bytes(&entry.name));
+        if entry.target.is_symlink() {
+            let target = self.view.client().read_link_inode(entry.target).await;
+            let target = target.map_err(|error| Error::of(&path, error))?;
+            make_link(&local, &target, entry.metadata.as_ref(), self.no_clobber)
+                .map_err(|error| Error::io(local.display(), &error))?;
+            self.transfer.copied(0);
+            return Ok(());
+        }
+        if let Some(special) = entry.target.special_file() {
+            let found = match entry.metadata {
+                Some(found) => found,
+                None => self.view.stat_inode(entry.target).await.map_err(|error| Error::of(&path, error))?,
+            };
+            // As with owners, it is no failure that others than root go without devices.
+            let skipped = self.make_special(special, &found, &local)?;
+            return skipped.map_or(Ok(()), |why| self.transfer.run.report(Event::Skipped(&why)));
+        }
+        let size = entry.metadata.as_ref().map_or(0, |found| found.size);
+        let _room = self.transfer.budget.room(size).await;
+        self.fetch_listed(listed, &entry, local).await
+    }
+
+    async fn fetch_listed(&self, listed: Listed<'_>, entry: &Entry, local: PathBuf) -> Result {
+        let path = &listed.path.join(&entry.name);
+        let opened = walk::open_listed(&self.view, listed.inode, entry).await;
+        let Some(file) = opened.map_err(|error| Error::of(path, error))? else { return Ok(()) };
+        self.fetch(path, file, local).await
+    }
+
+    /// Returns why nothing was made, if it is a device that this user may not make.
+    pub(crate) fn make_special(
+        &self,
+        special: SpecialFile,
+        found: &Metadata,
+        local: &Path,
+    ) -> Result<Option<Error>> {
+        let made = make_special_file(local, special, found, self.no_clobber);
+        if !made.map_err(|error| Error::io(local.display(), &error))? {
+            return Ok(Some(Error::refused(local.display(), format!("only root can make a {special}"))));
+        }
+        self.transfer.copied(0);
+        Ok(None)
+    }
+
+    /// Copies the small files of a directory, many at once. Returns true if some were refused.
+    async fn get_small(&self, listed: Listed<'_>, entries: Vec<Entry>) -> Result<bool> {
+        let bytes: u64 =
+            entries.iter().filter_map(|entry| entry.metadata.as_ref()).map(|found| found.size).sum();
+        let _room = self.transfer.budget.room(bytes.min(MANY_ROOM)).await;
+        let (run, mut broken) = (&self.transfer.run, false);
+        let mut reader = self.view.client().read_many(entries.iter().map(|entry| entry.target));
+        let (mut batch, mut held) = (Vec::new(), 0);
+        let mut writing = VecDeque::new();
+        for entry in entries {
+            let Some(read) = reader.next().await else { break };
+            let path = listed.path.join(&entry.name);
+            let local = listed.local.join(OsStr::from_bytes(&entry.name));
+            match read {
+                Ok(ReadFile { file, contents: Some(contents) }) => {
+                    held += contents.len();
+                    // The open file has its present attributes; those of the listing may be older.
+                    let metadata = entry.metadata.unwrap_or_else(|| file.metadata().clone());
+                    batch.push(Small { local, metadata, contents });
+                }
+                // The name leads to another, long file by now.
+                Ok(ReadFile { file, contents: None }) => {
+                    broken |= run.is_refused(self.fetch(&path, file, local).await)?;
+                }
+                Err(error) if error.is_not_found() && self.view.time().is_unset() => {
+                    broken |= run.is_refused(self.fetch_listed(listed, &entry, local).await)?;
+                }
+                Err(error) => {
+                    let error = Error::of_contents(self.view.client(), entry.target, &path, error).await;
+                    broken |= run.is_refused(Err(error))?;
+                }
+            }
+            if batch.len() >= BATCH_FILES || held >= BATCH_BYTES {
+                if writing.len() >= BATCHES_IN_FLIGHT
+                    && let Some(oldest) = writing.pop_front()
+                {
+                    broken |= self.written(oldest).await?;
+                }
+                writing.push_back(self.write_batch(std::mem::take(&mut batch)));
+                held = 0;
+            }
+        }
+        writing.push_back(self.write_batch(batch));
+        for batch in writing {
+            broken |= self.written(batch).await?;
+        }
+        Ok(broken)
+    }
+
+    fn write_batch(&self, batch: Vec<Small>) -> Writing {
+        let no_clobber = self.no_clobber;
+        tokio::task::spawn_blocking(move || batch.into_iter().map(|file| file.write(no_clobber)).collect())
+    }
+
+    /// Waits for a batch. Returns true if some of its files were refused.
+    async fn written(&self, batch: Writing) -> Result<bool> {
+        let mut broken = false;
+        for file in batch.await.map_err(Error::of_task)? {
+            broken |= self.transfer.run.is_refused(file.map(|(bytes, not_kept)| {
+                self.transfer.progress.bytes(bytes);
+                self.transfer.copied(bytes);
+                self.transfer.lacks(not_kept);
+            }))?;
+        }
+        Ok(broken)
+    }
+
+    /// Copies to a destination that was named. A device or pipe is written to, and of a link the target is replaced.
+    pub(crate) async fn fetch_exactly(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
+        let on_local = |error: std::io::Error| Error::io(local.display(), &error);
+        if self.no_clobber && local.symlink_metadata().is_ok() {
+            return Err(Error::refused(local.display(), "file exists"));
+        }
+        match std::fs::metadata(&local) {
+            Ok(found) if !found.is_file() && !found.is_dir() => {
+                let output = tokio::fs::OpenOptions::new().write(true).open(&local).await;
+                let mut output = output.map_err(on_local)?;
+                if let Err(error) =
+                    file.copy_to(&mut output, &mut self.transfer.progress.counter(0, 1.0)).await
+                {
+                    return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
+                }
+                self.transfer.copied(file.size());
+                Ok(())
+            }
+            _ => self.fetch(path, file, behind_links(local.clone()).map_err(on_local)?).await,
+        }
+    }
+
+    pub(crate) async fn fetch(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
+        let on_local = |error: std::io::Error| Error::io(local.display(), &error);
+        check_replaceable(&local, self.no_clobber).map_err(on_local)?;
+        if file.size() >= RESUMED_BYTES_MIN
+            && fetch_resumable(&self.transfer, path, &file, &local, self.no_clobber).await?
+        {
+            return Ok(());
+        }
+        let (partial, output) = Partial::create(&local).map_err(on_local)?;
+        let twin = output.try_clone().map_err(on_local)?;
+        if let Err(error) = file.copy_to_file(twin, &mut self.transfer.progress.counter(0, 1.0)).await {
+            return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
+        }
+        self.transfer.lacks(Attributes::of(file.metadata()).give_to(&output).map_err(on_local)?);
+        partial.rename(&local, self.no_clobber).map_err(on_local)?;
+        self.transfer.copied(file.size());
+        Ok(())
+    }
+}
+
+impl Small {
+    /// Writes the file. Returns its size, and the attributes that it lacks.
+    fn write(self, no_clobber: bool) -> Result<(u64, NotKept)> {
+        let Small { local, metadata, contents } = self;
+        let write = || {
+            check_replaceable(&local, no_clobber)?;
+            let (partial, mut output) = Partial::create(&local)?;
+            output.write_all(&contents)?;
+            let not_kept = Attributes::of(&metadata).give_to(&output)?;
+            partial.rename(&local, no_clobber).map(|()| (contents.len() as u64, not_kept))
+        };
+        write().map_err(|error| Error::io(local.display(), &error))
+    }
+}

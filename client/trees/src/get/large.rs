@@ -1,0 +1,219 @@
+//! Large files, which continue where an interrupted run stopped; and the directory that such a run has left half filled.
+//!
+//! An interrupted run leaves a partial file beside the destination, and a note ([`crate::local::notes`]) that names the file in
+//! the cluster. That file never changes, so the next run checks the partial file against its CRCs and appends the rest.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use eggs_client::{Beginning, ClientError, FileReader};
+use rustix::fs::{AtFlags, StatxFlags, statx};
+
+use crate::local::leftovers::remove_leftovers;
+use crate::local::make_directory;
+use crate::local::notes::{Begun, Note};
+use crate::local::partial::{Partial, boot_id};
+use crate::local::write::Attributes;
+use crate::transfer::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
+use crate::{ClusterPath, Error, Event, Restart, Result};
+
+/// `STATX_MNT_ID_UNIQUE`, a number that no later mount gets; before Linux 6.8 `STATX_MNT_ID`, which a later one may get.
+const MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000 | 0x1000);
+
+/// Returns false, and does nothing, when no note can be written.
+pub(crate) async fn fetch_resumable(
+    transfer: &Transfer,
+    path: &ClusterPath,
+    file: &FileReader,
+    local: &Path,
+    no_clobber: bool,
+) -> Result<bool> {
+    let on_local = |error: io::Error| Error::io(local.display(), &error);
+    let Some(real) = real_file_path(local) else { return Ok(false) };
+    let Some((mut note, begun)) = Note::take(&[b"get", real.as_os_str().as_bytes()]) else {
+        return Ok(false);
+    };
+    // The next run continues after whole spans, so it starts over if not even the first is here.
+    let first_span = match file.beginning_bytes_min().await {
+        Ok(bytes) => bytes,
+        Err(error) => return Err(Error::of_contents(transfer.client(), file.inode(), path, error).await),
+    };
+    let left = partial_left(transfer, path, file, first_span, begun).await?;
+    let is_new = left.is_none();
+    let (partial, output, beginning) = match left {
+        Some(left) => left,
+        None => {
+            real.parent().into_iter().for_each(remove_leftovers);
+            let (partial, output) = Partial::create_resumable(&real).map_err(on_local)?;
+            (partial, output, Beginning::default())
+        }
+    };
+    let begun = Begun::Get {
+        cluster: transfer.client().cluster_id().to_string(),
+        file: file.inode().0,
+        partial: partial.path().into(),
+        partial_inode: output.metadata().map_err(on_local)?.ino(),
+        // The part from before a reboot was compared a moment ago.
+        written: lasting(&output),
+    };
+    if note.write(&begun).is_err() && is_new {
+        partial.remove();
+        return Ok(false);
+    }
+    let twin = output.try_clone().map_err(on_local)?;
+    let underway = Underway::new(transfer, path, false);
+    underway.has(beginning.bytes());
+    let mut count = transfer.progress.counter(beginning.bytes(), 1.0);
+    let mut progress = |bytes: u64| {
+        note.renew();
+        if bytes >= first_span {
+            underway.has(bytes);
+        }
+        count(bytes);
+    };
+    let copied = file.copy_rest_to_file(twin, beginning, &mut progress).await;
+    if let Err(error) = copied {
+        if underway.is_at_beginning() || !can_continue(&error) {
+            underway.end();
+            partial.remove();
+            note.remove();
+        }
+        return Err(fetch_error(transfer, path, file, local, error).await);
+    }
+    underway.end();
+    let named = match Attributes::of(file.metadata()).give_to(&output) {
+        Ok(not_kept) => partial.rename(local, no_clobber).map(|()| transfer.lacks(not_kept)),
+        Err(error) => {
+            partial.remove();
+            Err(error)
+        }
+    };
+    note.remove();
+    named.map_err(on_local)?;
+    transfer.copied(file.size());
+    Ok(true)
+}
+
+/// The partial file that an interrupted run has left, and how much of it is right.
+async fn partial_left(
+    transfer: &Transfer,
+    path: &ClusterPath,
+    file: &FileReader,
+    first_span: u64,
+    begun: Option<Begun>,
+) -> Result<Option<(Partial, File, Beginning)>> {
+    let Some(Begun::Get { cluster, file: inode, partial, partial_inode, written }) = begun else {
+        return Ok(None);
+    };
+    let is_same = cluster == transfer.client().cluster_id().to_string() && inode == file.inode().0;
+    let path = &path.to_string();
+    let reason = match Partial::resume(partial.into(), partial_inode) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Restart::PartialFileMissing,
+        Err(_) => Restart::PartialFileUnusable,
+        Ok((partial, _)) if !is_same => {
+            partial.remove();
+            Restart::Replaced
+        }
+        Ok((partial, found)) => {
+            let length = found.metadata().map_or(0, |found| found.len());
+            if length < first_span {
+                // The interrupted run did not say that this one would continue.
+                partial.remove();
+                return Ok(None);
+            }
+            let as_written = written.is_some() && written == lasting(&found);
+            if !as_written && length >= RESUMED_BYTES_MIN {
+                transfer.inform(Event::CheckingPartial { path, bytes: length });
+            }
+            let beginning = file.beginning_in(&found, as_written).await;
+            let beginning =
+                beginning.map_err(|error| Error::of_copy(partial.path().display(), path, error))?;
+            if beginning.bytes() > 0 {
+                transfer.inform(Event::Resumed { path, bytes: beginning.bytes() });
+                return Ok(Some((partial, found, beginning)));
+            }
+            partial.remove();
+            Restart::PartialFileUnusable
+        }
+    };
+    transfer.inform(Event::StartedOver { path, reason });
+    Ok(None)
+}
+
+/// Names the file that could not be read, or the local one that could not be written.
+pub(crate) async fn fetch_error(
+    transfer: &Transfer,
+    path: &ClusterPath,
+    file: &FileReader,
+    local: &Path,
+    error: ClientError,
+) -> Error {
+    match error {
+        ClientError::Local { error, .. } => Error::io(local.display(), &error),
+        error => Error::of_contents(transfer.client(), file.inode(), path, error).await,
+    }
+}
+
+/// The path of a local file with all links in its directories resolved. `None` when that is too long.
+fn real_file_path(local: &Path) -> Option<PathBuf> {
+    let above = local.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    Some(above.canonicalize().ok()?.join(local.file_name()?))
+}
+
+/// Names the boot of this host and the mount of the file system. While both are the same, nothing that was written to the file
+/// can have been lost.
+fn lasting(file: &File) -> Option<String> {
+    let boot = boot_id()?;
+    let found = statx(file, "", AtFlags::EMPTY_PATH, MOUNT_ID).ok()?;
+    let told = found.stx_mask & MOUNT_ID.bits() != 0;
+    let device = (found.stx_dev_major, found.stx_dev_minor);
+    told.then(|| format!("boot {boot} mounted {} device {device:?}", found.stx_mnt_id))
+}
+
+fn note_about(directory: &Path) -> Option<(Note, Option<Begun>)> {
+    Note::take(&[b"directory", real_file_path(directory)?.as_os_str().as_bytes()])
+}
+
+/// Whether an interrupted run has made this directory: then it still needs its permissions and time.
+pub(crate) fn is_half_filled(directory: &Path) -> bool {
+    let Ok(found) = directory.symlink_metadata() else { return false };
+    let is_closed = found.is_dir() && found.mode() & 0o7777 == 0o700;
+    is_closed
+        && matches!(note_about(directory), Some((_, Some(Begun::Directory { inode }))) if inode == found.ino())
+}
+
+/// Makes a directory that gets its attributes once it is filled. The note tells the next run if this one is interrupted.
+pub(crate) fn begin_to_fill(directory: &Path) -> Option<Note> {
+    let (mut note, _) = note_about(directory)?;
+    // If this fails, entering the directory reports why.
+    make_directory(directory).ok()?;
+    let inode = directory.symlink_metadata().ok()?.ino();
+    note.write(&Begun::Directory { inode }).ok()?;
+    Some(note)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn links_to_a_directory_lead_to_one_path() {
+        let directory = tempfile::tempdir().unwrap();
+        let real = directory.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink(&real, directory.path().join("link")).unwrap();
+        assert_eq!(real_file_path(&directory.path().join("link/link/f")), Some(real.join("f")));
+        assert_eq!(
+            real_file_path(Path::new("f")),
+            Some(std::env::current_dir().unwrap().canonicalize().unwrap().join("f"))
+        );
+        assert_eq!(real_file_path(&real.join("none/f")), None);
+        fs::set_permissions(&real, Permissions::from_mode(0o755)).unwrap();
+        assert!(!is_half_filled(&real), "it is open to others");
+    }
+}

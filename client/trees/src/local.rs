@@ -1,0 +1,152 @@
+//! Paths and files of this host. Paths may have any length.
+
+pub(crate) mod leftovers;
+pub(crate) mod notes;
+pub(crate) mod partial;
+pub(crate) mod read;
+pub(crate) mod write;
+
+use std::borrow::Cow;
+use std::ffi::OsStr;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Component, Path, PathBuf};
+
+use bytes::Bytes;
+use eggs_proto::{Device, SpecialFile};
+use rustix::fs::{CWD, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::{Error, Result};
+
+/// Why the root cannot be copied into a directory.
+pub(crate) const NO_NAME: &str = "has no name; give the full path of the destination";
+/// The kernel accepts paths of up to 4,096 bytes. A path of this length has room for a name below it.
+const PATH_BYTES: usize = 3500;
+
+/// A path that the kernel accepts, although the real one may be too long.
+#[derive(Debug)]
+pub(crate) struct ShortPath<'a> {
+    path: Cow<'a, Path>,
+    /// The path leads through this open directory.
+    _directory: Option<OwnedFd>,
+}
+
+impl ShortPath<'_> {
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// # Errors
+    /// A directory on the way cannot be entered.
+    pub(crate) fn to(path: &Path) -> std::io::Result<ShortPath<'_>> {
+        let mut rest = path.as_os_str().as_bytes();
+        let mut directory: Option<OwnedFd> = None;
+        while rest.len() > PATH_BYTES {
+            let cut = rest[..PATH_BYTES].iter().rposition(|&byte| byte == b'/').filter(|&cut| cut > 0);
+            let cut = cut.ok_or_else(|| std::io::Error::from(Errno::NAMETOOLONG))?;
+            let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let above = directory.as_ref().map_or(CWD, std::os::fd::AsFd::as_fd);
+            directory = Some(rustix::fs::openat(above, &rest[..cut], flags, Mode::empty())?);
+            let name = rest[cut..].iter().position(|&byte| byte != b'/').unwrap_or(rest.len() - cut);
+            rest = &rest[cut + name..];
+        }
+        let path = match &directory {
+            None => Cow::Borrowed(path),
+            Some(directory) => {
+                let above = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+                Cow::Owned(above.join(OsStr::from_bytes(rest)))
+            }
+        };
+        Ok(ShortPath { path, _directory: directory })
+    }
+}
+
+/// Makes a directory. An existing one is no error, but a link to a directory is, since it must not be followed.
+pub(crate) fn make_directory(local: &Path) -> std::io::Result<()> {
+    match std::fs::DirBuilder::new().mode(0o700).create(local) {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
+            if local.symlink_metadata()?.is_dir() { Ok(()) } else { Err(Errno::NOTDIR.into()) }
+        }
+        made => made,
+    }
+}
+
+/// The path at the end of links, whether it exists or not.
+pub(crate) fn behind_links(mut local: PathBuf) -> std::io::Result<PathBuf> {
+    const LINKS_MAX: usize = 40;
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = std::fs::read_link(&local) else { return Ok(local) };
+        local.pop();
+        local.push(target);
+    }
+    Err(Errno::LOOP.into())
+}
+
+/// The absolute path with the links resolved, as far as it exists.
+pub(crate) fn real_path(local: &Path) -> PathBuf {
+    let mut real = PathBuf::new();
+    for part in std::path::absolute(local).as_deref().unwrap_or(local).components() {
+        if part == Component::ParentDir {
+            real.pop();
+        } else {
+            real.push(part);
+            real = real.canonicalize().unwrap_or(real);
+        }
+    }
+    real
+}
+
+/// The file system that a path is on, or will be on when it is made. A link at its end is not followed.
+pub(crate) fn device(local: &Path) -> Option<u64> {
+    local.ancestors().find_map(|path| Some(ShortPath::to(path).ok()?.path().symlink_metadata().ok()?.dev()))
+}
+
+/// What a file of this host is, if it has no contents. Device numbers of Linux have 32 bits.
+pub(crate) fn special_file(found: &std::fs::Metadata) -> Option<(SpecialFile, Device)> {
+    let special = SpecialFile::of_mode(found.mode())?;
+    let device = if special.is_device() { u32::try_from(found.rdev()).unwrap_or_default() } else { 0 };
+    Some((special, Device(device)))
+}
+
+/// The last name of a path. For `.` and `..` it is the name of the directory there.
+pub(crate) fn own_name(path: &Path) -> Result<Bytes> {
+    let real = match path.file_name() {
+        Some(_) => path.to_owned(),
+        None => path.canonicalize().map_err(|error| Error::io(path.display(), &error))?,
+    };
+    let name = real.file_name().ok_or_else(|| Error::refused(path.display(), NO_NAME))?;
+    Ok(Bytes::copy_from_slice(name.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_may_be_longer_than_the_kernel_takes() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut path = directory.path().to_owned();
+        for _ in 0..60 {
+            path.push("n".repeat(200));
+            std::fs::create_dir(ShortPath::to(&path).unwrap().path()).unwrap();
+        }
+        path.push("file");
+        std::fs::write(ShortPath::to(&path).unwrap().path(), "contents").unwrap();
+        assert!(std::fs::read(&path).is_err());
+        assert_eq!(std::fs::read(ShortPath::to(&path).unwrap().path()).unwrap(), b"contents");
+    }
+
+    #[test]
+    fn directories_are_not_made_through_links() {
+        let directory = tempfile::tempdir().unwrap();
+        let real = directory.path().join("real");
+        make_directory(&real).unwrap();
+        make_directory(&real).unwrap();
+        let link = directory.path().join("link");
+        std::os::unix::fs::symlink(&real, &link).unwrap();
+        let error = make_directory(&link).unwrap_err();
+        assert_eq!(crate::posix_words(&error), "not a directory");
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads directories and files of this host, and notices files that change meanwhile.
+
+use std::fs::{DirEntry, File, Metadata, ReadDir};
+use std::io::Read as _;
+use std::ops::RangeInclusive;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::notes::Identity;
+use super::partial::is_partial;
+use crate::xattrs::{self, Xattrs};
+use crate::{Error, NotKept, Result};
+
+/// Entries of a directory that are read together: enough for all batches of small files that are sent at once.
+const ENTRIES_AT_ONCE: usize = 32 * 512;
+/// Seconds since 1970 at which files of the cluster can have been modified.
+const SECONDS: RangeInclusive<i64> = i64::MIN / 1_000_000_000..=i64::MAX / 1_000_000_000;
+
+/// A local file to copy.
+pub(crate) struct LocalFile {
+    pub(crate) path: PathBuf,
+    pub(crate) name: Bytes,
+    pub(crate) metadata: Metadata,
+    pub(crate) xattrs: Xattrs,
+}
+
+impl LocalFile {
+    /// Reads the metadata again, since the file may have waited for its turn.
+    pub(crate) fn looked_at_again(self) -> Result<LocalFile> {
+        let found = std::fs::metadata(&self.path);
+        let metadata = found.map_err(|error| Error::io(self.path.display(), &error))?;
+        Ok(LocalFile { metadata, ..self })
+    }
+
+    /// Refuses a file that changed while it was read, since the copy would mix old and new contents. Called before the
+    /// copy gets its name.
+    pub(crate) fn check_unchanged(&self) -> Result {
+        match std::fs::metadata(&self.path) {
+            Ok(now) if !is_changed(&self.metadata, &now) => Ok(()),
+            Ok(_) => Err(Error::refused(self.path.display(), CHANGED)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                Err(Error::refused(self.path.display(), RENAMED))
+            }
+            Err(error) => Err(Error::io(self.path.display(), &error)),
+        }
+    }
+}
+
+/// What a copy in the cluster lacks of a file. `has_xattrs`: it gets all extended attributes.
+pub(crate) fn not_kept(file: &Metadata, has_xattrs: bool) -> NotKept {
+    NotKept {
+        hard_links: (!file.is_dir() && file.nlink() > 1).into(),
+        xattrs: (!has_xattrs).into(),
+        access: 0,
+        times: (!SECONDS.contains(&file.mtime())).into(),
+    }
+}
+
+/// Some entries of a local directory.
+pub(crate) struct LocalPage {
+    /// By name.
+    pub(crate) found: Vec<LocalFile>,
+    pub(crate) unreadable: Vec<Error>,
+    pub(crate) not_kept: NotKept,
+    /// The entries that are not read yet.
+    pub(crate) rest: Option<ReadDir>,
+}
+
+/// Reads the next entries of a directory; `rest` comes from the call before. Partial files are left out: another run
+/// writes them, or has left them.
+pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<LocalPage> {
+    let mut entries = rest.map_or_else(|| std::fs::read_dir(local), Ok)?;
+    let (mut found, mut unreadable, mut lacking) = (Vec::new(), Vec::new(), NotKept::default());
+    let is_copied = |entry: &std::io::Result<DirEntry>| {
+        !entry.as_ref().is_ok_and(|entry| is_partial(entry.file_name().as_bytes()))
+    };
+    for entry in entries.by_ref().filter(is_copied).take(ENTRIES_AT_ONCE) {
+        let entry = entry?;
+        match entry.metadata() {
+            Ok(metadata) => {
+                let (path, name) = (entry.path(), Bytes::copy_from_slice(entry.file_name().as_bytes()));
+                let (xattrs, all) = xattrs::of_local(&path);
+                // Copies of links, pipes, sockets and devices have no extended attributes.
+                let has_own = metadata.is_file() || metadata.is_dir();
+                lacking += not_kept(&metadata, all && (xattrs.is_empty() || has_own));
+                found.push(LocalFile { path, name, metadata, xattrs });
+            }
+            Err(error) => unreadable.push(Error::io(entry.path().display(), &error)),
+        }
+    }
+    found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let more = found.len() + unreadable.len() == ENTRIES_AT_ONCE;
+    Ok(LocalPage { found, unreadable, not_kept: lacking, rest: Some(entries).filter(|_| more) })
+}
+
+/// Returns `None` if the file is not small any more, or is being written.
+pub(crate) fn read_small(path: &Path, limit: u64) -> std::io::Result<Option<Bytes>> {
+    let file = File::open(path)?;
+    let before = file.metadata()?;
+    let mut contents = Vec::new();
+    let read = (&file).take(limit + 1).read_to_end(&mut contents)?;
+    let whole = read as u64 <= limit && !is_changed(&before, &file.metadata()?);
+    Ok(whole.then(|| contents.into()))
+}
+
+const CHANGED: &str = "it changed while it was read; nothing was replaced";
+const RENAMED: &str = "it was renamed or removed while it was read; nothing was replaced";
+
+fn is_changed(before: &Metadata, after: &Metadata) -> bool {
+    Identity::of(before) != Identity::of(after)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::FileTimes;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn partial_files_are_not_read_from_a_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let names =
+            [".eggsctl-4711-0.partial", ".eggsctl-0123456789abcdef.partial", ".eggsctl.partial", "file"];
+        for name in names {
+            std::fs::write(directory.path().join(name), "half").unwrap();
+        }
+        let contents = read_some(directory.path(), None).unwrap();
+        let found: Vec<&[u8]> = contents.found.iter().map(|file| &file.name[..]).collect();
+        assert_eq!(found, [&b".eggsctl.partial"[..], b"file"]);
+    }
+
+    /// Some programs keep the modification time of files that they change.
+    #[test]
+    fn a_change_shows_when_its_time_was_set_back() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        std::fs::write(&path, "before").unwrap();
+        let before = std::fs::metadata(&path).unwrap();
+        assert!(!is_changed(&before, &std::fs::metadata(&path).unwrap()));
+        let times = FileTimes::new().set_modified(before.modified().unwrap());
+        let started = Instant::now();
+        loop {
+            // The clock of a file system may stand still for some milliseconds.
+            std::thread::sleep(Duration::from_millis(5));
+            std::fs::write(&path, "behind").unwrap();
+            File::options().write(true).open(&path).unwrap().set_times(times).unwrap();
+            let after = std::fs::metadata(&path).unwrap();
+            assert_eq!(before.modified().unwrap(), after.modified().unwrap());
+            if is_changed(&before, &after) {
+                break;
+            }
+            assert!(started.elapsed() < Duration::from_secs(10));
+        }
+    }
+}

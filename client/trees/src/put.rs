@@ -1,0 +1,304 @@
+//! Copies local files and directories into the cluster.
+//!
+//! Directories are made from the top, many at once. The small files in each are sent in batches, and the others are
+//! streamed. A common budget limits the memory of all of them.
+
+pub(crate) mod files;
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::fs::Metadata;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use eggs_client::{AttributeChanges, Client, CreateOptions, Directory, Refusal, file_time};
+use eggs_proto::{InodeId, SpecialFile, Time};
+use futures_util::future::BoxFuture;
+use tokio::io::AsyncRead;
+
+use crate::local::partial::is_partial;
+use crate::local::read::{LocalFile, LocalPage, not_kept, read_some};
+use crate::local::{ShortPath, own_name, special_file};
+use crate::overlap::{CopyEnds, Direction};
+use crate::path::check_local;
+use crate::run::Run;
+use crate::transfer::destination::{make_or_find, named_file, own_attributes};
+use crate::transfer::{Transfer, blocking};
+use crate::walk::{self, Entered, Visitor};
+use crate::xattrs::{self, Xattrs};
+use crate::{ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Progress, Result, Trees};
+use files::{Uploader, attributes_of};
+
+/// What [`Trees::put`] copies. Every path converts into one.
+pub enum Input {
+    /// A file or directory. A link is followed, and a pipe or device is read to its end.
+    Path(PathBuf),
+    /// Bytes that become one file, and what errors call them. The destination must not be a directory.
+    Stream(String, Box<dyn AsyncRead + Unpin + Send>),
+}
+
+impl<P: Into<PathBuf>> From<P> for Input {
+    fn from(path: P) -> Input {
+        Input::Path(path.into())
+    }
+}
+
+impl fmt::Debug for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Input::Path(path) => path.fmt(f),
+            Input::Stream(name, _) => name.fmt(f),
+        }
+    }
+}
+
+impl Trees {
+    /// Copies local files and directories into the cluster, with their permissions, owners, modification times and extended attributes.
+    ///
+    /// A single file is copied to `destination`, or into it if that is a directory. The contents of a single directory are copied into
+    /// `destination`, which is made if it is missing. With several sources, or a `/` at the end of `destination`, every source is copied
+    /// into that directory under its own name. A file appears when it is complete.
+    pub fn put<'a>(
+        &'a self,
+        sources: Vec<Input>,
+        destination: &'a ClusterPath,
+        options: &'a CopyOptions,
+    ) -> BoxFuture<'a, Result<Copied, Failed<Copied>>> {
+        Box::pin(async move {
+            let transfer = Transfer::new(&Run::new(self));
+            let uploader = Arc::new(Uploader { transfer, replace: options.replace() });
+            let result = put(&uploader, sources, destination, options.recursive).await;
+            uploader.transfer.finish(result)
+        })
+    }
+}
+
+async fn put(
+    uploader: &Arc<Uploader>,
+    sources: Vec<Input>,
+    destination: &ClusterPath,
+    recursive: bool,
+) -> Result {
+    let Transfer { run, progress, .. } = &uploader.transfer;
+    let into = sources.len() > 1 || destination.means_directory();
+    let directory = find_directory(run.client(), destination, into).await?;
+    let (files, trees) = (Vec::new(), Vec::new());
+    let mut plan = PutPlan { uploader, destination, directory, into, recursive, files, trees };
+    for source in sources {
+        run.is_refused(match source {
+            Input::Path(path) => plan.add(&path).await,
+            Input::Stream(name, _) if plan.directory.is_some() => {
+                Err(Error::refused(destination, format!("is a directory; {name} needs the name of a file")))
+            }
+            Input::Stream(name, mut input) => put_stream(uploader, &mut input, &name, destination).await,
+        })?;
+    }
+    let _scan = scan_sizes(progress, plan.trees.iter().map(|node| node.local.clone()).collect());
+    run.is_refused(plan.put_files().await)?;
+    walk::visit(uploader.clone(), plan.trees, run).await
+}
+
+/// The sources, sorted into files and trees.
+struct PutPlan<'a> {
+    uploader: &'a Uploader,
+    destination: &'a ClusterPath,
+    /// The destination, if it is a directory.
+    directory: Option<Directory>,
+    /// Directories are copied into the destination under their own names.
+    into: bool,
+    recursive: bool,
+    files: Vec<LocalFile>,
+    trees: Vec<Node>,
+}
+
+pub(crate) struct Node {
+    local: PathBuf,
+    local_metadata: Metadata,
+    xattrs: Xattrs,
+    path: ClusterPath,
+    target: Target,
+    /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths are long.
+    made: OnceLock<InodeId>,
+}
+
+/// Where the contents of a local directory go.
+enum Target {
+    Existing(Directory),
+    /// Must be made or found in this directory.
+    In(Directory),
+}
+
+impl PutPlan<'_> {
+    /// Decides what to do with a source. A pipe or device is copied at once.
+    async fn add(&mut self, source: &Path) -> Result {
+        let (transfer, destination) = (&self.uploader.transfer, self.destination);
+        let on_local = |error: std::io::Error| Error::io(source.display(), &error);
+        check_local(source)?;
+        let metadata = std::fs::metadata(source).map_err(on_local)?;
+        // Nothing can be read from a socket, so a recursive copy treats it as in a directory.
+        let is_socket = special_file(&metadata).is_some_and(|(special, _)| special == SpecialFile::Socket);
+        if is_socket && !self.recursive {
+            return Err(Error::refused(source.display(), "a socket has no contents")
+                .with_hint(Hint::CopySocketItself));
+        }
+        if !metadata.is_dir() && !metadata.is_file() && !is_socket {
+            let to = match self.directory {
+                Some(_) => destination.join(&own_name(source)?),
+                None => destination.clone(),
+            };
+            let mut input = tokio::fs::File::open(source).await.map_err(on_local)?;
+            return put_stream(self.uploader, &mut input, &source.display().to_string(), &to).await;
+        }
+        // A link that was named is followed. An open file that was deleted has no path.
+        let real = source.canonicalize().unwrap_or_else(|_| source.to_owned());
+        let (xattrs, all) = xattrs::of_local(&real);
+        if !metadata.is_dir() {
+            let name = own_name(source)?;
+            transfer.lacks(not_kept(&metadata, all));
+            transfer.progress.expect_bytes(metadata.len());
+            self.files.push(LocalFile { path: source.to_owned(), name, metadata, xattrs });
+            return Ok(());
+        }
+        if !self.recursive {
+            return Err(Error::refused(source.display(), "is a directory").with_hint(Hint::CopyRecursively));
+        }
+        let (path, target) = match self.directory.clone() {
+            Some(directory) if self.into => (destination.join(&own_name(source)?), Target::In(directory)),
+            Some(directory) => (destination.clone(), Target::Existing(directory)),
+            None => {
+                let above = destination.parent();
+                let parent = transfer.client().directory(&above).await;
+                (destination.clone(), Target::In(parent.map_err(|error| Error::of(&above, error))?))
+            }
+        };
+        CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
+        let (local, made) = (source.to_owned(), OnceLock::new());
+        self.trees.push(Node { local, local_metadata: metadata, xattrs, path, target, made });
+        Ok(())
+    }
+
+    /// Copies the files that were named one by one.
+    async fn put_files(&mut self) -> Result {
+        let (uploader, mut files) = (self.uploader, std::mem::take(&mut self.files));
+        if let Some(directory) = &self.directory {
+            return uploader.put_files(directory, self.destination, files).await.map(drop);
+        }
+        // Without a directory there is only one source.
+        let Some(file) = files.pop() else { return Ok(()) };
+        let client = uploader.transfer.client();
+        let to = named_file(client, self.destination, uploader.replace).await?;
+        let name = to.name().ok_or_else(|| Error::refused(&to, "is a directory"))?;
+        let (above, file) = (to.parent(), LocalFile { name: Bytes::copy_from_slice(name), ..file });
+        let parent = client.directory(&above).await.map_err(|error| Error::of(&to, error))?;
+        match file.metadata.is_file() {
+            true => uploader.put_large(&parent, &above, file).await,
+            false => uploader.put_other(&parent, &above, file).await,
+        }
+    }
+}
+
+/// Returns `None` if there is no directory, and none is needed.
+async fn find_directory(client: &Client, path: &ClusterPath, is_needed: bool) -> Result<Option<Directory>> {
+    match client.directory(path).await {
+        Ok(directory) => Ok(Some(directory)),
+        Err(error) if !matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => {
+            Err(Error::of(path, error))
+        }
+        Err(_) if is_needed => {
+            client.stat(path).await.map_err(|error| Error::of(path, error))?;
+            Err(Error::refused(path, "not a directory"))
+        }
+        Err(_) => Ok(None),
+    }
+}
+
+/// `name` is what errors call the input.
+async fn put_stream(
+    uploader: &Uploader,
+    input: &mut (dyn AsyncRead + Unpin + Send),
+    name: &str,
+    to: &ClusterPath,
+) -> Result {
+    let Uploader { transfer, replace } = uploader;
+    let to = named_file(transfer.client(), to, *replace).await?;
+    let options =
+        CreateOptions { attributes: Some(own_attributes(0o644)), replace: *replace, size_hint: None };
+    let put = transfer.client().put(&to, input, &options, &mut transfer.progress.counter(0, 1.0)).await;
+    transfer.copied(put.map_err(|error| Error::of_copy(name, &to, error))?.size);
+    Ok(())
+}
+
+/// Adds up the sizes of local trees in the background, if the progress is read. That ends when the result is dropped.
+fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
+    let scan = Arc::new(progress.clone());
+    if trees.is_empty() || !progress.is_read() {
+        return scan;
+    }
+    let progress = Arc::downgrade(&scan);
+    // This task is not joined: it only makes the progress more accurate.
+    tokio::task::spawn_blocking(move || {
+        for found in trees.iter().flat_map(|tree| walkdir::WalkDir::new(tree).min_depth(1)) {
+            let Some(progress) = progress.upgrade() else { return };
+            let found = found.ok().filter(|found| !is_partial(found.file_name().as_bytes()));
+            if let Some(file) = found.and_then(|found| found.metadata().ok()).filter(Metadata::is_file) {
+                progress.expect_bytes(file.len());
+            }
+        }
+    });
+    scan
+}
+
+impl Visitor for Uploader {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let directory = match (&node.target, node.path.name()) {
+            (Target::Existing(directory), _) => directory.clone(),
+            (Target::In(parent), Some(name)) => {
+                let (attributes, more) = (attributes_of(&node.local_metadata), xattrs::more(&node.xattrs));
+                let made = make_or_find(parent, name, attributes, more).await;
+                made.map_err(|error| Error::of(&node.path, error))?
+            }
+            (Target::In(parent), None) => parent.clone(),
+        };
+        let _ = node.made.set(directory.inode());
+        let on_local = |error: std::io::Error| Error::io(node.local.display(), &error);
+        let short = ShortPath::to(&node.local).map_err(on_local)?;
+        let mut entered = Entered { children: Vec::new(), broken: false };
+        let mut entries = None;
+        loop {
+            let local = short.path().to_owned();
+            let page = blocking(move || read_some(&local, entries)).await?;
+            let LocalPage { found, unreadable, not_kept, rest } = page.map_err(on_local)?;
+            for error in unreadable {
+                entered.broken |= self.transfer.run.is_refused(Err(error))?;
+            }
+            self.transfer.lacks(not_kept);
+            let (below, files): (Vec<_>, Vec<_>) = found.into_iter().partition(|file| file.metadata.is_dir());
+            entered.children.extend(below.into_iter().map(|found| Node {
+                path: node.path.join(&found.name),
+                local: node.local.join(OsStr::from_bytes(&found.name)),
+                local_metadata: found.metadata,
+                xattrs: found.xattrs,
+                target: Target::In(directory.clone()),
+                made: OnceLock::new(),
+            }));
+            entered.broken |= self.put_files(&directory, &node.path, files).await?;
+            if rest.is_none() {
+                return Ok(entered);
+            }
+            entries = rest;
+        }
+    }
+
+    /// Sets the modification time last, because adding files changes it.
+    async fn leave(&self, node: &Node, _: bool) -> Result {
+        let (Target::In(_), Some(&made)) = (&node.target, node.made.get()) else { return Ok(()) };
+        let Ok(modified) = node.local_metadata.modified() else { return Ok(()) };
+        let changes = AttributeChanges { mtime: Some(file_time(modified)), ..AttributeChanges::default() };
+        let set = self.transfer.client().set_attributes_inode(made, changes).await;
+        set.map_err(|error| Error::of(&node.path, error))
+    }
+}

@@ -1,0 +1,171 @@
+//! Sends the files of one directory: small ones in batches, the others as streams.
+
+use std::fs::{File, Metadata};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+
+use bytes::Bytes;
+use eggs_client::{
+    CreateOptions, Directory, NewAttributes, Replace, SMALL_FILE_BYTES_MAX, SmallFile, file_time,
+};
+
+use crate::local::read::{LocalFile, read_small};
+use crate::local::special_file;
+use crate::transfer::sending::{Original, Sending, span_bytes_max};
+use crate::transfer::{Transfer, blocking};
+use crate::{ClusterPath, Error, Result, xattrs};
+
+/// The most small files in one batch …
+const BATCH_FILES: usize = 512;
+/// … and their bytes.
+const BATCH_BYTES: u64 = 4 << 20;
+/// Memory that a batch takes from the budget: its bytes, and three copies of each on their way.
+const BATCH_ROOM: u64 = 4 * BATCH_BYTES;
+
+/// Copies local files into directories of the cluster.
+pub(crate) struct Uploader {
+    pub(crate) transfer: Transfer,
+    pub(crate) replace: Replace,
+}
+
+impl Uploader {
+    /// Copies files of one directory. Returns true if some were refused.
+    pub(crate) async fn put_files(
+        &self,
+        directory: &Directory,
+        path: &ClusterPath,
+        files: Vec<LocalFile>,
+    ) -> Result<bool> {
+        // A file in a batch has one span.
+        let (run, limit) = (&self.transfer.run, span_bytes_max(directory).min(SMALL_FILE_BYTES_MAX));
+        let (files, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.metadata.is_file());
+        let (small, large): (Vec<_>, Vec<_>) =
+            files.into_iter().partition(|file| file.metadata.len() <= limit);
+        let mut broken =
+            run.each(batches(small), |batch| self.put_batch(directory, path, batch, limit)).await?;
+        broken |= run.each(others, |other| self.put_other(directory, path, other)).await?;
+        broken |= run.each(large, |file| self.put_large(directory, path, file)).await?;
+        Ok(broken)
+    }
+
+    /// A link, pipe, socket or device.
+    pub(crate) async fn put_other(
+        &self,
+        directory: &Directory,
+        path: &ClusterPath,
+        file: LocalFile,
+    ) -> Result {
+        let options = self.options(&file);
+        let made = match special_file(&file.metadata) {
+            Some((special, device)) => directory.mknod(&file.name, special, device, &options).await.map(drop),
+            None => {
+                let target = std::fs::read_link(&file.path);
+                let target = target.map_err(|error| Error::io(file.path.display(), &error))?;
+                directory.symlink(&file.name, target.as_os_str().as_bytes(), &options).await.map(drop)
+            }
+        };
+        made.map_err(|error| Error::of(path.join(&file.name), error))?;
+        self.transfer.copied(0);
+        Ok(())
+    }
+
+    pub(crate) async fn put_large(
+        &self,
+        directory: &Directory,
+        path: &ClusterPath,
+        file: LocalFile,
+    ) -> Result {
+        let _room = self.transfer.budget.room(file.metadata.len()).await;
+        let file = file.looked_at_again()?;
+        let opened = File::open(&file.path).map_err(|error| Error::io(file.path.display(), &error))?;
+        let to = path.join(&file.name);
+        let stored = (file.metadata.blocks() * 512) as f64 / file.metadata.len().max(1) as f64;
+        let sending = Sending {
+            transfer: &self.transfer,
+            source: Original::Local(&file, opened),
+            directory,
+            name: &file.name,
+            to: &to,
+            options: self.options(&file),
+            more: xattrs::more(&file.xattrs),
+            share: stored.min(1.0),
+        };
+        sending.run().await?;
+        self.transfer.copied(file.metadata.len());
+        Ok(())
+    }
+
+    async fn put_batch(
+        &self,
+        directory: &Directory,
+        path: &ClusterPath,
+        batch: Vec<LocalFile>,
+        limit: u64,
+    ) -> Result {
+        let Transfer { run, progress, budget, .. } = &self.transfer;
+        let bytes: u64 = batch.iter().map(|file| file.metadata.len()).sum();
+        let room = budget.room((4 * bytes).min(BATCH_ROOM)).await;
+        let read = move |file: LocalFile| (read_small(&file.path, limit), file);
+        let batch: Vec<_> = blocking(move || batch.into_iter().map(read).collect()).await?;
+        let (mut ready, mut grown, mut refused) = (Vec::new(), Vec::new(), false);
+        for (contents, file) in batch {
+            match contents {
+                Ok(Some(contents)) => {
+                    let (attributes, more) = (self.options(&file).attributes, xattrs::more(&file.xattrs));
+                    ready.push((
+                        SmallFile { name: file.name, contents, attributes, replace: self.replace },
+                        more,
+                    ));
+                }
+                Ok(None) => grown.push(file),
+                Err(error) => refused |= run.is_refused(Err(Error::io(file.path.display(), &error)))?,
+            }
+        }
+        let sent: Vec<(Bytes, u64)> =
+            ready.iter().map(|(file, _)| (file.name.clone(), file.contents.len() as u64)).collect();
+        let answers = directory.put_many_with(ready).await;
+        drop(room);
+        for ((name, bytes), answer) in sent.into_iter().zip(answers) {
+            let counted = answer.map(|_| {
+                self.transfer.copied(bytes);
+                progress.bytes(bytes);
+            });
+            refused |= run.is_refused(counted.map_err(|error| Error::of(path.join(&name), error)))?;
+        }
+        for file in grown {
+            refused |= run.is_refused(self.put_large(directory, path, file).await)?;
+        }
+        if refused { Err(Error::incomplete()) } else { Ok(()) }
+    }
+
+    fn options(&self, file: &LocalFile) -> CreateOptions {
+        let mtime = file.metadata.modified().ok().map(file_time);
+        let attributes = NewAttributes { mtime: mtime.map(|time| time.0), ..attributes_of(&file.metadata) };
+        let size_hint = file.metadata.is_file().then_some(file.metadata.len());
+        CreateOptions { attributes: Some(attributes), replace: self.replace, size_hint }
+    }
+}
+
+fn batches(files: Vec<LocalFile>) -> Vec<Vec<LocalFile>> {
+    let mut batches: Vec<Vec<LocalFile>> = Vec::new();
+    let mut bytes = u64::MAX;
+    for file in files {
+        let length = file.metadata.len();
+        match batches.last_mut() {
+            Some(batch) if batch.len() < BATCH_FILES && bytes.saturating_add(length) <= BATCH_BYTES => {
+                bytes += length;
+                batch.push(file);
+            }
+            _ => {
+                bytes = length;
+                batches.push(vec![file]);
+            }
+        }
+    }
+    batches
+}
+
+/// The copy has the same owner and permissions.
+pub(crate) fn attributes_of(local: &Metadata) -> NewAttributes {
+    NewAttributes { mode: local.mode() & 0o7777, uid: local.uid(), gid: local.gid(), mtime: None }
+}

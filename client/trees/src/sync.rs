@@ -1,0 +1,149 @@
+//! Makes a directory like another one by copying the differences.
+//!
+//! Each directory of the destination is listed and remembered as numbers ([`compare`]). The code of `put`, `get` and `copy`
+//! copies what the source has beside that. Names that the source lacks are removed at the end, if every copy succeeded
+//! ([`delete`]).
+
+mod compare;
+mod copier;
+mod delete;
+pub(crate) mod ends;
+pub(crate) mod options;
+mod visit;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::local::write::is_root;
+use crate::run::Run;
+use crate::transfer::Transfer;
+use crate::{ClusterPath, Copied, Error, Failed, Hint, Result, TreePath, Trees, walk};
+use copier::Copier;
+use ends::Location;
+use options::SyncOptions;
+use visit::{Node, SyncTree};
+
+/// What [`Trees::sync`] has done, or in a dry run would do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Synced {
+    /// False if the source or the destination was refused before anything was compared.
+    pub has_started: bool,
+    pub copied: Copied,
+    pub same_files: u64,
+    /// Files of which only permissions, owners or extended attributes were set. A dry run does not count them.
+    pub changed_attributes: u64,
+    /// Files, and whole directories.
+    pub removed: u64,
+    /// [`SyncOptions::delete`] had no effect, because not everything could be read and copied.
+    pub has_skipped_removal: bool,
+}
+
+impl Trees {
+    /// Makes the directory `destination` like `source`. One of them or both must be in the cluster.
+    ///
+    /// Files with the same size and modification time are not copied again. Within the cluster they must have the same checksum, too.
+    /// Their permissions, owners and the extended attributes of users are set if they differ.
+    ///
+    /// `destination` and the directories above it are made if they are missing. If it ends with `/`, the source is copied into it under
+    /// its own name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
+    pub fn sync<'a>(
+        &'a self,
+        source: &'a Location,
+        destination: &'a Location,
+        options: &'a SyncOptions,
+    ) -> BoxFuture<'a, Result<Synced, Failed<Synced>>> {
+        Box::pin(async move {
+            let (run, mut summary) = (Run::new(self), Synced::default());
+            let result = sync(&run, source, destination, options, &mut summary).await;
+            run.finish(result, summary)
+        })
+    }
+}
+
+async fn sync(
+    run: &Run,
+    source: &Location,
+    destination: &Location,
+    options: &SyncOptions,
+    summary: &mut Synced,
+) -> Result {
+    let invalid = |why| Err(Error::invalid(why).with_hint(Hint::NameClusterPath));
+    let keeps_owners = match (source, destination) {
+        (Location::Local(_), _) if !options.at.is_unset() => {
+            return invalid("only a source in the cluster has a past");
+        }
+        (Location::Local(_), Location::Local(_)) => {
+            return invalid("the source or the destination must be in the cluster");
+        }
+        (_, Location::Local(_)) => is_root(),
+        (_, Location::Cluster(_)) => true,
+    };
+    let mut transfer = Transfer::new(run);
+    if let Some(rate) = options.bytes_per_second {
+        transfer.progress = transfer.progress.limited(rate);
+    }
+    let view = run.client().at(options.at).with_whole_trees();
+    let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum);
+    let (from, state) = ends::source(&view, source).await?;
+    let destination = destination.for_source(source)?;
+    let device = ends::check_mounts(&view, source, &destination, options).await?;
+    let to = ends::destination(&view, &destination, &from, options).await?;
+    let is_same = copier.has(&to, &state).await;
+    let root = || Node {
+        from: from.clone(),
+        to: to.clone(),
+        path: TreePath::from(&ClusterPath::root()),
+        state: state.clone(),
+        is_same,
+        touched: AtomicBool::new(false),
+    };
+    let syncer = Arc::new(SyncTree {
+        options: options.clone(),
+        copier,
+        device,
+        summary: Mutex::new(Synced { has_started: true, ..Synced::default() }),
+        has_entries: AtomicBool::new(false),
+        removals: Mutex::default(),
+        in_the_way: AtomicBool::new(false),
+        has_removed: AtomicBool::new(false),
+    });
+    let result = copy_and_remove(&syncer, root).await;
+    let (counted, copied) = (*syncer.summary.lock(), *transfer.summary());
+    let Copied { files, bytes, .. } = if options.dry_run { counted.copied } else { copied };
+    *summary = Synced { copied: Copied { files, bytes, ..copied }, ..counted };
+    result
+}
+
+async fn copy_and_remove(syncer: &Arc<SyncTree>, root: impl Fn() -> Node) -> Result {
+    let (transfer, options) = (&syncer.copier.transfer, &syncer.options);
+    if let Err(error) = walk::visit(syncer.clone(), vec![root()], &transfer.run).await {
+        syncer.summary.lock().has_skipped_removal = options.delete && !error.is_final();
+        return Err(error);
+    }
+    let removals = std::mem::take(&mut *syncer.removals.lock());
+    if !removals.is_empty() && !syncer.has_entries.load(Relaxed) {
+        return Err(Error::refused("", "SRC is empty: nothing is removed").with_hint(Hint::RemoveInstead));
+    }
+    if options.dry_run {
+        return delete::plan(syncer, &removals);
+    }
+    if removals.is_empty() {
+        return Ok(());
+    }
+    delete::remove(syncer, removals).await?;
+    syncer.has_removed.store(true, Relaxed);
+    // Copies what had to wait for the removal.
+    if syncer.in_the_way.load(Relaxed) {
+        let copied = transfer.summary().files;
+        syncer.summary.lock().same_files = 0;
+        walk::visit(syncer.clone(), vec![root()], &transfer.run).await?;
+        // The files that were copied before count as the same now.
+        let mut summary = syncer.summary.lock();
+        summary.same_files = summary.same_files.saturating_sub(copied);
+    }
+    Ok(())
+}

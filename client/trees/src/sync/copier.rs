@@ -1,0 +1,304 @@
+//! Reads and changes the two ends of a sync, whichever of them is in the cluster.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use bytes::Bytes;
+use eggs_client::{AttributeChanges, NewAttributes, Refusal, Replace, View};
+use eggs_proto::{InodeId, Time};
+
+use super::compare::{Difference, Fingerprints, State, crc_of};
+use super::ends::{Item, Origin, PageReader, ReadEnd, WriteEnd};
+use crate::copy::CopyTree;
+use crate::get::files::{Downloader, Listed};
+use crate::local::ShortPath;
+use crate::local::leftovers::{make_or_tidy, remove_unused};
+use crate::local::write::Attributes;
+use crate::put::files::Uploader;
+use crate::remove::remove_tree;
+use crate::transfer::destination::make_or_find;
+use crate::transfer::{Transfer, blocking};
+use crate::{ClusterPath, Error, Removed, Result, xattrs};
+
+/// Copies with the code of `put`, `get` and `copy`.
+pub(crate) struct Copier {
+    pub(crate) transfer: Transfer,
+    put: Uploader,
+    /// Its view is the tree in which a source in the cluster is.
+    get: Downloader,
+    copy: CopyTree,
+    keeps_owners: bool,
+    checksum: bool,
+}
+
+impl Copier {
+    pub(crate) fn new(transfer: &Transfer, view: &View, keeps_owners: bool, checksum: bool) -> Copier {
+        Copier {
+            transfer: transfer.clone(),
+            put: Uploader { transfer: transfer.clone(), replace: Replace::File },
+            get: Downloader { transfer: transfer.clone(), view: view.clone(), no_clobber: false },
+            copy: CopyTree::exact(transfer.clone(), view, Replace::File),
+            keeps_owners,
+            checksum,
+        }
+    }
+
+    /// The directory itself. With `make` it is made, with these attributes; otherwise it may not exist.
+    pub(crate) async fn arrive(&self, to: &WriteEnd, make: Option<&State>) -> Result<WriteEnd> {
+        match to {
+            WriteEnd::Nothing | WriteEnd::Cluster(..) => Ok(to.clone()),
+            WriteEnd::Local(path) => {
+                let short = ShortPath::to(path).map_err(|error| Error::io(path.display(), &error))?;
+                match make {
+                    Some(_) => {
+                        make_or_tidy(short.path()).map_err(|error| Error::io(path.display(), &error))?;
+                        Ok(to.clone())
+                    }
+                    None if short.path().symlink_metadata().is_ok_and(|found| found.is_dir()) => {
+                        Ok(to.clone())
+                    }
+                    None => Ok(WriteEnd::Nothing),
+                }
+            }
+            WriteEnd::Named(parent, path) => {
+                let name = path.name().unwrap_or_default();
+                if let Some(state) = make {
+                    let made =
+                        make_or_find(parent, name, attributes(state), xattrs::more(&state.xattrs)).await;
+                    return Ok(WriteEnd::Cluster(
+                        made.map_err(|error| Error::of(path, error))?,
+                        path.clone(),
+                    ));
+                }
+                match parent.lookup(name).await {
+                    Ok(found) if found.inode.is_directory() => {
+                        let found = parent.directory(name).await.map_err(|error| Error::of(path, error))?;
+                        Ok(WriteEnd::Cluster(found, path.clone()))
+                    }
+                    Ok(_) => Ok(WriteEnd::Nothing),
+                    Err(error) if error.refusal() == Some(Refusal::NotFound) => Ok(WriteEnd::Nothing),
+                    Err(error) => Err(Error::of(path, error)),
+                }
+            }
+        }
+    }
+
+    /// Whether the directory exists with these attributes.
+    pub(crate) async fn has(&self, to: &WriteEnd, state: &State) -> bool {
+        let found = match to {
+            WriteEnd::Nothing => None,
+            WriteEnd::Local(path) => {
+                path.metadata().ok().map(|found| State::local(&found, xattrs::of_local(path).0))
+            }
+            WriteEnd::Cluster(_, path) | WriteEnd::Named(_, path) => {
+                self.transfer.client().stat(path.as_bytes()).await.ok().map(|found| State::of(&found))
+            }
+        };
+        let mut there = Fingerprints::new(self.keeps_owners, self.checksum);
+        found.inspect(|found| there.add(b"", found));
+        there.difference(b"", state, None) == Difference::None
+    }
+
+    /// The contents of a directory that is written.
+    pub(crate) async fn list(&self, to: &WriteEnd) -> Result<Fingerprints> {
+        let mut there = Fingerprints::new(self.keeps_owners, self.checksum);
+        let Some(from) = to.as_read() else { return Ok(there) };
+        let mut reader = self.read(&from);
+        while let Some(page) = reader.next().await? {
+            page.items.iter().for_each(|item| there.add(&item.name, &item.state));
+        }
+        Ok(there)
+    }
+
+    /// Compares the contents of a file or link with those of the one at the other end that has its name and size.
+    pub(crate) async fn same_contents(
+        &self,
+        to: &WriteEnd,
+        there: &Fingerprints,
+        item: &Item,
+    ) -> Result<bool> {
+        let (local, crc) = match (&item.source, to) {
+            (Origin::Local(file), _) => (file.path.clone(), None),
+            (Origin::Cluster(_), WriteEnd::Local(path)) => {
+                (path.join(OsStr::from_bytes(&item.name)), item.state.crc)
+            }
+            (Origin::Cluster(_), _) => {
+                return Ok(item.state.crc.is_some_and(|crc| there.has_crc(&item.name, &item.state, crc)));
+            }
+        };
+        let (path, is_link) = (local.clone(), item.state.is_link());
+        let read = blocking(move || crc_of(ShortPath::to(&path)?.path(), is_link)).await?;
+        let read = read.map_err(|error| Error::io(local.display(), &error))?;
+        Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
+    }
+
+    /// Lets its owner write into a local directory; [`Copier::finish`] gives it its permissions back.
+    pub(crate) fn open_up(&self, to: &WriteEnd) -> Result {
+        let WriteEnd::Local(path) = to else { return Ok(()) };
+        let open = || {
+            let short = ShortPath::to(path)?;
+            let mut permissions = short.path().metadata()?.permissions();
+            if permissions.mode() & 0o700 != 0o700 {
+                permissions.set_mode(permissions.mode() | 0o700);
+                std::fs::set_permissions(short.path(), permissions)?;
+            }
+            Ok(())
+        };
+        open().map_err(|error: std::io::Error| Error::io(path.display(), &error))
+    }
+
+    /// Reads a directory of the destination.
+    pub(crate) fn read(&self, from: &ReadEnd) -> PageReader {
+        PageReader::new(&self.transfer.client().at(Time::ZERO), from, &self.transfer.run)
+    }
+
+    pub(crate) fn read_source(&self, from: &ReadEnd) -> PageReader {
+        PageReader::new(&self.get.view, from, &self.transfer.run)
+    }
+
+    /// Copies files and links. Returns true if some were refused.
+    pub(crate) async fn copy(&self, from: &ReadEnd, to: &WriteEnd, items: Vec<Item>) -> Result<bool> {
+        let (mut files, mut entries) = (Vec::new(), Vec::new());
+        for item in items {
+            match item.source {
+                Origin::Local(file) => files.push(file),
+                Origin::Cluster(entry) => entries.push(entry),
+            }
+        }
+        match (from, to) {
+            (_, WriteEnd::Cluster(directory, path)) if !files.is_empty() => {
+                self.put.put_files(directory, path, files).await
+            }
+            (ReadEnd::Cluster(inode, path), WriteEnd::Local(local)) => {
+                let short = ShortPath::to(local).map_err(|error| Error::io(local.display(), &error))?;
+                for entry in &entries {
+                    let there = short.path().join(OsStr::from_bytes(&entry.name));
+                    // `get` refuses to replace a link to a directory; one to a file it replaces in one step.
+                    if there.is_symlink() && there.is_dir() {
+                        std::fs::remove_file(&there).map_err(|error| Error::io(there.display(), &error))?;
+                    }
+                }
+                self.get.get_files(Listed { path, inode: *inode, local: short.path() }, entries).await
+            }
+            (ReadEnd::Cluster(inode, path), WriteEnd::Cluster(directory, to)) => {
+                self.copy.copy_files(*inode, &path.into(), &to.into(), directory, entries).await
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Sets only permissions and owners. Returns false if that changes nothing, as on disks that keep neither.
+    pub(crate) async fn give(&self, to: &WriteEnd, item: &Item) -> Result<bool> {
+        match to {
+            WriteEnd::Local(path) => {
+                let path = path.join(OsStr::from_bytes(&item.name));
+                let read = || {
+                    let short = ShortPath::to(&path).ok()?;
+                    let found = short.path().symlink_metadata().ok()?;
+                    Some((found.mode(), found.uid(), found.gid(), xattrs::of_local(short.path()).0))
+                };
+                let before = read();
+                self.give_to(&path, &item.state).map(|()| read() != before)
+            }
+            WriteEnd::Cluster(directory, path) => {
+                let path = path.join(&item.name);
+                let found = directory.lookup(&item.name).await.map_err(|error| Error::of(&path, error))?;
+                self.set(found.inode, &path, &item.state, None).await.map(|()| true)
+            }
+            WriteEnd::Nothing | WriteEnd::Named(..) => Ok(false),
+        }
+    }
+
+    /// Sets the attributes of a directory whose contents are complete.
+    pub(crate) async fn finish(&self, to: &WriteEnd, state: &State) -> Result {
+        match self.arrive(to, None).await? {
+            WriteEnd::Local(path) => self.give_to(&path, state),
+            WriteEnd::Cluster(directory, path) => {
+                let mtime = Some(state.mtime).filter(|mtime| !mtime.is_unset());
+                self.set(directory.inode(), &path, state, mtime).await
+            }
+            WriteEnd::Nothing | WriteEnd::Named(..) => Ok(()),
+        }
+    }
+
+    async fn set(&self, inode: InodeId, path: &ClusterPath, state: &State, mtime: Option<Time>) -> Result {
+        let changes = AttributeChanges {
+            mode: Some(state.mode),
+            uid: Some(state.uid),
+            gid: Some(state.gid),
+            mtime,
+            set_xattrs: state.xattrs.clone(),
+            ..AttributeChanges::default()
+        };
+        self.transfer
+            .client()
+            .set_attributes_inode(inode, changes)
+            .await
+            .map_err(|error| Error::of(path, error))
+    }
+
+    fn give_to(&self, path: &Path, state: &State) -> Result {
+        let &State { mode, uid, gid, mtime, .. } = state;
+        let attributes = Attributes { mode, uid, gid, mtime, xattrs: state.xattrs.clone() };
+        self.transfer
+            .lacks(attributes.give_to_path(path).map_err(|error| Error::io(path.display(), &error))?);
+        Ok(())
+    }
+
+    /// Removes files and links. Returns true if some were refused.
+    pub(crate) async fn remove_files(&self, to: &WriteEnd, names: Vec<Bytes>) -> Result<bool> {
+        let (run, mut refused) = (&self.transfer.run, false);
+        match to {
+            WriteEnd::Local(path) => {
+                for name in names {
+                    let path = path.join(OsStr::from_bytes(&name));
+                    let removed = ShortPath::to(&path).and_then(|short| std::fs::remove_file(short.path()));
+                    refused |= run.is_refused(removed.map_err(|error| Error::io(path.display(), &error)))?;
+                }
+            }
+            WriteEnd::Cluster(directory, path) => {
+                for (name, removed) in names.iter().zip(directory.unlink_many(names.clone()).await) {
+                    refused |= run.is_refused(removed.map_err(|error| Error::of(path.join(name), error)))?;
+                }
+            }
+            WriteEnd::Nothing | WriteEnd::Named(..) => {}
+        }
+        Ok(refused)
+    }
+
+    /// Removes a directory of the cluster with everything in it. Returns false if it must be removed piece by piece.
+    pub(crate) async fn remove_whole(&self, to: &WriteEnd, name: &[u8]) -> Result<bool> {
+        let WriteEnd::Cluster(parent, path) = to else { return Ok(false) };
+        let tree = (&path.join(name)).into();
+        remove_tree(&self.transfer.run, parent.clone(), tree, true, &mut Removed::default()).await?;
+        Ok(true)
+    }
+
+    /// Removes a directory if it is empty except for partial files of interrupted runs. Returns false if it is not.
+    pub(crate) async fn remove_empty(&self, to: &WriteEnd, name: &[u8]) -> Result<bool> {
+        match to {
+            WriteEnd::Local(path) => {
+                let path = path.join(OsStr::from_bytes(name));
+                let remove = |short: ShortPath<'_>| {
+                    remove_unused(short.path());
+                    std::fs::remove_dir(short.path())
+                };
+                match ShortPath::to(&path).and_then(remove) {
+                    Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => Ok(false),
+                    removed => removed.map(|()| true).map_err(|error| Error::io(path.display(), &error)),
+                }
+            }
+            WriteEnd::Cluster(directory, path) => match directory.rmdir(name).await {
+                Err(error) if error.refusal() == Some(Refusal::NotEmpty) => Ok(false),
+                removed => removed.map(|_| true).map_err(|error| Error::of(path.join(name), error)),
+            },
+            WriteEnd::Nothing | WriteEnd::Named(..) => Ok(true),
+        }
+    }
+}
+
+fn attributes(state: &State) -> NewAttributes {
+    NewAttributes { mode: state.mode, uid: state.uid, gid: state.gid, mtime: None }
+}

@@ -1,0 +1,332 @@
+//! The source and the destination of a sync, local or in the cluster, read and written in the same way.
+
+use std::ffi::OsStr;
+use std::fs::ReadDir;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use bytes::Bytes;
+use eggs_client::{Client, Directory, Entry, ListOptions, Listing, View};
+use eggs_proto::{InodeId, Time};
+
+use super::compare::State;
+use super::options::SyncOptions;
+use crate::local::read::{LocalFile, read_some};
+use crate::local::{self, ShortPath};
+use crate::overlap::{CopyEnds, Direction, SOURCE_INSIDE};
+use crate::path::{IN_CLUSTER, behind_links};
+use crate::run::Run;
+use crate::transfer::blocking;
+use crate::transfer::destination::{INTO_ITSELF, is_below, own_attributes};
+use crate::{ClusterPath, Error, Hint, NotKept, Result, walk, xattrs};
+
+/// A directory on this host or in the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Location {
+    Local(PathBuf),
+    Cluster(ClusterPath),
+}
+
+impl FromStr for Location {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Location> {
+        Location::typed(text.as_ref())
+    }
+}
+
+impl Location {
+    /// `eggs:/path` is in the cluster, and every other path is local.
+    pub fn typed(typed: &OsStr) -> Result<Location> {
+        match typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
+            false if typed.is_empty() => Err(Error::invalid("a path is empty")),
+            false => Ok(Location::Local(PathBuf::from(typed))),
+            true => ClusterPath::typed(typed)
+                .map(Location::Cluster)
+                .map_err(|error| Error::invalid(format!("'{}': {error}", typed.display()))),
+        }
+    }
+
+    /// The directory that becomes like `source`. If this end was typed with a `/` at its end, that is in it, under the name of the source.
+    pub(crate) fn for_source(&self, source: &Location) -> Result<Location> {
+        Ok(match self {
+            Location::Local(path) if path.as_os_str().as_bytes().ends_with(b"/") => {
+                Location::Local(path.join(OsStr::from_bytes(&source.name()?)))
+            }
+            // A link that was named is followed.
+            Location::Local(path) => Location::Local(path.canonicalize().unwrap_or_else(|_| path.clone())),
+            Location::Cluster(path) if path.means_directory() && !path.is_root() => {
+                Location::Cluster(path.join(&source.name()?))
+            }
+            Location::Cluster(_) => self.clone(),
+        })
+    }
+
+    fn name(&self) -> Result<Bytes> {
+        let name = match self {
+            Location::Local(path) => local::own_name(path).ok(),
+            Location::Cluster(path) => path.name().map(Bytes::copy_from_slice),
+        };
+        name.ok_or_else(|| {
+            Error::invalid(
+                "the source has no name; give the full path of the destination, without a '/' at its end",
+            )
+        })
+    }
+}
+
+/// A directory that is read.
+#[derive(Debug, Clone)]
+pub(crate) enum ReadEnd {
+    Local(PathBuf),
+    Cluster(InodeId, ClusterPath),
+}
+
+impl ReadEnd {
+    pub(crate) fn below(&self, item: &Item) -> ReadEnd {
+        match (self, &item.source) {
+            (ReadEnd::Cluster(_, path), Origin::Cluster(entry)) => {
+                ReadEnd::Cluster(entry.target, path.join(&item.name))
+            }
+            (ReadEnd::Cluster(inode, path), Origin::Local(_)) => {
+                ReadEnd::Cluster(*inode, path.join(&item.name))
+            }
+            (ReadEnd::Local(path), _) => ReadEnd::Local(path.join(OsStr::from_bytes(&item.name))),
+        }
+    }
+}
+
+/// A directory that is written.
+#[derive(Debug, Clone)]
+pub(crate) enum WriteEnd {
+    /// It does not exist, and a dry run does not make it.
+    Nothing,
+    Local(PathBuf),
+    Cluster(Directory, ClusterPath),
+    /// The directory with this name in another one, whether it exists or not.
+    Named(Directory, ClusterPath),
+}
+
+impl WriteEnd {
+    /// The same directory, to be read. `None` if it does not exist.
+    pub(crate) fn as_read(&self) -> Option<ReadEnd> {
+        match self {
+            WriteEnd::Nothing | WriteEnd::Named(..) => None,
+            WriteEnd::Local(path) => Some(ReadEnd::Local(path.clone())),
+            WriteEnd::Cluster(directory, path) => Some(ReadEnd::Cluster(directory.inode(), path.clone())),
+        }
+    }
+
+    /// `self` must come from [`super::copier::Copier::arrive`].
+    pub(crate) fn below(&self, name: &[u8]) -> WriteEnd {
+        match self {
+            WriteEnd::Local(path) => WriteEnd::Local(path.join(OsStr::from_bytes(name))),
+            WriteEnd::Cluster(directory, path) => WriteEnd::Named(directory.clone(), path.join(name)),
+            WriteEnd::Nothing | WriteEnd::Named(..) => WriteEnd::Nothing,
+        }
+    }
+}
+
+/// Something in a directory that is read.
+pub(crate) struct Item {
+    pub(crate) name: Bytes,
+    pub(crate) state: State,
+    pub(crate) source: Origin,
+}
+
+pub(crate) enum Origin {
+    Local(LocalFile),
+    Cluster(Entry),
+}
+
+pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, State)> {
+    match end {
+        Location::Local(path) => {
+            let on_local = |error: std::io::Error| Error::io(path.display(), &error);
+            let found = std::fs::metadata(path).map_err(on_local)?;
+            if !found.is_dir() {
+                return Err(Error::refused(path.display(), "is not a directory").with_hint(Hint::CopyFile));
+            }
+            let real = path.canonicalize().map_err(on_local)?;
+            Ok((ReadEnd::Local(path.clone()), State::local(&found, xattrs::of_local(&real).0)))
+        }
+        Location::Cluster(path) => {
+            let real = behind_links(view, path).await?;
+            let found = view.stat(real.as_bytes()).await.map_err(|error| Error::of(path, error))?;
+            if !found.is_directory() {
+                return Err(Error::refused(path, "is not a directory").with_hint(Hint::CopyFile));
+            }
+            Ok((ReadEnd::Cluster(found.inode, path.clone()), State::of(&found)))
+        }
+    }
+}
+
+/// Refuses ends between which a mount leads. Returns the local file system that the copy stays in, if it must stay in one.
+pub(crate) async fn check_mounts(
+    view: &View,
+    source: &Location,
+    destination: &Location,
+    options: &SyncOptions,
+) -> Result<Option<u64>> {
+    let (local, cluster, direction) = match (source, destination) {
+        (Location::Local(local), Location::Cluster(cluster)) => (local, cluster, Direction::IntoCluster),
+        (Location::Cluster(cluster), Location::Local(local)) => (local, cluster, Direction::OutOfCluster),
+        _ => return Ok(None),
+    };
+    let (removes, one_file_system) = (options.delete, options.one_file_system);
+    let leaves_out = &|path: &Path| options.leaves_out_path(path);
+    CopyEnds { local, cluster, direction, removes, one_file_system, leaves_out }.check(view).await?;
+    Ok(one_file_system.then(|| local::device(&local::real_path(local))).flatten())
+}
+
+/// Checks the destination, and makes the directories above it.
+pub(crate) async fn destination(
+    view: &View,
+    end: &Location,
+    from: &ReadEnd,
+    options: &SyncOptions,
+) -> Result<WriteEnd> {
+    let path = match end {
+        Location::Local(path) => {
+            if let Some(above) = path.parent().filter(|_| !options.dry_run) {
+                make_local(above).map_err(|error| Error::io(above.display(), &error))?;
+            }
+            return Ok(WriteEnd::Local(path.clone()));
+        }
+        Location::Cluster(path) => path,
+    };
+    let client = view.client();
+    // Writing now does not change the past.
+    if let ReadEnd::Cluster(source, _) = from
+        && view.time().is_unset()
+    {
+        let (nearest, exists) = nearest_directory(client, path).await?;
+        let on_path = |error| Error::of(path, error);
+        if is_below(client, nearest, *source).await.map_err(on_path)? {
+            return Err(Error::refused(path, INTO_ITSELF));
+        }
+        if options.delete && exists && is_below(client, *source, nearest).await.map_err(on_path)? {
+            return Err(
+                Error::refused(path, SOURCE_INSIDE).with_hint(Hint::DoNotDelete { or_skip_mounts: false })
+            );
+        }
+    }
+    let above = path.parent();
+    if !nearest_directory(client, &above).await?.1 {
+        if options.dry_run {
+            return Ok(WriteEnd::Nothing);
+        }
+        let made = client.mkdir_all_with(above.as_bytes(), Some(own_attributes(0o755))).await;
+        made.map_err(|error| Error::of(&above, error))?;
+    }
+    let path = behind_links(&client.at(Time::ZERO), path).await?;
+    let above = path.parent();
+    let parent = client.directory(above.as_bytes()).await.map_err(|error| Error::of(&above, error))?;
+    Ok(if path.is_root() { WriteEnd::Cluster(parent, path) } else { WriteEnd::Named(parent, path) })
+}
+
+fn make_local(directory: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory).map_err(|error| match error.kind() {
+        std::io::ErrorKind::AlreadyExists => rustix::io::Errno::NOTDIR.into(),
+        _ => error,
+    })
+}
+
+/// The directory at a path and true, or else the one in which its missing part would be made and false.
+async fn nearest_directory(client: &Client, path: &ClusterPath) -> Result<(InodeId, bool)> {
+    // A link at the end may lead to a directory that is still to be made.
+    let mut nearest = match behind_links(&client.at(Time::ZERO), path).await {
+        Err(error) if !error.is_final() => path.clone(),
+        real => real?,
+    };
+    let mut exists = true;
+    loop {
+        match client.directory(nearest.as_bytes()).await {
+            Err(error) if error.is_not_found() && !nearest.is_root() => {
+                (nearest, exists) = (nearest.parent(), false);
+            }
+            found => return Ok((found.map_err(|error| Error::of(&nearest, error))?.inode(), exists)),
+        }
+    }
+}
+
+/// A directory that is read, page by page.
+pub(crate) struct PageReader {
+    cursor: Cursor,
+    is_past: bool,
+    ended: bool,
+    run: Run,
+}
+
+enum Cursor {
+    Local(PathBuf, Option<ReadDir>),
+    Cluster(Box<Listing>, ClusterPath),
+}
+
+pub(crate) struct Page {
+    pub(crate) items: Vec<Item>,
+    /// Something could not be read, and that was reported.
+    pub(crate) broken: bool,
+    pub(crate) not_kept: NotKept,
+}
+
+impl PageReader {
+    pub(crate) fn new(view: &View, from: &ReadEnd, run: &Run) -> PageReader {
+        let cursor = match from {
+            ReadEnd::Local(path) => Cursor::Local(path.clone(), None),
+            ReadEnd::Cluster(inode, path) => {
+                let options = ListOptions { attributes: true, ..ListOptions::default() };
+                Cursor::Cluster(Box::new(view.list_inode(*inode, options)), path.clone())
+            }
+        };
+        PageReader { cursor, is_past: !view.time().is_unset(), ended: false, run: run.clone() }
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>> {
+        if self.ended {
+            return Ok(None);
+        }
+        match &mut self.cursor {
+            Cursor::Cluster(listing, path) => {
+                let (mut items, mut broken) = (Vec::new(), false);
+                let page = walk::next_page(listing, &*path, &self.run, &mut broken).await?;
+                if page.is_none() && !broken {
+                    return Ok(None);
+                }
+                for entry in page.into_iter().flatten() {
+                    let Some(found) = &entry.metadata else {
+                        // Now it was removed since it was listed. In the past it was there, and was purged after it
+                        // had been moved: it must not be removed from the destination.
+                        if self.is_past {
+                            let reason = "what was there then is not kept any more";
+                            self.run.tolerate(Error::refused(path.join(&entry.name), reason))?;
+                            broken = true;
+                        }
+                        continue;
+                    };
+                    // Its name may not be valid for a local file.
+                    if eggs_proto::names::validate(&entry.name).is_ok() {
+                        let state = State::of(found);
+                        items.push(Item { name: entry.name.clone(), state, source: Origin::Cluster(entry) });
+                    }
+                }
+                Ok(Some(Page { items, broken, not_kept: NotKept::default() }))
+            }
+            Cursor::Local(path, rest) => {
+                let (directory, taken) = (path.clone(), rest.take());
+                let read = blocking(move || read_some(ShortPath::to(&directory)?.path(), taken)).await?;
+                let page = read.map_err(|error| Error::io(path.display(), &error))?;
+                let broken = !page.unreadable.is_empty();
+                page.unreadable.into_iter().try_for_each(|error| self.run.tolerate(error))?;
+                (self.ended, *rest) = (page.rest.is_none(), page.rest);
+                let items = page.found.into_iter().map(|file| Item {
+                    name: file.name.clone(),
+                    state: State::local(&file.metadata, file.xattrs.clone()),
+                    source: Origin::Local(file),
+                });
+                Ok(Some(Page { items: items.collect(), broken, not_kept: page.not_kept }))
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The options of a sync, and the names that they leave out.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::str::FromStr;
+
+use eggs_glob::Pattern;
+use eggs_proto::Time;
+
+use crate::{ClusterPath, Error, Result, TreePath};
+
+/// Options of [`Trees::sync`](crate::Trees::sync). All are off at first.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct SyncOptions {
+    pub(crate) delete: bool,
+    pub(crate) checksum: bool,
+    pub(crate) exclude: Vec<SyncPattern>,
+    include: Vec<SyncPattern>,
+    pub(crate) one_file_system: bool,
+    pub(crate) dry_run: bool,
+    pub(crate) bytes_per_second: Option<u64>,
+    pub(crate) at: Time,
+}
+
+impl SyncOptions {
+    /// At a lower rate, a span of a large file would take longer than a writer may be silent.
+    pub const BYTES_PER_SECOND_MIN: u64 = 100 << 10;
+
+    pub fn new() -> SyncOptions {
+        SyncOptions::default()
+    }
+
+    /// Removes what the source does not have, after everything was copied. Nothing is removed if a part of the source could not be
+    /// read or copied, or if the source is empty.
+    pub fn delete(self, delete: bool) -> SyncOptions {
+        SyncOptions { delete, ..self }
+    }
+
+    /// Compares the checksums of files of the same size, not their modification times.
+    pub fn checksum(self, checksum: bool) -> SyncOptions {
+        SyncOptions { checksum, ..self }
+    }
+
+    /// Neither copies nor removes what matches. Each call adds a pattern.
+    pub fn exclude(mut self, pattern: SyncPattern) -> SyncOptions {
+        self.exclude.push(pattern);
+        self
+    }
+
+    /// Copies what matches, even if it is excluded. Excluded directories are not searched. Each call adds a pattern.
+    pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
+        self.include.push(pattern);
+        self
+    }
+
+    /// Neither reads nor changes other file systems that are mounted below the local directory.
+    pub fn one_file_system(self, one_file_system: bool) -> SyncOptions {
+        SyncOptions { one_file_system, ..self }
+    }
+
+    /// Changes nothing, and reports each difference as [`Event::WouldSync`](crate::Event::WouldSync).
+    pub fn dry_run(self, dry_run: bool) -> SyncOptions {
+        SyncOptions { dry_run, ..self }
+    }
+
+    /// Copies no faster than this. A rate below [`SyncOptions::BYTES_PER_SECOND_MIN`] is raised to it.
+    pub fn bytes_per_second(self, rate: Option<u64>) -> SyncOptions {
+        SyncOptions { bytes_per_second: rate.map(|rate| rate.max(Self::BYTES_PER_SECOND_MIN)), ..self }
+    }
+
+    /// Reads the source, which must be in the cluster, as it was at this time. An unset time is the present.
+    pub fn at(self, at: Time) -> SyncOptions {
+        SyncOptions { at, ..self }
+    }
+
+    pub(crate) fn leaves_out(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
+        let any = |rules: &[SyncPattern]| rules.iter().any(|rule| rule.matches(above, name, is_directory));
+        any(&self.exclude) && !any(&self.include)
+    }
+
+    /// Whether a directory below the ends, or one on the way to it, is left out.
+    pub(crate) fn leaves_out_path(&self, path: &Path) -> bool {
+        let mut above = TreePath::from(&ClusterPath::root());
+        path.iter().any(|name| {
+            let is_left_out = self.leaves_out(&above, name.as_bytes(), true);
+            above = above.join(name.as_bytes());
+            is_left_out
+        })
+    }
+}
+
+/// A pattern such as `*.tmp`, made with `parse`. One with a `/` is for the path below the source, and others are for names. One that
+/// ends with a `/` is for directories.
+#[derive(Debug, Clone)]
+pub struct SyncPattern {
+    pattern: Pattern,
+    of_path: bool,
+    of_directories: bool,
+}
+
+impl FromStr for SyncPattern {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<SyncPattern> {
+        let name = text.trim_end_matches('/');
+        let path = name.trim_start_matches('/');
+        let (of_path, of_directories) = (name.contains('/'), text.ends_with('/'));
+        Ok(SyncPattern { pattern: Pattern::typed(path).map_err(Error::invalid)?, of_path, of_directories })
+    }
+}
+
+impl SyncPattern {
+    fn matches(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
+        if self.of_directories && !is_directory {
+            return false;
+        }
+        match self.of_path {
+            true => self.pattern.matches(above.join(name).to_bytes().get(1..).unwrap_or_default()),
+            false => self.pattern.matches(name),
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Compares each directory of the source with that of the destination, and copies what differs.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::compare::{Difference, Fingerprints, State};
+use super::copier::Copier;
+use super::ends::{Item, ReadEnd, WriteEnd};
+use super::options::SyncOptions;
+use crate::local::partial::is_partial;
+use crate::transfer::Transfer;
+use crate::walk::{Entered, Visitor};
+use crate::{Event, Result, SyncChange, Synced, TreePath, local};
+
+pub(crate) struct SyncTree {
+    pub(crate) options: SyncOptions,
+    pub(crate) copier: Copier,
+    /// The local file system that the copy stays in, if it must stay in one.
+    pub(crate) device: Option<u64>,
+    /// Its `copied` is what a dry run would copy. In other runs, the [`Transfer`] counts what was copied.
+    pub(crate) summary: Mutex<Synced>,
+    /// The source has an entry.
+    pub(crate) has_entries: AtomicBool,
+    /// What is removed after everything was copied.
+    pub(crate) removals: Mutex<Vec<Removal>>,
+    /// Some files wait until directories with their names are removed, or the reverse.
+    pub(crate) in_the_way: AtomicBool,
+    /// The removal is done, and what is still there stays.
+    pub(crate) has_removed: AtomicBool,
+}
+
+pub(crate) struct Node {
+    pub(crate) from: ReadEnd,
+    pub(crate) to: WriteEnd,
+    /// The path below the source.
+    pub(crate) path: TreePath,
+    /// Attributes the directory should get.
+    pub(crate) state: State,
+    /// The destination has the directory with these attributes.
+    pub(crate) is_same: bool,
+    pub(crate) touched: AtomicBool,
+}
+
+/// What is removed from one directory of the destination.
+pub(crate) struct Removal {
+    pub(crate) to: WriteEnd,
+    /// Below the destination.
+    pub(crate) path: TreePath,
+    /// The attributes that the directory gets back afterwards.
+    pub(crate) state: State,
+    pub(crate) files: Vec<Bytes>,
+    pub(crate) directories: Vec<Bytes>,
+}
+
+impl SyncTree {
+    /// Reports a change in a dry run. Returns true if it is one.
+    pub(crate) fn planned(
+        &self,
+        change: SyncChange,
+        above: &TreePath,
+        name: &[u8],
+        is_directory: bool,
+    ) -> Result<bool> {
+        if self.options.dry_run {
+            let path = above.join(name).to_bytes();
+            let path = path.strip_prefix(b"/").unwrap_or(&path);
+            self.copier.transfer.run.report(Event::WouldSync { change, path, is_directory })?;
+        }
+        Ok(self.options.dry_run)
+    }
+
+    /// Whether a local directory is on a file system that the copy must not enter.
+    fn is_elsewhere(&self, directory: &Path) -> bool {
+        self.device.is_some_and(|device| local::device(directory) != Some(device))
+    }
+
+    /// Whether the destination keeps what it has under the name of `item`, whatever the source has.
+    pub(crate) fn keeps(&self, to: &WriteEnd, above: &TreePath, item: &Item) -> bool {
+        let is_directory = item.state.is_directory();
+        self.options.leaves_out(above, &item.name, is_directory)
+            || is_directory
+                && matches!(to.below(&item.name), WriteEnd::Local(path) if self.is_elsewhere(&path))
+    }
+
+    /// Whether something of another kind has the name in the destination, and must be removed first.
+    fn has_to_wait(&self, there: &Fingerprints, item: &Item) -> bool {
+        let waits = self.options.delete
+            && !self.has_removed.load(Relaxed)
+            && there.has_other_kind(&item.name, item.state.is_directory());
+        if waits {
+            self.in_the_way.store(true, Relaxed);
+        }
+        waits && !self.options.dry_run
+    }
+
+    /// Copies some entries of a directory that differ, or sets their attributes. Returns true if something was refused.
+    async fn page(&self, node: &Node, to: &WriteEnd, there: &Fingerprints, page: Vec<Item>) -> Result<bool> {
+        let Transfer { run, progress, .. } = &self.copier.transfer;
+        let (mut copied, mut given, mut broken) = (Vec::new(), Vec::new(), false);
+        for item in page {
+            progress.comparing(|| node.path.join(&item.name).to_string().trim_start_matches('/').to_owned());
+            let same = match there.may_be_same(&item.name, &item.state) {
+                false => None,
+                true => match self.copier.same_contents(to, there, &item).await {
+                    Ok(same) => Some(same),
+                    Err(error) => {
+                        broken |= run.is_refused(Err(error))?;
+                        continue;
+                    }
+                },
+            };
+            let difference = there.difference(&item.name, &item.state, same);
+            let (change, list) = match difference {
+                Difference::None => {
+                    self.summary.lock().same_files += 1;
+                    continue;
+                }
+                Difference::Attributes => (SyncChange::Update, &mut given),
+                Difference::Contents => (SyncChange::Update, &mut copied),
+                Difference::Missing => (SyncChange::Add, &mut copied),
+            };
+            if self.has_to_wait(there, &item) {
+                continue;
+            }
+            if difference != Difference::Attributes {
+                let planned = &mut self.summary.lock().copied;
+                planned.files += 1;
+                planned.bytes += item.state.bytes();
+            }
+            if !self.planned(change, &node.path, &item.name, false)? {
+                list.push(item);
+            }
+        }
+        if copied.is_empty() && given.is_empty() {
+            return Ok(broken);
+        }
+        node.touched.store(true, Relaxed);
+        self.copier.open_up(to)?;
+        let give = |item| async move {
+            let is_changed = self.copier.give(to, &item).await?;
+            let summary = &mut *self.summary.lock();
+            *if is_changed { &mut summary.changed_attributes } else { &mut summary.same_files } += 1;
+            Ok(())
+        };
+        broken |= run.each(given, give).await?;
+        if matches!(node.from, ReadEnd::Local(_)) {
+            // What comes out of the cluster is expected where it is copied.
+            progress.expect_bytes(copied.iter().map(|item| item.state.bytes()).sum());
+        }
+        let copying = Box::pin(self.copier.copy(&node.from, to, copied));
+        Ok(broken | progress.copying(copying).await?)
+    }
+
+    /// Notes what a directory of the source does not have. `names` are those it has.
+    async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &Names) -> Result {
+        let Some(there) = to.as_read() else { return Ok(()) };
+        let (mut files, mut directories) = (Vec::new(), Vec::new());
+        let mut reader = self.copier.read(&there);
+        while let Some(page) = reader.next().await? {
+            for item in page.items {
+                let is_directory = item.state.is_directory();
+                if names.has(&item.name, is_directory) || self.keeps(to, &node.path, &item) {
+                    continue;
+                }
+                if is_directory { &mut directories } else { &mut files }.push(item.name);
+            }
+        }
+        if !files.is_empty() || !directories.is_empty() {
+            let (to, path, state) = (to.clone(), node.path.clone(), node.state.clone());
+            self.removals.lock().push(Removal { to, path, state, files, directories });
+        }
+        Ok(())
+    }
+}
+
+/// The names in a directory of the source.
+#[derive(Default)]
+struct Names(RandomState, HashSet<u64>);
+
+impl Names {
+    fn add(&mut self, item: &Item) {
+        self.1.insert(self.0.hash_one((&item.name[..], item.state.is_directory())));
+    }
+
+    fn has(&self, name: &[u8], is_directory: bool) -> bool {
+        self.1.contains(&self.0.hash_one((name, is_directory)))
+    }
+}
+
+impl Visitor for SyncTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+        let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
+        let (mut entered, mut names) = (Entered { children: Vec::new(), broken: false }, Names::default());
+        // The source itself may be a link to its file system.
+        if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
+        {
+            return Ok(entered);
+        }
+        let there = self.copier.list(&to).await?;
+        let mut source = self.copier.read_source(&node.from);
+        while let Some(page) = source.next().await? {
+            entered.broken |= page.broken;
+            self.copier.transfer.lacks(page.not_kept);
+            self.has_entries.fetch_or(!page.items.is_empty(), Relaxed);
+            let mut files = Vec::new();
+            for item in page.items {
+                if self.options.delete {
+                    names.add(&item);
+                }
+                let is_directory = item.state.is_directory();
+                // Earlier versions have copied partial files into the cluster. They are not copied on.
+                if self.options.leaves_out(&node.path, &item.name, is_directory) || is_partial(&item.name) {
+                    continue;
+                }
+                if !is_directory {
+                    files.push(item);
+                    continue;
+                }
+                if self.keeps(&to, &node.path, &item) {
+                    continue;
+                }
+                let difference = there.difference(&item.name, &item.state, None);
+                if difference == Difference::Missing {
+                    if self.has_to_wait(&there, &item) {
+                        continue;
+                    }
+                    if !self.planned(SyncChange::Add, &node.path, &item.name, true)? {
+                        self.copier.open_up(&to)?;
+                    }
+                    node.touched.store(true, Relaxed);
+                }
+                entered.children.push(Node {
+                    from: node.from.below(&item),
+                    to: to.below(&item.name),
+                    path: node.path.join(&item.name),
+                    state: item.state,
+                    is_same: difference == Difference::None,
+                    touched: AtomicBool::new(false),
+                });
+            }
+            entered.broken |= self.page(node, &to, &there, files).await?;
+        }
+        if self.options.delete && !entered.broken {
+            self.note_removals(node, &to, &names).await?;
+        }
+        Ok(entered)
+    }
+
+    /// Sets the attributes last, because adding files changes the modification time.
+    async fn leave(&self, node: &Node, _: bool) -> Result {
+        if self.options.dry_run || node.is_same && !node.touched.load(Relaxed) {
+            return Ok(());
+        }
+        self.copier.finish(&node.to, &node.state).await
+    }
+}

@@ -1,0 +1,70 @@
+//! Files that were begun and are not finished. They take space until they expire or are abandoned.
+
+use std::time::Duration;
+
+use eggs_client::Unfinished;
+use eggs_proto::{InodeId, Time};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+
+use crate::local::notes::{Begun, Note};
+use crate::{ClusterPath, Error, Result, Trees};
+
+/// Shards that are asked at the same time.
+const SHARDS_AT_ONCE: usize = 32;
+/// Shards that are up answer in a moment.
+const ANSWERS_MAX: Duration = Duration::from_secs(3);
+
+/// A file that is being written, or whose writer was interrupted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnfinishedFile {
+    /// The path that its writer has announced.
+    pub path: String,
+    pub size: u64,
+    /// When the cluster removes it, unless a writer continues it.
+    pub deadline: Time,
+}
+
+impl Trees {
+    /// The unfinished files of all users, the largest first. Shards that do not answer within three seconds are left out.
+    pub fn unfinished_files(&self) -> BoxFuture<'_, Vec<UnfinishedFile>> {
+        Box::pin(async move {
+            let asked = (0..=u8::MAX).map(|shard| self.client.eden_files(shard));
+            let answers = futures_util::stream::iter(asked).buffer_unordered(SHARDS_AT_ONCE);
+            let answers: Vec<_> = answers.take_until(tokio::time::sleep(ANSWERS_MAX)).collect().await;
+            let mut files: Vec<UnfinishedFile> = (answers.into_iter().flatten().flatten())
+                .filter(|file| !file.expired)
+                .map(|file| UnfinishedFile {
+                    path: file.note,
+                    size: file.size,
+                    deadline: Time(file.deadline),
+                })
+                .collect();
+            files.sort_unstable_by_key(|file| std::cmp::Reverse(file.size));
+            files
+        })
+    }
+
+    /// Removes what an interrupted copy has sent to `path`, which frees its space within minutes. A file at `path` stays.
+    ///
+    /// Returns false if this user has begun no such copy on this host. Fails while the copy is running.
+    pub fn remove_unfinished<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let (client, above, name) = (&self.client, path.parent(), path.name().unwrap_or_default());
+            let directory = client.directory(&above).await.map_err(|error| Error::of(&above, error))?;
+            let (note, file, cookie) = match Note::take_put(client.cluster_id(), directory.inode(), name) {
+                Some((note, Some(Begun::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),
+                Some(_) => return Ok(false),
+                None => return Err(Error::refused(path, "a copy to it is under way")),
+            };
+            client.abandon(Unfinished { file, cookie }).await;
+            let left = client.eden_files(file.shard().0).await.map_err(|error| Error::of(path, error))?;
+            if left.iter().any(|left| left.file == file.0 && !left.expired) {
+                return Err(Error::refused(path, "the cluster has not removed it yet; try again"));
+            }
+            note.remove();
+            Ok(true)
+        })
+    }
+}
