@@ -179,7 +179,7 @@ fn a_put_begins_again_when_its_source_has_changed_or_the_cluster_has_forgotten_i
     world
         .run("put big /big")
         .code(0)
-        .says(&["/big", "the local file has changed, or is another one; starting over"]);
+        .says(&["/big", "the local file was changed or replaced; starting over"]);
     world.assert_is("/big", &contents);
     assert_eq!(world.in_writing(), [], "what was sent before is given up");
 
@@ -191,7 +191,7 @@ fn a_put_begins_again_when_its_source_has_changed_or_the_cluster_has_forgotten_i
     let cookie = note["put"]["cookie"].as_u64().unwrap();
     let unfinished = eggs_client::Unfinished { file: eggs_proto::InodeId(left.file), cookie };
     world.runtime.block_on(world.client.abandon(unfinished));
-    world.run("put big /again").code(0).says(&["/again", "what was sent has expired; starting over"]);
+    world.run("put big /again").code(0).says(&["/again", "the unfinished copy has expired; starting over"]);
     world.assert_is("/again", &contents);
     world.up.stop();
 }
@@ -265,8 +265,7 @@ fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
     world.send("cp /big /copy").kill();
     fs::write(world.path("big"), &new).unwrap();
     world.run("put big /big").ok();
-    let changed =
-        ["/copy", "the source or its attributes have changed, or it is another file; starting over"];
+    let changed = ["/copy", "the source was replaced, or its attributes have changed; starting over"];
     world.run("cp /big /copy").code(0).says(&changed);
     world.assert_is("/copy", &new);
     assert_eq!(world.in_writing(), [], "what was copied before is given up");

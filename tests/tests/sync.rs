@@ -162,7 +162,8 @@ fn nothing_is_removed_when_not_all_could_be_read() {
     // As a mount point is whose disk is missing.
     fs::remove_file(source.join("file")).unwrap();
     for (words, report) in [("--dry-run", "0 would be removed\n"), ("", "0 removed\n")] {
-        let empty = ctl.refused(&format!("sync --delete {words} source eggs:/d"), &["SRC is empty"]).text();
+        let empty =
+            ctl.refused(&format!("sync --delete {words} source eggs:/d"), &["source is empty"]).text();
         assert!(empty.ends_with(report) && empty.lines().count() == 1, "{empty}");
     }
     assert_eq!(ctl.names("/d"), ["below", "file"]);

@@ -12,7 +12,7 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
         Event::Overwriting(path) => return Failure::refused(path.display(), "overwriting it").print(command),
         Event::Resumed { path, bytes } => (path, format!("resumed at {}", size(bytes))),
         Event::CheckingPartial { path, bytes } => {
-            (path, format!("checking the {} that are here", size(bytes)))
+            (path, format!("checking the {} already copied", size(bytes)))
         }
         Event::StartedOver { path, reason } => (path, format!("{reason}; starting over")),
         Event::Interrupted { path, bytes, in_cluster } => {

@@ -7,6 +7,8 @@ pub use eggs_trees::Progress;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinHandle;
 
+use crate::output::count;
+
 /// Shorter work gets no bar.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const REDRAWN_EVERY: Duration = Duration::from_millis(100);
@@ -93,7 +95,9 @@ async fn show(progress: Progress) {
         let counts = progress.counts();
         let (files, bytes, total) = (counts.files, counts.bytes, counts.bytes_total.max(counts.bytes));
         let comparing = counts.comparing.map(|(number, path)| format!("comparing file {number}: {path}"));
-        if let Some(words) = comparing.or_else(|| (total == 0).then(|| format!("{files} files so far"))) {
+        if let Some(words) =
+            comparing.or_else(|| (total == 0).then(|| format!("{} so far", count(files, "file", "files"))))
+        {
             bar.set_style(without_bytes.clone());
             bar.set_message(words);
             tokio::time::sleep(REDRAWN_EVERY).await;
@@ -110,7 +114,7 @@ async fn show(progress: Progress) {
 
 /// Files done, speed so far, time left at that speed.
 fn rest(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
-    let files = if files > 0 { format!("{files} files  ") } else { String::new() };
+    let files = if files > 0 { count(files, "file", "files") + "  " } else { String::new() };
     let per_second = bytes as f64 / elapsed.as_secs_f64().max(0.001);
     let speed = format!("{files}{}/s", crate::output::size(per_second as u64));
     let left = (total.saturating_sub(bytes)) as f64 / per_second;

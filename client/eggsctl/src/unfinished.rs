@@ -12,8 +12,8 @@ use crate::times;
 const NAMED_MAX: usize = 6;
 
 /// What to do about unfinished files.
-pub const ADVICE: &str = "they go after this time, unless the same command is run again and continues them. \
-                          `eggsctl rm --unfinished PATH` removes one now, on the host and for the user that began it";
+pub const ADVICE: &str = "they are removed after this time, unless the same command is run again. \
+                          `eggsctl rm --unfinished PATH` removes one now, on the host and for the user that started it";
 
 /// Names the first of the files that have at least `bytes_min`, with the time they stay. `None` if there are none.
 pub fn named(mut files: Vec<UnfinishedFile>, bytes_min: u64, now: Time) -> Option<String> {

@@ -76,11 +76,11 @@ pub enum Restart {
 impl fmt::Display for Restart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Restart::LocalFileChanged => "the local file has changed, or is another one",
-            Restart::SourceChanged => "the source or its attributes have changed, or it is another file",
-            Restart::Expired => "what was sent has expired",
-            Restart::SentPartUnusable => "what was sent cannot be used",
-            Restart::PartialFileMissing => "the partial file is gone",
+            Restart::LocalFileChanged => "the local file was changed or replaced",
+            Restart::SourceChanged => "the source was replaced, or its attributes have changed",
+            Restart::Expired => "the unfinished copy has expired",
+            Restart::SentPartUnusable => "the unfinished copy cannot be used",
+            Restart::PartialFileMissing => "the partial file is missing",
             Restart::PartialFileUnusable => "the partial file cannot be used",
             Restart::Replaced => "the file in the cluster was replaced",
         })

@@ -126,7 +126,9 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: impl Fn() -> Node) -> Res
     }
     let removals = std::mem::take(&mut *syncer.removals.lock());
     if !removals.is_empty() && !syncer.has_entries.load(Relaxed) {
-        return Err(Error::refused("", "SRC is empty: nothing is removed").with_hint(Hint::RemoveInstead));
+        return Err(
+            Error::refused("", "the source is empty, so nothing is removed").with_hint(Hint::RemoveInstead)
+        );
     }
     if options.dry_run {
         return delete::plan(syncer, &removals);

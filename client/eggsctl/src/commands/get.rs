@@ -22,7 +22,7 @@ use crate::{copies, progress};
 /// directories; root also keeps owners and devices. A file is written under a temporary name and renamed when it is
 /// complete. If DST is a device, pipe or link, the copy is written to it.
 ///
-/// Local files with the same names are overwritten, and cannot be brought back. With -r, those that differ in size or
+/// Local files with the same names are overwritten, and cannot be restored. With -r, those that differ in size or
 /// time are named, and the others are counted.
 ///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.

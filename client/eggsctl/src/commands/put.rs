@@ -19,7 +19,7 @@ use crate::{copies, progress};
 ///
 /// Keeps permissions, owners, modification times and extended attributes, and in directories also symbolic links,
 /// pipes, sockets and devices. A pipe or device that is named is read to its end. A file appears when it is complete. A
-/// file with the same name is replaced, and can be brought back.
+/// file with the same name is replaced, and can be restored.
 ///
 /// If it is interrupted, run the same command again within an hour: files of 64 MiB or more continue where they
 /// stopped.

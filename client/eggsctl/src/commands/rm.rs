@@ -30,7 +30,7 @@ pub struct Rm {
     #[arg(long)]
     glob: bool,
     /// Remove the part of a file that an interrupted `put`, `cp` or `sync` has sent to PATH, which frees its space within
-    /// minutes. Works for the user and on the host that began the copy. What is at PATH stays
+    /// minutes. Works for the user and on the host that started the copy. What is at PATH stays
     #[arg(long, conflicts_with_all = ["recursive", "glob"])]
     unfinished: bool,
     /// What to remove
@@ -62,7 +62,10 @@ impl Rm {
         if self.unfinished && !path.is_root() {
             return match trees.remove_unfinished(path).await? || self.force {
                 true => Ok(()),
-                false => Err(Failure::refused(path, "no interrupted copy to it was begun here")),
+                false => Err(Failure::refused(
+                    path,
+                    "no interrupted copy to it was started by this user on this host",
+                )),
             };
         }
         trees

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{Out, complain, size};
+use crate::output::{Out, complain, count, size};
 use crate::printer::Printer;
 use crate::{copies, progress, sizes};
 
@@ -22,7 +22,7 @@ use crate::{copies, progress, sizes};
 ///
 /// Files with the same size and modification time are not copied again. Within the cluster they must have the same
 /// checksum, too. Their permissions, owners and the extended attributes of users are set if they differ; extended
-/// attributes that only DST has stay. What is replaced or removed in the cluster can be brought back.
+/// attributes that only DST has stay. What is replaced or removed in the cluster can be restored.
 ///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
 #[derive(Debug, Args)]
@@ -67,7 +67,7 @@ pub struct Sync {
 fn rate(text: &str) -> Result<u64, String> {
     let rate = sizes::typed(text)?;
     if rate < SyncOptions::BYTES_PER_SECOND_MIN {
-        Err("at least 100K a second is needed".to_owned())
+        Err("the rate must be at least 100K".to_owned())
     } else {
         Ok(rate)
     }
@@ -127,8 +127,9 @@ impl Sync {
             out.json(&JsonReport { copied_files, copied_bytes, same_files, changed_attributes, removed })
         } else {
             let (would, bytes) = (if self.dry_run { "would be " } else { "" }, size(copied_bytes));
+            let files = count(copied_files, "file", "files");
             out.line(format_args!(
-                "{copied_files} files ({bytes}) {would}copied, {same_files} are the same, {removed} {would}removed"
+                "{files} ({bytes}) {would}copied, {same_files} unchanged, {removed} {would}removed"
             ))
         }
     }
