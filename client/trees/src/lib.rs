@@ -4,6 +4,34 @@
 //!
 //! Like `cp -r`, an operation continues after a path that is refused. It reports each one to the [`Observer`] at once, and fails at
 //! the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation still has its summary.
+//!
+//! This makes `/photos` in the cluster at `address` like the local folder `photos`:
+//!
+//! ```
+//! use eggs_client::Client;
+//! use eggs_trees::{SyncOptions, Trees};
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # std::env::set_current_dir(&folder)?;
+//! # std::fs::create_dir("photos")?;
+//! # ["photos/a.jpg", "photos/b.tmp"].iter().try_for_each(|path| std::fs::write(path, "pixels"))?;
+//! # let (data, listen) = (folder.path().join("cluster"), ([127, 0, 0, 1], 0).into());
+//! # let config = eggs_embedded::Config { data, listen, disks: None, replicas: None, read_lease: false, janitor: None };
+//! # let cluster = eggs_embedded::Cluster::start(config).await?;
+//! # let address = cluster.address().to_string();
+//! let client = Client::builder().address(address).connect().await?;
+//! let (source, destination) = ("photos".parse()?, "eggs:/photos".parse()?);
+//! let options = SyncOptions::new().delete(true).exclude("*.tmp".parse()?);
+//! let synced = Trees::new(&client).sync(&source, &destination, &options).await?;
+//! println!("copied: {}, removed: {}", synced.copied.files, synced.removed);
+//! client.close().await;
+//! # assert_eq!((synced.copied.files, synced.copied.bytes), (1, 6));
+//! # cluster.stop().await;
+//! # Ok(())
+//! # }
+//! ```
 
 mod checksum;
 mod copy;
