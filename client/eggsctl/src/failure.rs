@@ -183,6 +183,12 @@ fn advice(hint: &Hint) -> Option<String> {
             "choose --only name (the deleted entries) or --only below (what was deleted in the directory)"
                 .to_owned()
         }
+        Hint::CopyMoved => "--copy puts a copy here".to_owned(),
+        Hint::UndeleteRecursively => "-r copies what was in it".to_owned(),
+        Hint::UndeleteParent => {
+            "undelete it first, or name a time at which everything was there (--at) and a new path (--to)"
+                .to_owned()
+        }
         Hint::LookEarlier => "if it was deleted, --at with a time before that finds it".to_owned(),
         Hint::CopyRecursively => "-r copies directories".to_owned(),
         Hint::CopySocketItself => "-r copies the socket itself".to_owned(),

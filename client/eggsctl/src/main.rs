@@ -26,7 +26,6 @@ mod prompt;
 mod spans;
 mod stderr;
 mod times;
-mod tree;
 mod unfinished;
 
 use std::process::ExitCode;

@@ -43,22 +43,6 @@ impl Trees {
             copier.transfer.finish(result)
         })
     }
-
-    /// For `eggsctl undelete --copy`: see [`CopyTree::copy_into`].
-    #[doc(hidden)]
-    pub fn copy_past_entry<'a>(
-        &'a self,
-        into: Directory,
-        entry: Entry,
-        path: TreePath,
-        options: &'a CopyOptions,
-    ) -> BoxFuture<'a, Result> {
-        Box::pin(async move {
-            let run = Run::new(self);
-            let copier = CopyTree::exact(Transfer::new(&run), &self.client.at(options.at), options.replace());
-            Ok(run.finish(Arc::new(copier).copy_into(into, entry, path).await, ())?)
-        })
-    }
 }
 
 /// Copies files, links and directories.

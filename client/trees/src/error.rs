@@ -47,6 +47,12 @@ pub enum Hint {
     PurgeOnly,
     /// If the directory was deleted, an instant before that finds it.
     LookEarlier,
+    /// Use [`UndeleteOptions::copy_moved`](crate::UndeleteOptions::copy_moved).
+    CopyMoved,
+    /// Use [`UndeleteOptions::recursive`](crate::UndeleteOptions::recursive).
+    UndeleteRecursively,
+    /// Undelete the directory first. Or give an instant at which it was there, and a new path.
+    UndeleteParent,
     /// The source is a directory. Use [`CopyOptions::recursive`](crate::CopyOptions::recursive).
     CopyRecursively,
     /// The source is a socket. [`CopyOptions::recursive`](crate::CopyOptions::recursive) copies it as such.

@@ -66,6 +66,7 @@ pub mod times;
 mod totals;
 mod transfer;
 mod tree_path;
+mod undelete;
 mod unfinished;
 mod verify;
 mod walk;
@@ -103,6 +104,7 @@ pub use sync::options::{SyncOptions, SyncPattern};
 pub use totals::{Totals, TotalsOptions};
 pub use transfer::RESUMED_BYTES_MIN;
 pub use tree_path::TreePath;
+pub use undelete::{UndeleteOptions, Undeleted, UndeletedContents};
 pub use unfinished::UnfinishedFile;
 pub use verify::{Verification, VerifyOptions};
 

@@ -29,6 +29,12 @@ pub enum Event<'a> {
     Verified { path: &'a TreePath, verified: &'a Verified },
     /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose subject may be above it.
     NotVerified { path: &'a TreePath, error: &'a Error },
+    /// An entry has its path again, or a copy of it has.
+    Undeleted { path: &'a TreePath, inode: InodeId },
+    /// What has this path is deleted, so that `inode` can be undeleted there.
+    Displaced { path: &'a TreePath, inode: InodeId },
+    /// An entry is not undeleted, because it was moved and still exists under the path `now`.
+    StaysElsewhere { path: &'a TreePath, inode: InodeId, now: &'a TreePath },
     /// The collector would remove this deleted name. `size` is that of the file, if the file goes with the name.
     Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
     /// A device was not copied to this host, because only root can make one. That is no failure.

@@ -1,7 +1,6 @@
 //! `rm`: removes files and links, and with `-r` whole directories.
 
 use clap::Args;
-use eggs_client::Client;
 use eggs_proto::Time;
 use eggs_trees::{RemoveOptions, Trees};
 
@@ -78,13 +77,4 @@ impl Rm {
 /// Nothing is removed without a clear yes.
 async fn asked(command: &str, path: &ClusterPath) -> Outcome<bool> {
     prompt::yes(&format!("eggsctl: {command}: remove {path}?")).await
-}
-
-/// Removes a directory with everything in it, if it is there.
-pub async fn remove_tree(client: &Client, path: eggs_trees::TreePath, command: &'static str) -> Outcome {
-    let trees = Trees::new(client)
-        .observer(move |event: eggs_trees::Event<'_>| crate::context::print_event(command, event));
-    let path = ClusterPath::parse(&path.to_bytes()).map_err(Failure::Usage)?;
-    trees.remove(&path, &RemoveOptions::new().recursive(true).ignore_missing(true)).await?;
-    Ok(())
 }

@@ -4,6 +4,7 @@ mod copy;
 mod past;
 mod read;
 mod remove;
+mod undelete;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,65 +1,60 @@
 //! Finds entries that were moved to other names: where they died, or where they live.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use eggs_client::{Client, Death, Entry, ListOptions};
+use eggs_client::{Death, Entry, ListOptions};
 use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
 
-use crate::context::failure;
-use crate::failure::Outcome;
-use crate::tree::{self, Entered, Visitor};
-use eggs_trees::TreePath;
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
+use crate::{Error, Result, TreePath};
 
 #[derive(Debug, Default)]
-pub struct Found {
+pub(super) struct Whereabouts {
     /// The deaths that own the dead ones.
-    pub deaths: BTreeMap<InodeId, Death>,
+    pub(super) deaths: BTreeMap<InodeId, Death>,
     /// The paths of the living ones.
-    pub living: BTreeMap<InodeId, TreePath>,
+    pub(super) living: BTreeMap<InodeId, TreePath>,
     /// How many entries were read.
     entries: usize,
 }
 
 /// Looks for the wanted inodes in a directory and everything below it: dead ones that died since that instant, and
 /// living ones. Reads at most the given number of entries.
-pub async fn search(
-    client: &Client,
+pub(super) async fn search(
+    run: &Run,
     (directory, path): (InodeId, &TreePath),
     since: Time,
     wanted: BTreeSet<InodeId>,
     entries_max: usize,
-    command: &'static str,
-) -> Outcome<Found> {
-    let search = Search { client: client.clone(), since, wanted, entries_max, found: Mutex::default() };
+) -> Result<Whereabouts> {
+    let search = Search { run: run.clone(), since, wanted, entries_max, found: Mutex::default() };
     let search = Arc::new(search);
     if !search.wanted.is_empty() {
-        tree::visit(search.clone(), vec![(directory, path.clone())], command).await?;
+        walk::visit(search.clone(), vec![(directory, path.clone())], run).await?;
     }
-    Ok(std::mem::take(&mut *search.found()))
+    Ok(std::mem::take(&mut *search.found.lock()))
 }
 
 struct Search {
-    client: Client,
+    run: Run,
     since: Time,
     wanted: BTreeSet<InodeId>,
     entries_max: usize,
-    found: Mutex<Found>,
+    found: Mutex<Whereabouts>,
 }
 
 impl Search {
-    fn found(&self) -> MutexGuard<'_, Found> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_over(&self) -> bool {
-        let found = self.found();
+        let found = self.found.lock();
         found.deaths.len() + found.living.len() >= self.wanted.len() || found.entries >= self.entries_max
     }
 
     /// Takes the wanted inodes of a page. Returns its directories, each of which appears only once.
     fn take(&self, directory: InodeId, path: &TreePath, page: Vec<Entry>) -> Vec<(InodeId, TreePath)> {
-        let mut found = self.found();
+        let mut found = self.found.lock();
         found.entries += page.len();
         let mut below = Vec::new();
         for entry in page.into_iter().filter(|entry| entry.died_at.is_none() || entry.owned) {
@@ -84,25 +79,25 @@ impl Search {
 impl Visitor for Search {
     type Node = (InodeId, TreePath);
 
-    async fn enter(&self, (directory, path): &(InodeId, TreePath)) -> Outcome<Entered<Self::Node>> {
+    async fn enter(&self, (directory, path): &(InodeId, TreePath)) -> Result<Entered<Self::Node>> {
         let mut children = Vec::new();
         let dead = ListOptions { dead: true, since: self.since, ..ListOptions::default() };
         for options in [dead, ListOptions::default()] {
-            let mut listing = self.client.list_inode(*directory, options);
+            let mut listing = self.run.client().list_inode(*directory, options);
             while !self.is_over() {
                 match listing.next_page().await {
                     Ok(Some(page)) => children.extend(self.take(*directory, path, page)),
                     Ok(None) => break,
                     // The directory was removed or purged meanwhile.
                     Err(error) if error.is_not_found() => break,
-                    Err(error) => return Err(failure(path, error)),
+                    Err(error) => return Err(Error::of(path, error)),
                 }
             }
         }
         Ok(Entered { children, broken: false })
     }
 
-    async fn leave(&self, _: &Self::Node, _: bool) -> Outcome {
+    async fn leave(&self, _: &Self::Node, _: bool) -> Result {
         Ok(())
     }
 }

@@ -1,0 +1,263 @@
+//! Restores what was deleted: one name here, and the contents of a directory in `tree`.
+
+mod search;
+mod tree;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use eggs_client::{Client, ClientError, Refusal, Replace};
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use self::search::search;
+use self::tree::{ENTRIES_MAX, Node, UndeleteTree};
+use crate::copy::CopyTree;
+use crate::run::Run;
+use crate::transfer::Transfer;
+use crate::{ClusterPath, Error, Failed, Hint, Result, Trees};
+
+/// Options of [`Trees::undelete`]. All are off at first.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct UndeleteOptions {
+    at: Time,
+    to: Option<ClusterPath>,
+    recursive: bool,
+    replace: bool,
+    copy_moved: bool,
+    dry_run: bool,
+}
+
+impl UndeleteOptions {
+    pub fn new() -> UndeleteOptions {
+        UndeleteOptions::default()
+    }
+
+    /// Restores what had the path at this instant, instead of what was deleted last.
+    pub fn at(self, at: Time) -> UndeleteOptions {
+        UndeleteOptions { at, ..self }
+    }
+
+    /// Restores it under exactly this path.
+    pub fn to(self, to: impl Into<Option<ClusterPath>>) -> UndeleteOptions {
+        UndeleteOptions { to: to.into(), ..self }
+    }
+
+    /// Restores the contents of a directory, too. With [`at`](Self::at), the directory may still exist.
+    pub fn recursive(self, recursive: bool) -> UndeleteOptions {
+        UndeleteOptions { recursive, ..self }
+    }
+
+    /// Deletes what has a name that is needed.
+    pub fn replace(self, replace: bool) -> UndeleteOptions {
+        UndeleteOptions { replace, ..self }
+    }
+
+    /// With [`at`](Self::at): copies what was moved away back to its old place.
+    pub fn copy_moved(self, copy_moved: bool) -> UndeleteOptions {
+        UndeleteOptions { copy_moved, ..self }
+    }
+
+    /// Reports the same events and refusals, but changes nothing.
+    pub fn dry_run(self, dry_run: bool) -> UndeleteOptions {
+        UndeleteOptions { dry_run, ..self }
+    }
+}
+
+/// What [`Trees::undelete`] has restored, or would restore.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Undeleted {
+    /// What has the path again. `None` if the operation failed before that.
+    pub inode: Option<InodeId>,
+    /// Set if that is a directory whose contents were restored.
+    pub contents: Option<UndeletedContents>,
+    pub directories: u64,
+    /// Everything but directories.
+    pub files: u64,
+    pub refused: u64,
+    /// Entries that were moved away, and stay there.
+    pub elsewhere: u64,
+    /// Entries that were moved away, and were copied back.
+    pub copied: u64,
+}
+
+/// Which contents of a directory are restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UndeletedContents {
+    /// Everything that was there at this instant and was deleted since.
+    AsOf(Time),
+    /// The last entry of every name before the end of a removal, if it was deleted in that removal.
+    Removed { since: Time, until: Time },
+}
+
+impl UndeletedContents {
+    /// Earlier deletions do not matter.
+    fn since(self) -> Time {
+        match self {
+            UndeletedContents::AsOf(at) => at.next(),
+            UndeletedContents::Removed { since, .. } => since,
+        }
+    }
+
+    /// Deletions from this instant on do not matter either. Unset: all later ones matter.
+    fn until(self) -> Time {
+        match self {
+            UndeletedContents::AsOf(_) => Time::ZERO,
+            UndeletedContents::Removed { until, .. } => until.next(),
+        }
+    }
+}
+
+impl Trees {
+    /// Undoes the latest deletion of a name. The past does not change: it still shows when the name was missing.
+    ///
+    /// Reports [`Event::Undeleted`](crate::Event::Undeleted) for each entry, and [`Event::StaysElsewhere`](crate::Event::StaysElsewhere)
+    /// for those that were moved away instead of deleted. A recursive call that was interrupted continues when it is repeated.
+    pub fn undelete<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        options: &'a UndeleteOptions,
+    ) -> BoxFuture<'a, Result<Undeleted, Failed<Undeleted>>> {
+        Box::pin(async move {
+            let (run, mut undeleted) = (Run::new(self), Undeleted::default());
+            let result = undelete(&run, path, options, &mut undeleted).await;
+            run.finish(result, undeleted)
+        })
+    }
+}
+
+/// What has the path again, and which contents should follow.
+type Top = (InodeId, Option<UndeletedContents>);
+
+async fn undelete(
+    run: &Run,
+    path: &ClusterPath,
+    options: &UndeleteOptions,
+    undeleted: &mut Undeleted,
+) -> Result {
+    let &UndeleteOptions { at, replace, dry_run, .. } = options;
+    if options.copy_moved && at.is_unset() {
+        return Err(Error::invalid("what was moved away can be copied only as it was at an instant"));
+    }
+    let copies = if replace { Replace::File } else { Replace::Refuse };
+    let mut tree = UndeleteTree {
+        run: run.clone(),
+        // This is known once the directory itself is back.
+        contents: UndeletedContents::AsOf(at),
+        replace,
+        copier: options
+            .copy_moved
+            .then(|| Arc::new(CopyTree::exact(Transfer::new(run), &run.client().at(at), copies))),
+        dry_run,
+        done: Mutex::default(),
+        moved: Mutex::default(),
+    };
+    let (inode, contents) = match living_directory(run.client(), path, options).await? {
+        Some(top) => top,
+        None => undelete_name(&tree, path, options).await?,
+    };
+    let contents = contents.filter(|_| options.recursive && inode.is_directory());
+    tree.contents = contents.unwrap_or(tree.contents);
+    let tree = Arc::new(tree);
+    // The directory around it matters only for its own name.
+    let top = Node { directory: inode, inode, path: options.to.as_ref().unwrap_or(path).into() };
+    let result = if contents.is_some() { tree.all(top).await } else { Ok(()) };
+    *undeleted = Undeleted { inode: Some(inode), contents, ..*tree.done.lock() };
+    result
+}
+
+/// For a recursive call: the directory that has the name now, if there is one. Without an instant, only one that was undeleted,
+/// perhaps not completely.
+async fn living_directory(
+    client: &Client,
+    path: &ClusterPath,
+    options: &UndeleteOptions,
+) -> Result<Option<Top>> {
+    let (at, on_path) = (options.at, |error| Error::of(path, error));
+    if !options.recursive || options.to.is_some() || path.is_root() && at.is_unset() {
+        return Ok(None);
+    }
+    if at.is_unset() {
+        return match client.undone_removal(path).await {
+            Ok(undone) => Ok(undone
+                .map(|(inode, since, until)| (inode, Some(UndeletedContents::Removed { since, until })))),
+            Err(error) if error.refusal().is_some() => Ok(None),
+            Err(error) => Err(on_path(error)),
+        };
+    }
+    match client.resolve(path).await {
+        Ok(inode) if inode.is_directory() => {
+            // Only if it is the directory that was there at that time.
+            let then = client.resolve_at(path, at).await.map_err(on_path)?;
+            Ok((then.inode == inode).then_some((inode, Some(UndeletedContents::AsOf(at)))))
+        }
+        Err(error) if !matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => {
+            Err(on_path(error))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Restores the name itself.
+async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &UndeleteOptions) -> Result<Top> {
+    let (client, at, on_path) = (tree.run.client(), options.at, |error| Error::of(path, error));
+    let (inode, mut directory, death) = match client.death_of(path, at).await {
+        Ok(death) => (death.target, death.directory, Some(death)),
+        Err(error) if error.is_not_found() && at.is_unset() => {
+            return Err(not_found(client, path, error).await);
+        }
+        Err(error) if error.refusal() == Some(Refusal::NotOwned) && !at.is_unset() => {
+            let there = client.resolve_at(path, at).await.map_err(on_path)?;
+            // Most likely it was given another name near by.
+            let near = (there.directory, &(&path.parent()).into());
+            let mut found =
+                search(&tree.run, near, at.next(), BTreeSet::from([there.inode]), ENTRIES_MAX).await?;
+            let death = found.deaths.remove(&there.inode);
+            if death.is_none() && !options.copy_moved {
+                return Err(on_path(error).with_hint(Hint::CopyMoved));
+            }
+            (there.inode, there.directory, death)
+        }
+        Err(error) => return Err(on_path(error)),
+    };
+    let to = options.to.as_ref().unwrap_or(path);
+    to.name().ok_or_else(|| Error::refused(to, "file exists"))?;
+    if options.to.is_some() {
+        let above = to.parent();
+        directory = client.directory(&above).await.map_err(|error| Error::of(&above, error))?.inode();
+    }
+    let node = Node { directory, inode, path: to.into() };
+    let Some(death) = death else {
+        if inode.is_directory() && !options.recursive {
+            return Err(Error::refused(path, "is a directory").with_hint(Hint::UndeleteRecursively));
+        }
+        tree.elsewhere(&node, None).await?;
+        // The copy is complete.
+        return Ok((inode, None));
+    };
+    // This must be known before the directory is back, because its own deletion is the end of the removal.
+    let contents = match at.is_unset() {
+        false => Some(UndeletedContents::AsOf(at)),
+        true if inode.is_directory() && options.recursive => {
+            let since = client.removal_began(&death).await.map_err(on_path)?;
+            Some(UndeletedContents::Removed { since, until: death.died_at })
+        }
+        true => None,
+    };
+    tree.one(&death, &node).await?;
+    Ok((inode, contents))
+}
+
+/// Why nothing of that path is found now.
+async fn not_found(client: &Client, path: &ClusterPath, error: ClientError) -> Error {
+    let above = path.parent();
+    match client.resolve(&above).await {
+        Err(gone) if gone.is_not_found() => {
+            Error::refused(&above, "was deleted, too").with_hint(Hint::UndeleteParent)
+        }
+        _ => Error::of(path, error),
+    }
+}

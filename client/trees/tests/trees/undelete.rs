@@ -1,0 +1,54 @@
+use std::sync::Arc;
+
+use eggs_client::{Refusal, Replace};
+use eggs_trees::{ErrorKind, Event, Hint, RemoveOptions, Trees, UndeleteOptions, UndeletedContents};
+use parking_lot::Mutex;
+
+use crate::{World, path};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_tree_is_restored_as_a_dry_run_has_said() {
+    let world = World::start().await;
+    world.files(&["/d/a", "/d/e/b"]).await;
+    world.trees.remove(&path("/d"), &RemoveOptions::new().recursive(true)).await.unwrap();
+    let failed = world.trees.undelete(&path("/d/a"), &UndeleteOptions::new()).await.unwrap_err();
+    assert_eq!((failed.error().hint(), failed.summary().inode), (Some(&Hint::UndeleteParent), None));
+
+    let events = Arc::new(Mutex::new(Vec::new()));
+    let seen = events.clone();
+    let trees = Trees::new(&world.client).observer(move |event: Event<'_>| {
+        if let Event::Undeleted { path, .. } = event {
+            seen.lock().push(path.to_string());
+        }
+    });
+    let recursive = UndeleteOptions::new().recursive(true);
+    let planned = trees.undelete(&path("/d"), &recursive.clone().dry_run(true)).await.unwrap();
+    assert_eq!(*events.lock(), ["/d", "/d/a", "/d/e", "/d/e/b"]);
+    assert!(matches!(planned.contents, Some(UndeletedContents::Removed { .. })));
+    assert!(!world.exists("/d").await);
+
+    let undeleted = trees.undelete(&path("/d"), &recursive).await.unwrap();
+    assert_eq!((undeleted.directories, undeleted.files, undeleted), (2, 2, planned));
+    assert!(world.exists("/d/e/b").await);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_are_taken_or_were_moved_need_an_option() {
+    let world = World::start().await;
+    world.files(&["/d/taken", "/d/moved"]).await;
+    let then = UndeleteOptions::new().recursive(true).at(world.client.now());
+    world.client.unlink("/d/taken").await.unwrap();
+    world.files(&["/d/taken"]).await;
+    world.client.rename("/d/moved", "/away", Replace::Refuse).await.unwrap();
+
+    let failed = world.trees.undelete(&path("/d"), &then).await.unwrap_err();
+    let summary = failed.summary();
+    assert_eq!((failed.error().kind(), summary.refused, summary.elsewhere), (ErrorKind::Incomplete, 1, 1));
+    assert_eq!(world.refused.lock()[0].refusal(), Some(Refusal::Exists));
+
+    let undeleted = world.trees.undelete(&path("/d"), &then.replace(true).copy_moved(true)).await.unwrap();
+    assert_eq!((undeleted.files, undeleted.copied), (1, 1));
+    assert!(world.exists("/d/moved").await && world.exists("/away").await);
+    world.stop().await;
+}
