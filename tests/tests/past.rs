@@ -197,7 +197,7 @@ fn an_undelete_names_the_directory_that_lacks_names_of_then() {
 
     let words = format!("undelete -r --at {then} /d");
     let dry = ctl.refused(&format!("{words} --dry-run"), &["/d/below: ", "not kept", "Z", "the rest"]);
-    assert!(dry.text().contains("3 files would be back"), "{}", dry.text());
+    assert!(dry.text().contains(" 3 files, "), "{}", dry.text());
     assert_eq!(ctl.names("/d"), ["below", "whole"]);
     let done = ctl.refused(&format!("{words} --json"), &["/d/below: ", "not kept", "Z", "the rest"]);
     let report = done.json();
@@ -249,7 +249,7 @@ fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_remova
 
     let missing = ["/d/below: ", "not kept", "Z", "the rest"];
     let dry = ctl.refused("undelete -r --dry-run /d", &missing);
-    assert!(dry.text().contains("3 files would be back"), "{}", dry.text());
+    assert!(dry.text().contains(" 3 files, "), "{}", dry.text());
     let report = ctl.refused("undelete -r --json /d", &missing).json();
     assert_eq!((&report["files"], &report["refused"]), (&3.into(), &1.into()), "{report}");
     assert_eq!(ctl.names("/d"), ["below", "f", "whole"]);
@@ -373,7 +373,7 @@ fn a_dry_run_says_what_would_come_back() {
     for line in ["+ /d/", "+ /d/f", "+ /d/taken", "+ /d/below/", "+ /d/below/g"] {
         assert!(plan.lines().any(|found| found == line), "no {line} in: {plan}");
     }
-    assert!(plan.contains("2 directories and 3 files would be back"), "{plan}");
+    assert!(plan.contains("would restore 2 directories, 3 files, deleted at "), "{plan}");
     assert_eq!(ctl.names("/"), ["e"]);
 
     // What would not, and why.

@@ -1,4 +1,4 @@
-//! `undelete`: brings back what was deleted, one name or a whole tree.
+//! `undelete`: restores what was deleted, one name or a whole tree.
 
 use clap::Args;
 use eggs_trees::{Event, Progress, UndeleteOptions, Undeleted, UndeletedContents};
@@ -7,37 +7,36 @@ use serde::Serialize;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{JsonPath, Out, count, json_time};
+use crate::output::{JsonPath, Out, count, counts, json_time};
 use crate::paths::ClusterPath;
 use crate::printer::Printer;
 use crate::{progress, times};
 
-/// Bring back what was deleted
+/// Restore what was deleted
 ///
 /// Without --at, this undoes the latest deletion of the name. The past does not change: it still shows when the name
 /// was missing. If the name is taken, the command refuses: choose another name with --to, or delete what has the name
 /// now with --replace.
 ///
-/// A directory comes back empty, with its dead entries. With -r its contents come back as they were before the `rm -r`
-/// that removed it. (If it was removed in another way, the last deletions in it that follow one another within a
+/// A directory is restored empty, with its deleted entries. With -r its contents are restored as they were before the
+/// `rm -r` that removed it. (If it was removed in another way, the last deletions in it that follow one another within a
 /// minute, up to its own, count as one removal.)
 ///
-/// With -r and --at, everything comes back that was in a directory at that time and was deleted since, whatever names
-/// it had meanwhile, also if the directory still exists. What was moved out of the directory stays where it is, and is
-/// named. With --copy, a copy of it comes back to its old place. Newer files and changed permissions stay, too:
+/// With -r and --at, everything is restored that was in a directory at that time and was deleted since, whatever names
+/// it had meanwhile, even if the directory still exists. What was moved out of the directory stays where it is, and is
+/// reported. With --copy, it is copied back to its old place. Newer files and changed permissions stay, too:
 /// `eggsctl sync --at TIME --delete eggs:/PATH eggs:/PATH` makes a directory exactly as it was.
 ///
-/// `eggsctl ls --dead --deleted` lists what can be undeleted in a directory, and `eggsctl log` the versions of one
-/// name.
+/// `eggsctl ls --dead --deleted` lists what can be restored in a directory, and `eggsctl log` the versions of one name.
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Undelete {
     #[command(flatten)]
     at: AtArg,
-    /// Bring it back under exactly this name
+    /// Restore it under exactly this name
     #[arg(long, value_name = "NEWPATH", value_parser = crate::paths::parser())]
     to: Option<ClusterPath>,
-    /// Bring back the contents of a directory, too
+    /// Restore the contents of a directory, too
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
     /// Delete what has a name that is needed
@@ -46,8 +45,8 @@ pub struct Undelete {
     /// With --at: copy what was moved away back to its old place
     #[arg(long, requires = "at")]
     copy: bool,
-    /// Change nothing: print what would come back (+), what would be deleted for it (-), and why the rest would not
-    /// come back
+    /// Change nothing: print what would be restored (+), what would be deleted for it (-), and why the rest would not
+    /// be restored
     #[arg(short = 'n', long, conflicts_with = "json")]
     dry_run: bool,
     #[command(flatten)]
@@ -119,17 +118,17 @@ impl Undelete {
             let (path, inode) = (JsonPath::of(path.as_bytes()), inode.to_string());
             out.json(&JsonReport { path, inode, directories, files, refused, elsewhere, copied, contents })?;
         } else if let Some(contents) = contents {
-            let copied = if copied == 0 { String::new() } else { format!(", {copied} copied") };
-            let are = if self.dry_run { "would be" } else { "are" };
+            let restore = if self.dry_run { "would restore" } else { "restored" };
+            let counted = counts([
+                (directories, "directory", "directories"),
+                (files, "file", "files"),
+                (copied, "copy", "copies"),
+            ]);
             let when = match contents {
-                UndeletedContents::AsOf(at) => format!("as of {}", times::rfc3339(at)),
-                UndeletedContents::Removed { since, .. } => {
-                    format!("removed since {}", times::rfc3339(since))
-                }
+                UndeletedContents::AsOf(at) => format!("as of {}", times::readable(at)),
+                UndeletedContents::Removed { since, .. } => format!("deleted at {}", times::readable(since)),
             };
-            out.line(format_args!(
-                "{path}: {directories} directories and {files} files {are} back{copied}, {when}"
-            ))?;
+            out.line(format_args!("{path}: {restore} {}, {when}", counted.as_deref().unwrap_or("nothing")))?;
         }
         Ok(())
     }
@@ -142,9 +141,9 @@ fn print_event(command: &str, dry_run: bool, out: &mut Out, event: Event<'_>) ->
         Event::StaysElsewhere { path, inode, now } => {
             let words = match inode.is_directory() {
                 true => format!(
-                    "was moved to {now} since, and stays there as it is now; --copy puts a copy here, as it was then"
+                    "was moved to {now} and stays there as it is now; --copy puts a copy here, as it was then"
                 ),
-                false => format!("was moved to {now} since, and stays there; --copy puts a copy here"),
+                false => format!("was moved to {now} and stays there; --copy puts a copy here"),
             };
             Failure::refused(path, words).print(command);
             return Ok(());

@@ -182,13 +182,13 @@ impl UndeleteTree {
         let failed = |error: ClientError| Error::of(&node.path, error);
         let metadata = match self.run.client().stat_inode(node.inode).await {
             Err(error) if error.is_not_found() => {
-                return Err(Error::refused(&node.path, "it cannot be had any more: it was purged"));
+                return Err(Error::refused(&node.path, "cannot be restored: it was purged"));
             }
             found => found.map_err(failed)?,
         };
         let Some(copier) = &self.copier else {
             let Some(lives) = lives else {
-                let words = "was moved away since, and was not found";
+                let words = "was moved away and could not be found";
                 return Err(Error::refused(&node.path, words).with_hint(Hint::CopyMoved));
             };
             self.done.lock().elsewhere += 1;
@@ -311,7 +311,7 @@ impl UndeleteTree {
         let is_not_kept = error.is_not_kept();
         let error = Error::of(&node.path, error);
         self.note(if is_not_kept {
-            error.reworded(|reason| format!("{reason}; only the rest comes back"))
+            error.reworded(|reason| format!("{reason}; only the rest is restored"))
         } else {
             error
         })
