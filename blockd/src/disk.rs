@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::Identity;
 use eggs_blockd_core::admission::Space;
 use eggs_proto::{BlockError, BlockServiceId, ClusterId, ServiceError, mac, pb};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::limits::{
@@ -156,7 +157,7 @@ impl Disk {
             let why = self.why(&error.problem);
             if self.config.vacant != Vacant::Lost && self.is_waited_for(&error.problem) {
                 tracing::info!(path = %self.path().display(), why, "no disk yet");
-                self.state().store = Err(why);
+                self.state.lock().store = Err(why);
             } else {
                 self.lose(&why);
             }
@@ -167,12 +168,12 @@ impl Disk {
 
     /// Whether the disk is being checked or searched, which may take long even if it works.
     pub fn is_looked_at(&self) -> bool {
-        self.state().looking_since.is_some()
+        self.state.lock().looking_since.is_some()
     }
 
     /// Begins a check. Returns false if there is one already.
     fn begin_to_look(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let free = state.looking_since.is_none();
         state.looking_since.get_or_insert_with(Instant::now);
         free
@@ -180,13 +181,13 @@ impl Disk {
 
     fn looked(&self) {
         self.options.progress.end();
-        self.state().looking_since = None;
+        self.state.lock().looking_since = None;
     }
 
     /// Serves the disk from now on, unless it was closed while it was opened.
     fn serve(&self, store: &Arc<Store>) {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.closed {
                 return;
             }
@@ -200,7 +201,7 @@ impl Disk {
         let mut told = false;
         loop {
             match self.open_or_format() {
-                Err(error) if error.problem.is_shortage() && !self.state().closed => {
+                Err(error) if error.problem.is_shortage() && !self.state.lock().closed => {
                     if !std::mem::replace(&mut told, true) {
                         let why = error.problem.to_string();
                         tracing::warn!(path = %self.path().display(), why, "disk cannot be opened for now");
@@ -239,7 +240,7 @@ impl Disk {
 
     /// Whether it is not served, and the cluster may know what was in its place.
     pub fn is_missing(&self) -> bool {
-        self.state().store.is_err()
+        self.state.lock().store.is_err()
     }
 
     fn new_identity(&self) -> Result<Identity, OpenError> {
@@ -276,12 +277,12 @@ impl Disk {
         }
         let opened = Store::open(&self.config.path, self.cluster, self.options.clone())
             .and_then(|store| self.claim(store.identity()).map_err(error).map(|()| store));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match &opened {
             Ok(store) => state.known = Some((store.identity().service, store.identity().key)),
             // There may be a copy of it that works.
             Err(_) if state.known.is_none() => {
-                claimed.iter().for_each(|id| drop(lock(&self.ids).remove(id)));
+                claimed.iter().for_each(|id| drop(self.ids.lock().remove(id)));
             }
             Err(_) => {}
         }
@@ -300,12 +301,12 @@ impl Disk {
             )));
         }
         let id = identity.service;
-        if let Some((known, _)) = self.state().known
+        if let Some((known, _)) = self.state.lock().known
             && known != id
         {
             return Err(OpenProblem::Mismatch(format!("another disk ({id}) is in the place of {known}")));
         }
-        let mut ids = lock(&self.ids);
+        let mut ids = self.ids.lock();
         let first = ids.entry(id).or_insert_with(|| self.config.path.clone());
         if *first != self.config.path {
             return Err(OpenProblem::Mismatch(format!(
@@ -326,17 +327,17 @@ impl Disk {
 
     /// Its id, if it was ever known, as in [`Disk::report`].
     pub fn id(&self) -> Option<BlockServiceId> {
-        let state = self.state();
+        let state = self.state.lock();
         state.known.or(self.opening(&state)).map(|(id, _)| id)
     }
 
     /// Sets the id and key of a lost disk, which the cluster remembers.
     pub fn remember(&self, id: BlockServiceId, key: mac::Key) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.known.is_some() {
             return;
         }
-        if *lock(&self.ids).entry(id).or_insert_with(|| self.config.path.clone()) == self.config.path {
+        if *self.ids.lock().entry(id).or_insert_with(|| self.config.path.clone()) == self.config.path {
             state.known = Some((id, key));
             tracing::info!(path = %self.path().display(), %id, "the cluster remembers the lost disk's id");
         }
@@ -347,7 +348,7 @@ impl Disk {
     /// # Errors
     /// `DiskLost`, with the reason.
     pub fn store(&self) -> Result<Arc<Store>, Refusal> {
-        let state = self.state();
+        let state = self.state.lock();
         let lost = |why: &str| {
             Err(Refusal::new(BlockError::DiskLost, format!("disk {}: {why}", self.path().display())))
         };
@@ -361,7 +362,7 @@ impl Disk {
 
     /// The cluster says that another process serves the disk, so this one does not serve it for now.
     pub fn refuse(&self, why: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.refused.is_none() {
             tracing::error!(path = %self.path().display(), why, "disk is refused by the cluster, and not served");
         }
@@ -370,14 +371,14 @@ impl Disk {
 
     /// The cluster accepts the disk.
     pub fn accept(&self) {
-        if self.state().refused.take().is_some() {
+        if self.state.lock().refused.take().is_some() {
             tracing::info!(path = %self.path().display(), "disk is not refused any more");
         }
     }
 
     /// Whether it was refused a short while ago.
     pub fn is_refused(&self) -> bool {
-        self.state().refused.as_ref().is_some_and(|refused| refused.until > Instant::now())
+        self.state.lock().refused.as_ref().is_some_and(|refused| refused.until > Instant::now())
     }
 
     /// Makes the refusal for a failure. If the disk may be to blame, it is checked, and may turn out to be lost.
@@ -398,7 +399,7 @@ impl Disk {
             StoreError::Refused(_) | StoreError::Io { .. } => return Refusal::new(code, what),
         }
         // [`Disk::look`] returns at once while another check is under way, and the result is needed here.
-        let current = self.state().store.clone();
+        let current = self.state.lock().store.clone();
         if let Ok(store) = current
             && let Err(CheckError::Lost(why)) = store.check()
         {
@@ -412,7 +413,7 @@ impl Disk {
         if !self.begin_to_look() {
             return;
         }
-        let current = self.state().store.clone();
+        let current = self.state.lock().store.clone();
         match current {
             Ok(store) => self.look_at(&store),
             Err(_) => self.look_for(),
@@ -424,7 +425,7 @@ impl Disk {
         match store.check() {
             Err(CheckError::Lost(why)) => self.lose(&why),
             Err(CheckError::Blind(error)) => {
-                if !std::mem::replace(&mut self.state().blind, true) {
+                if !std::mem::replace(&mut self.state.lock().blind, true) {
                     tracing::warn!(path = %self.path().display(), %error, "disk cannot be looked at for now");
                 }
             }
@@ -432,7 +433,7 @@ impl Disk {
                 // The disk is asked before the state is locked, since others wait for that.
                 let (space, totals) = (store.space(), store.totals());
                 let read_only = store.is_read_only() || store.mounted_read_only();
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 (state.totals, state.read_only, state.blind) = (totals, read_only, false);
                 if let Ok(space) = space {
                     state.space = space;
@@ -449,7 +450,7 @@ impl Disk {
             }
             Err(error) => {
                 let why = self.why(&error.problem);
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 // The last requests of its former user may still hold the lock, which is no new reason.
                 if !matches!(error.problem, OpenProblem::InUse) && state.store.as_ref().err() != Some(&why) {
                     tracing::warn!(path = %self.path().display(), why, "disk is still missing");
@@ -460,7 +461,7 @@ impl Disk {
     }
 
     fn lose(&self, why: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.store.as_ref().err().map(String::as_str) == Some(why) {
             return;
         }
@@ -472,7 +473,7 @@ impl Disk {
 
     /// Closes the disk. It is unlocked when the last thread that works on it has ended.
     pub fn close(&self) -> Weak<Store> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.closed = true;
         let store = std::mem::replace(&mut state.store, Err("the daemon is stopping".to_owned()));
         store.map_or_else(|_| Weak::new(), |store| Arc::downgrade(&store))
@@ -480,10 +481,10 @@ impl Disk {
 
     /// The present report. It comes from memory, so it never waits for the disk.
     pub fn report(&self) -> Report {
-        let store = self.state().store.clone();
+        let store = self.state.lock().store.clone();
         // These are newer than the last check.
         let fresh = store.map(|store| store.totals());
-        let state = self.state();
+        let state = self.state.lock();
         let opening = self.opening(&state);
         let problem = match &state.store {
             Err(_) if opening.is_some() => String::new(),
@@ -505,7 +506,7 @@ impl Disk {
 
     /// Whether it is there and not opened yet.
     pub fn is_opening(&self) -> bool {
-        self.opening(&self.state()).is_some()
+        self.opening(&self.state.lock()).is_some()
     }
 
     /// Its id and key, while it is being opened and answers.
@@ -524,13 +525,4 @@ impl Disk {
     fn underway_max(&self) -> Duration {
         self.options.underway_max.unwrap_or(UNDERWAY_MAX)
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic aborts the process, so a lock is never seen poisoned.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

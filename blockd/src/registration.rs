@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_daemon::registry::{Registry, RegistryCallError};
@@ -11,8 +11,9 @@ use eggs_proto::limits::LEVEL;
 use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
-use crate::disk::{Asker, Disk, lock};
+use crate::disk::{Asker, Disk};
 use crate::limits::MAKE_MAX;
 use crate::service::Service;
 use crate::telemetry;
@@ -47,11 +48,11 @@ impl Service {
                 self.settle(registry, &address, &asked).await;
                 let registration =
                     pb::RegisterBlockServices { host: host.clone(), ..self.registration(&address) };
-                *lock(&told) = registration.block_services.iter().map(|disk| disk.id).collect();
+                *told.lock() = registration.block_services.iter().map(|disk| disk.id).collect();
                 Op::RegisterBlockServices(registration)
             };
             let registered = || tracing::info!(address, "registered");
-            let answered = |refusal: Option<&pb::Error>| self.answered(&lock(&told), refusal);
+            let answered = |refusal: Option<&pb::Error>| self.answered(&told.lock(), refusal);
             let mut heartbeat = pin!(registry.heartbeat_with_answers(report, registered, answered, stop));
             tokio::select! {
                 ended = &mut heartbeat => ended,
@@ -143,7 +144,7 @@ impl Service {
         // A disk that is being checked or made may hang.
         let is_vacant = |disk: &&Arc<Disk>| disk.is_missing() && !disk.is_looked_at();
         let missing: Vec<_> = self.disks().iter().filter(is_vacant).cloned().collect();
-        let before = lock(asked).clone();
+        let before = asked.lock().clone();
         let recently = before.as_ref().is_some_and(|asked| asked.at.elapsed() < ASK_INTERVAL);
         if missing.is_empty() || recently && missing.iter().all(|disk| disk.id().is_some()) {
             return;
@@ -157,7 +158,7 @@ impl Service {
         };
         let asker =
             before.map_or_else(|| Asker { address: address.to_owned(), since: map.now }, |asked| asked.asker);
-        *lock(asked) = Some(Asked { at: Instant::now(), asker: asker.clone() });
+        *asked.lock() = Some(Asked { at: Instant::now(), asker: asker.clone() });
         let new = missing.into_iter().filter(|disk| disk.settle(&map, &asker));
         let made = new.map(|disk| tokio::task::spawn_blocking(move || disk.make_new()));
         // A disk that hangs must not delay the heartbeat of the others.

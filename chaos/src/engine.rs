@@ -4,10 +4,10 @@
 //! for it.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_chaos_core::{Asked, Call, Op, Reason, Record, Schedule};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use crate::backing::DEAD;
@@ -81,7 +81,7 @@ impl Shared {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Engine> {
-        self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.engine.lock()
     }
 
     pub fn submit(&self, request: Request<'_>, reply: Reply) {
@@ -98,7 +98,7 @@ impl Shared {
         let mut engine = self.lock();
         while engine.filesystem.is_some() {
             let pause = engine.tick();
-            engine = self.changed.wait_timeout(engine, pause).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut engine, pause);
         }
     }
 

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use eggs_chaos_core::{ClientId, Knobs, Line, Schedule, Settings, World};
 use eggs_mount_point::Mounted;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::backing::{Backing, DEAD};
@@ -121,14 +122,11 @@ impl Server {
         self.engine.lock()
     }
 
-    fn mounts(&self) -> MutexGuard<'_, Mounts> {
-        self.mounts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until the mounts are as wanted, for `limit` at most. Returns whether they are.
     fn wait(&self, limit: Duration, is_wanted: impl Fn(&Mounts) -> bool) -> bool {
-        let waited = self.left.wait_timeout_while(self.mounts(), limit, |mounts| !is_wanted(mounts));
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        let mut mounts = self.mounts.lock();
+        self.left.wait_while_for(&mut mounts, |mounts| !is_wanted(mounts), limit);
+        is_wanted(&mounts)
     }
 
     /// Waits a while for the last mount to leave. Returns whether it has, or whether none has come and `is_late`.
@@ -142,7 +140,7 @@ impl Server {
         options: &MountOptions,
         terminal: Option<SyncSender<String>>,
     ) -> Result<Option<(MountId, Joined)>> {
-        let mut mounts = self.mounts();
+        let mut mounts = self.mounts.lock();
         if mounts.is_ending {
             return Ok(None);
         }
@@ -216,7 +214,7 @@ impl Server {
     }
 
     fn leave(&self, mount: MountId, farewell: Option<String>) {
-        let mut mounts = self.mounts();
+        let mut mounts = self.mounts.lock();
         let mut engine = self.engine();
         farewell.iter().for_each(|text| engine.journal.log(mount, text));
         engine.unmounted(mount);
@@ -229,7 +227,7 @@ impl Server {
     pub fn close(&self) {
         let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
         let live: Vec<Mounted> = {
-            let mut mounts = self.mounts();
+            let mut mounts = self.mounts.lock();
             mounts.is_ending = true;
             mounts.live.values().rev().map(|(_, mounted)| mounted.clone()).collect()
         };
@@ -286,7 +284,7 @@ impl Server {
                 let told = wire.send(&Response::Joined(joined));
                 if foreground || told.is_err() {
                     let _ = told.and_then(|()| forward(&lines, &mut wire));
-                    let mounted = self.mounts().live.get(&mount).map(|(_, mounted)| mounted.clone());
+                    let mounted = self.mounts.lock().live.get(&mount).map(|(_, mounted)| mounted.clone());
                     mounted.iter().for_each(|mounted| drop(places::detach(mounted)));
                     self.linger(Some(mount));
                 }
@@ -305,7 +303,7 @@ impl Server {
 
     /// Of several that were at one place, the last.
     fn mount_at(&self, mountpoint: &Path) -> Option<(MountId, ClientId)> {
-        let mounts = self.mounts();
+        let mounts = self.mounts.lock();
         mounts
             .live
             .iter()

@@ -3,15 +3,14 @@
 //! A brief read then runs on the thread that asks for it. To wake the consensus thread, and to be woken by it, would
 //! take several times as long as the read.
 
-use std::sync::{Mutex, PoisonError};
-
 use eggs_machine::Machine;
+use parking_lot::Mutex;
 
 use crate::handle::Message;
 use crate::runner::Event;
 use crate::turner::Turner;
 
-/// Empty while the thread is awake.
+/// Empty while the thread is awake. A read that panics changes nothing, so the state stays good.
 pub(crate) struct IdleState<M: Machine, F>(Mutex<Option<Box<Turner<M, F>>>>);
 
 impl<M: Machine, F> IdleState<M, F> {
@@ -21,14 +20,12 @@ impl<M: Machine, F> IdleState<M, F> {
 
     /// The thread is about to wait.
     pub(crate) fn leave(&self, turner: Box<Turner<M, F>>) {
-        // A read that panicked has changed nothing.
-        self.0.clear_poison();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(turner);
+        *self.0.lock() = Some(turner);
     }
 
     /// The thread is awake again. Waits for the read that is running.
     pub(crate) fn take(&self) -> Option<Box<Turner<M, F>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -45,8 +42,8 @@ where
 {
     fn read(&self, request: Message) -> Result<bool, Message> {
         match self.0.try_lock().as_deref_mut() {
-            Ok(Some(turner)) => Ok(turner.read_while_idle(request)),
-            Ok(None) | Err(_) => Err(request),
+            Some(Some(turner)) => Ok(turner.read_while_idle(request)),
+            Some(None) | None => Err(request),
         }
     }
 }

@@ -5,11 +5,11 @@
 //! waiting here is not read any further.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_consensus_core::{GroupId, PeerBatch, TICK, Wanted};
 use eggs_proto::{StoreId, Time};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::handle::{ConsensusError, Message};
@@ -76,12 +76,8 @@ impl News {
 }
 
 impl Inbox {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn ask(&self, request: Message) -> Result<(), ConsensusError> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.closed {
             return Err(ConsensusError::Stopped);
         }
@@ -97,7 +93,7 @@ impl Inbox {
     /// know sooner that a peer is there, and an idle thread would be woken mostly for this. Returns false if
     /// the thread has ended.
     pub(crate) fn post(&self, mail: Mail) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.closed {
             return false;
         }
@@ -112,7 +108,7 @@ impl Inbox {
 
     /// Returns false if the thread has ended.
     pub(crate) fn tell(&self, news: impl FnOnce(&mut News)) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.closed {
             return false;
         }
@@ -123,7 +119,7 @@ impl Inbox {
 
     /// Whether the thread waits, and nothing has come that wakes it.
     pub(crate) fn is_asleep(&self) -> bool {
-        self.lock().asleep
+        self.waiting.lock().asleep
     }
 
     /// Wakes the thread only if it sleeps, because waking is a system call.
@@ -139,14 +135,13 @@ impl Inbox {
     /// requests too if `requests` is empty.
     pub(crate) fn take(&self, requests: &mut VecDeque<Message>, until: Option<Instant>) -> News {
         let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.until = until;
         let sleeps = |waiting: &mut Waiting| {
             waiting.asleep = requests.is_empty() && waiting.requests.is_empty() && waiting.news.is_empty();
             waiting.asleep
         };
-        let waited = self.wake.wait_timeout_while(waiting, left, sleeps);
-        let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.wake.wait_while_for(&mut waiting, sleeps, left);
         waiting.asleep = false;
         if requests.is_empty() {
             std::mem::swap(requests, &mut waiting.requests);
@@ -156,7 +151,7 @@ impl Inbox {
 
     /// Accepts nothing more. What waits is dropped, which answers its callers.
     pub(crate) fn close(&self) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.closed = true;
         let dropped = (std::mem::take(&mut waiting.requests), std::mem::take(&mut waiting.news));
         drop(waiting);
@@ -194,9 +189,9 @@ mod tests {
         let wakes = |wait: Option<Duration>, messages| {
             let inbox = Inbox::default();
             let until = wait.map(|wait| Instant::now() + wait);
-            *inbox.lock() = Waiting { asleep: true, until, ..Waiting::default() };
+            *inbox.waiting.lock() = Waiting { asleep: true, until, ..Waiting::default() };
             assert!(inbox.post(mail(messages)));
-            assert_eq!(inbox.lock().news.mail.len(), 1);
+            assert_eq!(inbox.waiting.lock().news.mail.len(), 1);
             !inbox.is_asleep()
         };
         assert!(!wakes(Some(TICK), 0));
@@ -213,7 +208,7 @@ mod tests {
             while !inbox.is_asleep() {
                 std::thread::yield_now();
             }
-            assert_eq!(inbox.lock().until, Some(until));
+            assert_eq!(inbox.waiting.lock().until, Some(until));
             assert!(inbox.post(mail(1)));
             assert_eq!(thread.join().unwrap(), 1);
         });

@@ -23,9 +23,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use eggs_consensus_core::StorageError;
+use parking_lot::Mutex;
 use rustix::fs::{Advice, AtFlags, CWD, StatxFlags, fadvise, statx};
 
 use crate::open::cause::is_refusal;
@@ -42,7 +42,7 @@ static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 /// # Errors
 /// If the system refuses to open the files. Nothing has changed, so the next start can still trust them.
 pub(crate) fn can_be_read_back(directory: &Path) -> Result<bool, StorageError> {
-    IN_USE.lock().unwrap_or_else(PoisonError::into_inner).insert(directory.to_owned());
+    IN_USE.lock().insert(directory.to_owned());
     if !is_of_now(directory) {
         return Ok(false);
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
 use eggs_consensus_core::eraftpb::{Entry, HardState};
@@ -19,6 +19,7 @@ use eggs_consensus_core::{GroupId, LogChange, LogState, LogStore, LogWrite, Stor
 use eggs_daemon::directory::free_and_capacity;
 use eggs_proto::StoreId;
 use metrics::Counter;
+use parking_lot::Mutex;
 use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
@@ -172,7 +173,7 @@ impl LogFiles {
         });
         removed.map_err(|error| self.io_failed(&error))?;
         sync_directory(&self.log)?;
-        let mut written = self.written();
+        let mut written = self.written.lock();
         let mark = Mark { may_have_gaps: false, ..written.mark() };
         written.save(mark).and_then(|file| file.sync_all()).map_err(|error| self.io_failed(&error))
     }
@@ -198,7 +199,7 @@ impl LogFiles {
         if all {
             let (manager, (_, last)) = (self.engine.purge_manager(), self.engine.file_span(LogQueue::Append));
             // The first step begins a new file. No write may be under way, because its entries would be missed.
-            let written = self.written();
+            let written = self.written.lock();
             self.must(|| manager.must_rewrite_append_queue(None, Some(1)))?;
             drop(written);
             // The number of the last write must stay in a file that is appended to.
@@ -211,10 +212,10 @@ impl LogFiles {
             self.engine.purge_expired_files().map_err(|error| self.write_failed(error))?;
         }
         // Only this function changes it.
-        let before = self.written().mark().end.moved;
+        let before = self.written.lock().mark().end.moved;
         let moved = log_check::moved(&self.log, before).map_err(|error| self.io_failed(&error))?;
         if moved != before {
-            let mut written = self.written();
+            let mut written = self.written.lock();
             let mark = written.mark();
             let saved = written.save(Mark { end: End { moved, ..mark.end }, ..mark });
             drop(written);
@@ -233,10 +234,6 @@ impl LogFiles {
     /// Fails once a write has found no room: the log must be opened again.
     pub(crate) fn has_room(&self) -> Result<(), StorageError> {
         self.full.get().cloned().map_or(Ok(()), Err)
-    }
-
-    fn written(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn hard(&self, region: u64) -> Result<Option<HardState>, StorageError> {
@@ -375,7 +372,7 @@ impl LogStore for LogFiles {
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
         // Held for all records, because `purge` relies on waiting for them.
-        let mut written = self.written();
+        let mut written = self.written.lock();
         self.has_room()?;
         let ahead = self.write_ahead(&mut writes)?;
         let mut batch = LogBatch::with_capacity(2 * writes.len() + 1);
@@ -427,7 +424,7 @@ impl LogStore for LogFiles {
     }
 
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError> {
-        let _written = self.written();
+        let _written = self.written.lock();
         self.has_room()?;
         // Not `compact_to`, which hides errors.
         let mut batch = LogBatch::default();

@@ -5,11 +5,12 @@ pub(crate) mod cause;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 
 use eggs_consensus_core::{GroupId, LogStore, Now, Replicas, ReplicasOptions, Role, StorageError};
 use eggs_machine::{Machine, Table, group};
 use eggs_proto::StoreId;
+use parking_lot::Mutex;
 
 use self::cause::{is_full, is_refusal};
 use crate::handle::{ConsensusError, Look};
@@ -55,7 +56,7 @@ pub struct Options {
 }
 
 pub(crate) fn machine<M>(machine_of: &MachineOf<M>, group: GroupId) -> Option<M> {
-    machine_of.lock().unwrap_or_else(PoisonError::into_inner)(group)
+    machine_of.lock()(group)
 }
 
 /// Opens every group in the log, and applies what the log has beyond the state. A state that is damaged or
@@ -241,7 +242,7 @@ mod tests {
         }
         std::panic::set_hook(Box::new(|info| {
             let what = info.payload().downcast_ref::<&str>().map(ToString::to_string);
-            SEEN.lock().unwrap().extend(what);
+            SEEN.lock().extend(what);
         }));
         let inner = || {
             // Meanwhile another thread panics.
@@ -251,6 +252,6 @@ mod tests {
         assert_eq!(catch_panic(inner), Err("ours".to_owned()));
         assert_eq!(catch_panic(|| 1), Ok(1));
         assert!(std::panic::catch_unwind(|| panic!("later")).is_err());
-        assert_eq!(*SEEN.lock().unwrap(), ["theirs", "later"]);
+        assert_eq!(*SEEN.lock(), ["theirs", "later"]);
     }
 }

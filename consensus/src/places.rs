@@ -1,8 +1,8 @@
 //! What several threads of a store share: the leaders of groups, the addresses of stores, and the clock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_consensus_core::{GroupId, Membership, Role, Wanted};
@@ -10,6 +10,7 @@ use eggs_daemon::Secret;
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::time::HybridClock;
 use eggs_proto::{ClusterId, StoreId, Time, pb};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -70,10 +71,6 @@ struct Followed {
     repeated_at: Option<Instant>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     pub(crate) fn new(name: &'static str, store: StoreId, knows: Knows) -> Self {
         Shared {
@@ -112,11 +109,11 @@ impl Shared {
 
     /// A peer has just spoken.
     pub(crate) fn hear(&self, store: StoreId) {
-        locked(&self.heard).insert(store, Instant::now());
+        self.heard.lock().insert(store, Instant::now());
     }
 
     pub(crate) fn unheard(&self) -> MutexGuard<'_, Vec<StoreId>> {
-        locked(&self.unheard)
+        self.unheard.lock()
     }
 
     /// Where a store is, if it is not yet believed to be at `address`. It spoke from elsewhere less than
@@ -124,7 +121,7 @@ impl Shared {
     /// spoken since the start has as much time to do so.
     pub(crate) fn elsewhere(&self, store: StoreId, address: &str) -> Option<String> {
         let known = self.address(store).filter(|known| known != address)?;
-        let heard = locked(&self.heard).get(&store).copied().unwrap_or(self.started);
+        let heard = self.heard.lock().get(&store).copied().unwrap_or(self.started);
         (heard.elapsed() < STALE_AFTER).then_some(known)
     }
 
@@ -132,8 +129,8 @@ impl Shared {
     /// before there is a map. All other stores send to the address in the map, so a copy that the registry
     /// has not accepted gets no answer.
     pub(crate) fn greeted_from(&self, store: StoreId, address: &str) {
-        if locked(&self.knows)(GroupId::SHUCKLE) {
-            locked(&self.greeted).insert(store, address.to_owned());
+        if self.knows.lock()(GroupId::SHUCKLE) {
+            self.greeted.lock().insert(store, address.to_owned());
             self.add_addresses([(store, address.to_owned())]);
         }
     }
@@ -143,7 +140,7 @@ impl Shared {
     /// even if a map has named an older address since.
     pub(crate) fn found_at(&self, found: Vec<(StoreId, String)>) {
         let credible: Vec<_> = {
-            let greeted = locked(&self.greeted);
+            let greeted = self.greeted.lock();
             let fits =
                 |(store, address): &(StoreId, String)| greeted.get(store).is_none_or(|said| said == address);
             found.into_iter().filter(fits).collect()
@@ -153,13 +150,9 @@ impl Shared {
 
     // ---- leaders ----
 
-    fn leaders(&self) -> RwLockReadGuard<'_, Leaders> {
-        self.leaders.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The leader that the replica here knows, or else the one that the map names.
     pub(crate) fn leader(&self, group: GroupId) -> Option<StoreId> {
-        let leaders = self.leaders();
+        let leaders = self.leaders.read();
         if let Some(&Some(leader)) = leaders.here.get(&group) {
             return Some(leader);
         }
@@ -168,7 +161,7 @@ impl Shared {
     }
 
     pub(crate) fn hears_leader(&self, group: GroupId) -> bool {
-        self.leaders().here.get(&group).is_some_and(Option::is_some)
+        self.leaders.read().here.get(&group).is_some_and(Option::is_some)
     }
 
     pub(crate) fn leader_address(&self, group: GroupId) -> Option<String> {
@@ -178,14 +171,14 @@ impl Shared {
     /// The other store that the replica here follows. Only if there is no replica here does the map count.
     pub(crate) fn followed(&self, group: GroupId) -> Option<(StoreId, String)> {
         let leader = {
-            let leaders = self.leaders();
+            let leaders = self.leaders.read();
             leaders.here.get(&group).copied().unwrap_or_else(|| leaders.told.get(&group).copied())
         };
         leader.filter(|&leader| leader != self.store).and_then(|leader| Some((leader, self.address(leader)?)))
     }
 
     pub(crate) fn set_role(&self, group: GroupId, role: Role) {
-        let mut leaders = self.leaders.write().unwrap_or_else(PoisonError::into_inner);
+        let mut leaders = self.leaders.write();
         match role {
             Role::Leader { .. } => leaders.here.insert(group, Some(self.store)),
             Role::Follower { leader } => leaders.here.insert(group, leader),
@@ -201,7 +194,7 @@ impl Shared {
         let known =
             map.groups.iter().filter_map(|place| Some((GroupId(place.group.try_into().ok()?), place)));
         {
-            let mut leaders = self.leaders.write().unwrap_or_else(PoisonError::into_inner);
+            let mut leaders = self.leaders.write();
             for (id, place) in known.clone() {
                 match place.leader {
                     0 => leaders.told.remove(&id),
@@ -209,7 +202,7 @@ impl Shared {
                 };
             }
         }
-        let mut followed = locked(&self.followed);
+        let mut followed = self.followed.lock();
         let repeat = followed.repeated_at.is_none_or(|at| at.elapsed() >= REPEAT_INTERVAL);
         if repeat {
             followed.repeated_at = Some(Instant::now());
@@ -217,7 +210,7 @@ impl Shared {
         let (mut found, mut want) = (BTreeMap::new(), BTreeMap::new());
         for (id, place) in known {
             let news = said_of(place);
-            if (!repeat && followed.groups.get(&id) == Some(&news)) || !locked(&self.knows)(id) {
+            if (!repeat && followed.groups.get(&id) == Some(&news)) || !self.knows.lock()(id) {
                 continue;
             }
             if news.0.contains(&self.store) {
@@ -244,7 +237,7 @@ impl Shared {
     /// found here.
     fn moved(&self, stores: &[pb::StoreInfo]) -> Vec<(StoreId, String)> {
         let known = Arc::clone(&self.addresses.borrow());
-        let mut followed = locked(&self.followed);
+        let mut followed = self.followed.lock();
         let mut moved = Vec::new();
         for store in stores.iter().filter(|store| store.id != self.store.0) {
             let id = StoreId(store.id);
@@ -291,22 +284,22 @@ pub(crate) struct SharedClock {
 impl SharedClock {
     pub(crate) fn now(&self) -> Time {
         let wall = wall();
-        locked(&self.clock).now(wall)
+        self.clock.lock().now(wall)
     }
 
     pub(crate) fn observe(&self, seen: Time) -> bool {
         let wall = wall();
-        locked(&self.clock).observe(seen, wall)
+        self.clock.lock().observe(seen, wall)
     }
 
     pub(crate) fn lead(&self) -> Duration {
         let wall = wall();
-        locked(&self.clock).lead(wall)
+        self.clock.lock().lead(wall)
     }
 
     /// Takes in the time of a group, however far it is ahead of the system's clock: time never goes back.
     pub(crate) fn raise(&self, to: Time) {
-        locked(&self.clock).observe(to, to);
+        self.clock.lock().observe(to, to);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Starts and stops the consensus thread.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -8,6 +8,7 @@ use std::{fmt, io};
 use eggs_consensus_core::{GroupError, GroupId, Role, StorageError};
 use eggs_daemon::watchdog::Pulse;
 use eggs_machine::Machine;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::handle::{ConsensusError, Handle};

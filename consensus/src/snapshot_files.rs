@@ -21,12 +21,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use eggs_consensus_core::{GroupId, Piece, SnapshotMeta, SnapshotStore, StorageError};
 use eggs_machine::Row;
+use parking_lot::Mutex;
 
 use self::sealing::{Sealing, Whole};
 use crate::open::cause::is_refusal;
@@ -446,7 +447,7 @@ fn whole(group: GroupId, at: At, path: &Path, file: &File) -> Result<SnapshotMet
 fn move_into_place(meta: &SnapshotMeta, from: &Path, to: &Path) -> Result<(), StorageError> {
     /// One that is sealed and one that is installed may come at the same time: the newer has to stay.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _moving = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _moving = ONE_AT_A_TIME.lock();
     if let Some(file) = open_existing(to)?
         && let Ok(there) = format::read_meta(to, &file)
         && there.index > meta.index

@@ -1,7 +1,8 @@
 //! The coordinator's life: open, join the cluster, drive while it leads, stop.
 
 use eggs_daemon::BoxFuture;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use eggs_consensus::{GroupId, PeerHandler};
@@ -106,7 +107,7 @@ impl Service {
             let shards =
                 Shards::new(joined.map.clone(), consensus.clone(), joined.cluster(), self.secret.clone());
             let failed = |why| StartError::Failed { name: "crossdir", why };
-            let events = self.events.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let events = self.events.lock().take();
             let events = events.ok_or_else(|| failed("run was called twice".to_owned()))?;
             let driving = driving::drive(events, self.handler.driving.clone(), consensus, shards.clone());
             let _ = self.handler.joined.set((joined.cluster(), shards));

@@ -6,7 +6,7 @@
 //! steps take one round trip more there.
 
 use std::mem::take;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::limits::{MESSAGE_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX};
@@ -14,6 +14,7 @@ use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::pb::step_service_client::StepServiceClient;
 use eggs_proto::{Message, pb};
 use eggs_wire::Channel;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -45,10 +46,10 @@ impl ShardHost {
     /// Sends a step, which may arrive twice. The caller limits the time.
     pub(crate) async fn call(&self, request: pb::ShardRequest) -> Result<pb::ShardReply, Status> {
         let (reply, replied) = oneshot::channel();
-        self.ready().push(Step { request: request.clone(), reply });
+        self.ready.lock().push(Step { request: request.clone(), reply });
         // Tasks that can run now add their steps. Whichever continues first sends all of them.
         tokio::task::yield_now().await;
-        let mut ready = take(&mut *self.ready());
+        let mut ready = take(&mut *self.ready.lock());
         // A step that was given up may have been here for long, and must not arrive that late (XD-10).
         ready.retain(|step| !step.reply.is_closed());
         for steps in calls(ready).into_iter().filter(|steps| steps.len() > 1) {
@@ -62,10 +63,6 @@ impl ShardHost {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         Ok(client.call(request).await?.into_inner())
-    }
-
-    fn ready(&self) -> MutexGuard<'_, Vec<Step>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -149,13 +146,13 @@ mod tests {
         for number in 0..2 {
             assert!(pin!(host.call(step(number, 1).request)).poll(&mut context).is_pending());
         }
-        assert_eq!(host.ready().len(), 2);
+        assert_eq!(host.ready.lock().len(), 2);
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let (before, mut later) = (tasks(), pin!(host.call(step(2, 1).request)));
         for _ in 0..2 {
             assert!(later.as_mut().poll(&mut context).is_pending());
         }
-        assert_eq!((host.ready().len(), tasks()), (0, before), "a joint call has begun");
+        assert_eq!((host.ready.lock().len(), tasks()), (0, before), "a joint call has begun");
     }
 
     /// The shard says which step it is.

@@ -4,7 +4,7 @@
 //! shards answer a repeated one like the first.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_consensus::Handle;
@@ -24,6 +24,7 @@ use eggs_wire::{Asker, entropy, reason};
 use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask, silent};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::shard_host::{ATTEMPT_TIMEOUT, ShardHost};
 
@@ -143,7 +144,7 @@ impl Shards {
     /// What is known, by the latest map.
     fn known(&self) -> MutexGuard<'_, Known> {
         let map = self.map.get();
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if !Arc::ptr_eq(&known.map, &map) {
             self.asker.leaders(|leaders| leaders.follow(&map, self.asker.now()));
             known.balance = Balance::from_map(&map);

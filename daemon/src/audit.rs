@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use eggs_wire_core::ask::shortened;
+use parking_lot::Mutex;
 
 /// How often refusals of one name are logged.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
@@ -62,7 +63,7 @@ pub fn refused(caller: &Caller, operation: &str, object: &str) {
 /// `object` is called only if the refusal is logged.
 fn refused_about(caller: &Caller, operation: &str, object: impl FnOnce() -> String) {
     let (user, role) = words(caller);
-    if is_due(&mut REFUSED.lock().unwrap_or_else(PoisonError::into_inner), user, Instant::now()) {
+    if is_due(&mut REFUSED.lock(), user, Instant::now()) {
         let object = object();
         // Strangers choose these words.
         let (operation, object) = (shortened(operation), cut(&object));

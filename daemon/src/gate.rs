@@ -7,13 +7,14 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use eggs_proto::access::Role;
 use eggs_proto::mac::Key;
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb;
 use eggs_wire::Trust;
+use parking_lot::RwLock;
 
 use crate::secret::{remember_closed, remember_upgraded};
 
@@ -49,7 +50,7 @@ impl Gate {
     /// Takes in what a replica of the registry says. It may be behind, so a closed cluster stays closed, and no epoch or removed user
     /// is forgotten.
     pub fn learn(&self, access: &pb::Access) {
-        let mut known = self.write();
+        let mut known = self.known.write();
         if access.epoch > known.listed {
             known.listed = access.epoch;
             known.access.removed.clone_from(&access.removed);
@@ -98,7 +99,7 @@ impl Gate {
 
     /// What is known here.
     pub fn access(&self) -> pb::Access {
-        pb::Access { closed: self.is_closed(), ..self.read().access.clone() }
+        pb::Access { closed: self.is_closed(), ..self.known.read().access.clone() }
     }
 
     pub fn is_closed(&self) -> bool {
@@ -119,8 +120,8 @@ impl Gate {
     pub fn open(&self, pass: &str) -> Option<Pass> {
         let pass = Pass::open(pass, &self.key)?;
         // The registry signs passes with its present epoch, and this process may know an older one. Passes of daemons have no epoch.
-        if pass.role != Role::Daemon && pass.epoch > self.read().access.epoch {
-            let mut known = self.write();
+        if pass.role != Role::Daemon && pass.epoch > self.known.read().access.epoch {
+            let mut known = self.known.write();
             known.access.epoch = known.access.epoch.max(pass.epoch);
         }
         self.is_good(&pass).then_some(pass)
@@ -128,15 +129,7 @@ impl Gate {
 
     /// Whether a pass that was good before has not ended since.
     pub fn is_good(&self, pass: &Pass) -> bool {
-        pass.is_good(&self.read().access)
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        pass.is_good(&self.known.read().access)
     }
 }
 

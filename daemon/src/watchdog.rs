@@ -6,8 +6,10 @@
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::systemd;
 
@@ -35,7 +37,7 @@ impl Pulse {
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
         let signs = Arc::new(Signs { thread, is_waiting: false.into(), has_moved: true.into() });
         OWN.set(Arc::downgrade(&signs));
-        let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = WATCHED.lock();
         watched.retain(|signs| signs.strong_count() > 0);
         watched.push(Arc::downgrade(&signs));
         Pulse(signs)
@@ -81,7 +83,7 @@ pub fn feed() {
 
 /// The threads that are in the same step as at the last look.
 fn stuck_threads() -> Vec<String> {
-    let watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+    let watched = WATCHED.lock();
     let is_stuck = |signs: &Arc<Signs>| {
         !signs.is_waiting.load(Ordering::Acquire) && !signs.has_moved.swap(false, Ordering::Relaxed)
     };

@@ -1,10 +1,10 @@
 //! What the janitor is doing, for people. The registry gets it with every heartbeat.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use eggs_janitor_core::throttle::Rate;
 use eggs_proto::{Time, pb};
+use parking_lot::Mutex;
 use pb::JanitorTaskKind as Kind;
 
 /// The most tasks that the registry gets: the most urgent ones.
@@ -30,12 +30,12 @@ struct Entry {
 impl Board {
     /// Changes a task. If there is none, it begins now.
     pub fn update(&self, kind: Kind, about: u64, now: Time, change: impl FnOnce(&mut pb::JanitorTask)) {
-        change_in(&mut self.lock(), kind, about, now, change);
+        change_in(&mut self.tasks.lock(), kind, about, now, change);
     }
 
     /// Changes the task about repair in general, not of one disk. It is removed when it says nothing any more.
     pub fn repair_on_the_whole(&self, now: Time, change: impl FnOnce(&mut pb::JanitorTask)) {
-        let (mut tasks, kind) = (self.lock(), Kind::JanitorTaskRepair);
+        let (mut tasks, kind) = (self.tasks.lock(), Kind::JanitorTaskRepair);
         change_in(&mut tasks, kind, 0, now, change);
         let quiet = |entry: &Entry| entry.task.state.is_empty() && entry.task.spans_lost == 0;
         tasks.retain(|&at, entry| at != (i32::from(kind), 0) || !quiet(entry));
@@ -48,19 +48,20 @@ impl Board {
 
     /// The rest of a task cannot be done now, so its former rate says nothing about its end.
     pub fn stand_still(&self, kind: Kind, about: u64, now: Time) {
-        if let Some(entry) = self.lock().get_mut(&(kind.into(), about)) {
+        if let Some(entry) = self.tasks.lock().get_mut(&(kind.into(), about)) {
             entry.rate = Rate::new(now);
         }
     }
 
     /// Keeps only those tasks of a kind that are about these subjects.
     pub fn retain(&self, kind: Kind, keep: impl Fn(u64) -> bool) {
-        self.lock().retain(|&(of, about), _| of != i32::from(kind) || keep(about));
+        self.tasks.lock().retain(|&(of, about), _| of != i32::from(kind) || keep(about));
     }
 
     /// The most urgent first.
     pub fn tasks(&self, now: Time) -> Vec<pb::JanitorTask> {
         let mut tasks: Vec<pb::JanitorTask> = self
+            .tasks
             .lock()
             .values_mut()
             .map(|entry| pb::JanitorTask {
@@ -77,15 +78,11 @@ impl Board {
 
     /// When the repair of the disks that are away begins.
     pub fn outlooks(&self) -> Vec<pb::RepairOutlook> {
-        self.outlooks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.outlooks.lock().clone()
     }
 
     pub fn set_outlooks(&self, outlooks: Vec<pb::RepairOutlook>) {
-        *self.outlooks.lock().unwrap_or_else(PoisonError::into_inner) = outlooks;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(i32, u64), Entry>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.outlooks.lock() = outlooks;
     }
 }
 

@@ -1,10 +1,10 @@
 //! Limits how fast blocks move, and how many are in memory (JA-5, JA-6).
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_janitor_core::throttle::{Throttle, rest_after};
 use eggs_proto::Time;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 const UNIT: u64 = 1 << 10;
@@ -33,13 +33,13 @@ impl Budget {
     }
 
     pub fn set_rate(&self, rate: u64) {
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner).set_rate(rate);
+        self.throttle.lock().set_rate(rate);
     }
 
     /// Waits until this many bytes may be moved.
     pub async fn take(&self, bytes: u64) {
         let now = Time(u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX));
-        let wait = self.throttle.lock().unwrap_or_else(PoisonError::into_inner).take(bytes, now);
+        let wait = self.throttle.lock().take(bytes, now);
         if !wait.is_zero() {
             tokio::time::sleep(wait).await;
         }
@@ -47,7 +47,7 @@ impl Budget {
 
     /// Returns a part of what was taken, because it was not moved.
     pub fn give_back(&self, bytes: u64) {
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner).give_back(bytes);
+        self.throttle.lock().give_back(bytes);
     }
 
     /// Waits for room in memory. A request for more than the whole budget takes all of it.

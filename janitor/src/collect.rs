@@ -44,13 +44,13 @@ pub(crate) async fn run(context: &Context) {
         }
         if !context.works() {
             // Another janitor continues the work.
-            context.backlog().end();
-            context.lateness().stop();
+            context.backlog.lock().end();
+            context.lateness.lock().stop();
         }
         context.until_it_works().await;
         if !context.collects() {
-            context.backlog().pause();
-            context.lateness().stop();
+            context.backlog.lock().pause();
+            context.lateness.lock().stop();
             if context.map.get().collection_paused {
                 context.board.say(Collect, 0, context.now(), "paused: `eggsctl gc run` continues it");
                 was_paused = true;
@@ -64,7 +64,7 @@ pub(crate) async fn run(context: &Context) {
         let open = jobs::open(context, Collect);
         context.board.retain(Collect, |about| about == 0 || open.iter().any(|job| job.directory == about));
         if let Some(job) = open.first() {
-            context.lateness().asked(context.now());
+            context.lateness.lock().asked(context.now());
             working(context, work(context, job)).await;
             wait = Duration::ZERO;
         }
@@ -81,14 +81,14 @@ pub(crate) async fn run(context: &Context) {
             (is_behind, hurries) = (!is_done || more, is_done && more);
         }
         if !is_behind && context.collects() && jobs::open(context, Collect).is_empty() {
-            context.backlog().end();
+            context.backlog.lock().end();
         }
     }
 }
 
 /// Runs work of the collector, and keeps the map fresh meanwhile.
 async fn working<T>(context: &Context, work: impl Future<Output = T>) -> T {
-    context.backlog().begin(context.now());
+    context.backlog.lock().begin(context.now());
     // The task says how late the collector is, also if it cannot remove anything.
     context.board.update(Collect, 0, context.now(), |_| {});
     let mut work = std::pin::pin!(work);
@@ -142,8 +142,8 @@ async fn due(context: &Context) -> (Vec<pb::ListDueReply>, bool) {
     let due_at = replies.iter().map(first).min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
     // The host that is silent may be the one that is furthest behind. A job that makes no progress stays late, too.
     match is_whole && (due_at.is_some() || jobs::open(context, Collect).is_empty()) {
-        true => context.lateness().found(due_at, context.now()),
-        false => context.lateness().asked(context.now()),
+        true => context.lateness.lock().found(due_at, context.now()),
+        false => context.lateness.lock().asked(context.now()),
     }
     (replies, is_whole)
 }

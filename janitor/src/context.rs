@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use eggs_client::Client;
@@ -18,6 +17,7 @@ use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::args::Settings;
@@ -46,7 +46,7 @@ pub(crate) struct Context {
     pub damage: Notify,
     /// The bytes of all blocks that it has written.
     pub bytes_moved: AtomicU64,
-    headway: Mutex<Headway>,
+    pub headway: Mutex<Headway>,
     /// Disks that this janitor has found empty.
     empty: Mutex<BTreeSet<BlockServiceId>>,
     /// Files without redundancy, while disks are missing.
@@ -54,9 +54,9 @@ pub(crate) struct Context {
     /// What only snapshots keep.
     pub pinned: Mutex<Pinned>,
     /// What the collector has still to remove.
-    backlog: Mutex<Backlog>,
+    pub backlog: Mutex<Backlog>,
     /// How long that has waited.
-    lateness: Mutex<Lateness>,
+    pub lateness: Mutex<Lateness>,
     /// The progress of jobs, until the registry has it.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
 }
@@ -151,13 +151,9 @@ impl Context {
         }
     }
 
-    pub fn headway(&self) -> MutexGuard<'_, Headway> {
-        self.headway.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Disks that should be emptied and have no blocks left, as this janitor or another one has found.
     pub fn empty(&self) -> BTreeSet<BlockServiceId> {
-        let mut empty = self.empty.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut empty = self.empty.lock().clone();
         let map = self.map.get();
         let done = disk_repairs(&map).filter(|task| task.least_redundancy == NOTHING_AT_RISK);
         empty.extend(done.map(|task| BlockServiceId(task.about)));
@@ -172,23 +168,15 @@ impl Context {
     }
 
     pub fn set_empty(&self, empty: BTreeSet<BlockServiceId>) {
-        *self.empty.lock().unwrap_or_else(PoisonError::into_inner) = empty;
+        *self.empty.lock() = empty;
     }
 
     pub fn at_risk(&self) -> pb::FilesAtRisk {
-        *self.at_risk.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.at_risk.lock()
     }
 
     pub fn set_at_risk(&self, files: pb::FilesAtRisk) {
-        *self.at_risk.lock().unwrap_or_else(PoisonError::into_inner) = files;
-    }
-
-    pub fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn lateness(&self) -> MutexGuard<'_, Lateness> {
-        self.lateness.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.at_risk.lock() = files;
     }
 
     /// The time between two rounds of the collector.
@@ -213,10 +201,10 @@ impl Context {
         let mut tasks = if works || share != Share::NONE { self.board.tasks(self.now()) } else { Vec::new() };
         let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
         if let Some(task) = collecting.find(|task| task.about == 0) {
-            self.backlog().report(task, self.now());
-            self.lateness().report(task, self.collect_interval(), self.now());
+            self.backlog.lock().report(task, self.now());
+            self.lateness.lock().report(task, self.collect_interval(), self.now());
         }
-        let jobs = to_tell(&mut self.jobs.lock().unwrap_or_else(PoisonError::into_inner), works);
+        let jobs = to_tell(&mut self.jobs.lock(), works);
         Op::RegisterJanitor(pb::RegisterJanitor {
             boot: self.boot,
             host: host.to_owned(),
@@ -226,7 +214,7 @@ impl Context {
             outlooks: if works { self.board.outlooks() } else { Vec::new() },
             at_risk: works.then(|| self.at_risk()),
             share: Some(share.into()),
-            stuck: self.headway().is_stuck(self.now()),
+            stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
         })
     }

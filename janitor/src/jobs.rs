@@ -1,7 +1,6 @@
 //! Jobs that people gave the janitor, and their progress. The registry stores both.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
 use eggs_proto::pb;
 
@@ -12,18 +11,14 @@ pub(crate) fn open(context: &Context, kind: pb::JanitorTaskKind) -> Vec<pb::Job>
     let map = context.map.get();
     let is_done = |job: &pb::Job| job.progress.as_ref().is_some_and(|progress| progress.done);
     // Forgets jobs that were cancelled, and those that the registry knows to be done.
-    progress(context).retain(|ours| map.jobs.iter().any(|job| job.id == ours.id && !is_done(job)));
+    context.jobs.lock().retain(|ours| map.jobs.iter().any(|job| job.id == ours.id && !is_done(job)));
     let ours: BTreeMap<u64, pb::JobProgress> =
-        progress(context).iter().map(|job| (job.id, job.clone())).collect();
+        context.jobs.lock().iter().map(|job| (job.id, job.clone())).collect();
     let jobs = map.jobs.iter().filter(|job| job.kind() == kind).map(|job| {
         let progress = ours.get(&job.id).cloned().or_else(|| job.progress.clone());
         pb::Job { progress, ..job.clone() }
     });
     jobs.filter(|job| !is_done(job)).collect()
-}
-
-fn progress(context: &Context) -> MutexGuard<'_, Vec<pb::JobProgress>> {
-    context.jobs.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether to continue with a job: it was not cancelled, and no other janitor has taken over.
@@ -33,7 +28,7 @@ pub(crate) fn goes_on(context: &Context, job: &pb::Job) -> bool {
 
 /// Notes the progress of a job, for the registry and for people.
 pub(crate) fn tell(context: &Context, job: &pb::Job, now: &pb::JobProgress, state: &str) {
-    let mut jobs = progress(context);
+    let mut jobs = context.jobs.lock();
     jobs.retain(|other| other.id != job.id);
     jobs.push(now.clone());
     drop(jobs);

@@ -6,8 +6,8 @@
 //! is being written there (JA-11).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_client::{ClientError, Refusal, Span};
@@ -15,6 +15,7 @@ use eggs_janitor_core::share::Search;
 use eggs_janitor_core::{Disks, Need, NoRoom, Presence, Queue, Share, SpanKey};
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{BlockServiceId, InodeId, pb};
+use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskRepair as Repair;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -120,7 +121,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
             find::to_empty(&disks, &if share.is_first() { recent.collect() } else { context.empty() });
         let reports = context.map.get().block_services.iter().any(|info| info.reported_blocks > 0);
         if share == Share::NONE || (services.is_empty() && !reports) {
-            context.headway().pause();
+            context.headway.lock().pause();
             pause = PAUSE;
             LostSpans::default().tell(context, &lost);
             lost = LostSpans::default();
@@ -139,8 +140,8 @@ pub(crate) async fn run(context: &Arc<Context>) {
         context.set_empty(empty.keys().copied().collect());
         let (done, failed) = round.counts();
         tallies = round.take_tallies();
-        no_room = std::mem::take(&mut *lock(&round.no_room));
-        let mut lost_now = std::mem::take(&mut lock(&round.progress).lost);
+        no_room = std::mem::take(&mut *round.no_room.lock());
+        let mut lost_now = std::mem::take(&mut round.progress.lock().lost);
         if found.is_err() || round.is_overtaken() {
             lost_now.extend(&lost);
         }
@@ -150,9 +151,9 @@ pub(crate) async fn run(context: &Arc<Context>) {
             pause = PAUSE;
         }
         if found.is_err() {
-            context.headway().failed(context.now());
+            context.headway.lock().failed(context.now());
         } else if failed == 0 {
-            context.headway().pause();
+            context.headway.lock().pause();
         }
         let wait = if done > 0 { PAUSE } else { pause };
         tokio::select! {
@@ -204,10 +205,6 @@ struct Progress {
     waiting: BTreeMap<BlockServiceId, String>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Round {
     fn new(
         context: &Arc<Context>,
@@ -254,7 +251,7 @@ impl Round {
         };
         loop {
             if over {
-                *lock(&self.queue) = Queue::default();
+                *self.queue.lock() = Queue::default();
             }
             self.found_all.store(true, Ordering::Release);
             self.more.notify_waiters();
@@ -263,7 +260,7 @@ impl Round {
                 () = &mut overtaken, if !over => over = true,
             }
         }
-        let forget = std::mem::take(&mut *lock(&self.forget));
+        let forget = std::mem::take(&mut *self.forget.lock());
         if !forget.is_empty()
             && let Err(error) = self.context.bad_blocks(forget).await
         {
@@ -316,11 +313,11 @@ impl Round {
                     files => format!("{files} files are being written there"),
                 };
                 self.update(service, |_| {});
-                lock(&self.progress).waiting.insert(service, state);
+                self.progress.lock().waiting.insert(service, state);
             } else if search.is_empty() && self.fresh.contains(&service) {
                 let state = "what is being placed there still is waited for".to_owned();
                 self.update(service, |_| {});
-                lock(&self.progress).waiting.insert(service, state);
+                self.progress.lock().waiting.insert(service, state);
             } else if search.is_empty() {
                 nothing_on.push(service);
             } else if search.has_found() || unanswered.first().is_none() {
@@ -345,11 +342,11 @@ impl Round {
         }
         let mut unanswered = Unanswered::default();
         let looked = find::reported(&self.context, &self.disks, reports, &mut unanswered).await;
-        lock(&self.forget).extend(looked.forget);
+        self.forget.lock().extend(looked.forget);
         let bad = Arc::new(looked.bad);
-        *lock(&self.bad) = Arc::clone(&bad);
+        *self.bad.lock() = Arc::clone(&bad);
         for (key, (span, reports)) in looked.spans {
-            lock(&self.reports).insert(key, reports);
+            self.reports.lock().insert(key, reports);
             self.offer(key, &Need::of(&span, &self.disks, &bad));
         }
         unanswered.result()
@@ -357,11 +354,11 @@ impl Round {
 
     fn found(&self, key: SpanKey, span: &Span, service: BlockServiceId) {
         // This includes blocks that are known to be bad, so that the span is as urgent as in the queue.
-        let need = Need::of(span, &self.disks, &lock(&self.bad));
+        let need = Need::of(span, &self.disks, &self.bad.lock());
         let on = |block: &&pb::Block| block.block_service == service.0;
         let blocks = span.blocks.iter().flat_map(|blocks| &blocks.blocks).filter(on).count() as u64;
         let bytes = blocks * need.block_bytes;
-        lock(&self.progress).parts.entry(key).or_default().push((service, bytes));
+        self.progress.lock().parts.entry(key).or_default().push((service, bytes));
         self.update(service, |tally| {
             tally.left += 1;
             tally.bytes_left += bytes;
@@ -372,10 +369,10 @@ impl Round {
     }
 
     fn offer(&self, key: SpanKey, need: &Need) {
-        let no_room = lock(&self.no_room).contains(key);
-        let dropped = lock(&self.queue).offer(key, need.urgency(no_room));
+        let no_room = self.no_room.lock().contains(key);
+        let dropped = self.queue.lock().offer(key, need.urgency(no_room));
         if let Some(dropped) = dropped {
-            lock(&self.progress).parts.remove(&dropped);
+            self.progress.lock().parts.remove(&dropped);
         }
         self.more.notify_one();
     }
@@ -397,7 +394,7 @@ impl Round {
     }
 
     fn pop(&self, all: bool) -> Option<SpanKey> {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if all || work_begins(queue.len(), self.began.elapsed()) {
             queue.pop().map(|(key, _)| key)
         } else {
@@ -407,11 +404,11 @@ impl Round {
 
     async fn work(&self) {
         while let Some(key) = self.next().await {
-            let bad = Arc::clone(&lock(&self.bad));
+            let bad = Arc::clone(&self.bad.lock());
             let fixed = fix::fix(&self.context, key, &bad).await;
             let has_failed = fixed.as_ref().is_err_and(|error| error.refusal() != Some(Refusal::NoSpace));
             if has_failed && !self.misses_disk(key).await {
-                self.context.headway().span_failed(key, self.context.now());
+                self.context.headway.lock().span_failed(key, self.context.now());
             }
             self.finished(key, fixed);
         }
@@ -424,12 +421,12 @@ impl Round {
     }
 
     fn finished(&self, key: SpanKey, fixed: Result<Fixed, ClientError>) {
-        let parts = lock(&self.progress).parts.remove(&key).unwrap_or_default();
+        let parts = self.progress.lock().parts.remove(&key).unwrap_or_default();
         match fixed {
             Ok(fixed) => {
-                lock(&self.no_room).remove(key);
+                self.no_room.lock().remove(key);
                 if fixed.lost {
-                    lock(&self.progress).lost.insert(key, !parts.is_empty());
+                    self.progress.lock().lost.insert(key, !parts.is_empty());
                 }
                 let replaced = fix::by_service(&fixed.replaced);
                 for (service, found) in parts {
@@ -444,18 +441,18 @@ impl Round {
                         }
                     });
                 }
-                lock(&self.progress).done += u64::from(!fixed.replaced.is_empty());
-                if let Some(reports) = lock(&self.reports).remove(&key).filter(|_| !fixed.lost) {
-                    lock(&self.forget).extend(reports);
+                self.progress.lock().done += u64::from(!fixed.replaced.is_empty());
+                if let Some(reports) = self.reports.lock().remove(&key).filter(|_| !fixed.lost) {
+                    self.forget.lock().extend(reports);
                 }
                 if !fixed.replaced.is_empty() {
-                    self.context.headway().succeeded();
+                    self.context.headway.lock().succeeded();
                     tracing::debug!(file = %key.file, offset = key.offset, blocks = fixed.replaced.len(), bytes = fixed.bytes(), "span repaired");
                 }
             }
             Err(error) => {
                 let no_room = error.refusal() == Some(Refusal::NoSpace);
-                if no_room && !lock(&self.no_room).insert(key) {
+                if no_room && !self.no_room.lock().insert(key) {
                     tracing::debug!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
                 } else {
                     tracing::warn!(file = %key.file, offset = key.offset, %error, "span not repaired yet");
@@ -465,14 +462,14 @@ impl Round {
                 for (service, bytes) in parts {
                     self.update(service, |tally| tally.not_done(bytes, &why));
                 }
-                lock(&self.progress).failed += 1;
+                self.progress.lock().failed += 1;
             }
         }
     }
 
     fn update(&self, service: BlockServiceId, change: impl FnOnce(&mut Tally)) {
         let tally = {
-            let mut progress = lock(&self.progress);
+            let mut progress = self.progress.lock();
             let tally = progress.tallies.entry(service).or_default();
             change(tally);
             tally.clone()
@@ -502,7 +499,7 @@ impl Round {
         unanswered: Option<&ClientError>,
     ) {
         let (tallies, waiting) = {
-            let progress = lock(&self.progress);
+            let progress = self.progress.lock();
             (progress.tallies.clone(), progress.waiting.clone())
         };
         for &service in services {
@@ -528,12 +525,12 @@ impl Round {
     }
 
     fn counts(&self) -> (u64, u64) {
-        let progress = lock(&self.progress);
+        let progress = self.progress.lock();
         (progress.done, progress.failed)
     }
 
     fn take_tallies(&self) -> BTreeMap<BlockServiceId, Tally> {
-        std::mem::take(&mut lock(&self.progress).tallies)
+        std::mem::take(&mut self.progress.lock().tallies)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_wire_core::ask::{Link, shortened};
 use eggs_wire_core::leaders::Leaders;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tonic::Status;
 
@@ -54,7 +55,7 @@ impl Link for Asker {
     }
 
     fn leaders<R>(&self, look: impl FnOnce(&mut Leaders) -> R) -> R {
-        look(&mut lock(&self.leaders))
+        look(&mut self.leaders.lock())
     }
 
     /// Opens a connection, and sends nothing. The task ends by its time limit.
@@ -62,15 +63,10 @@ impl Link for Asker {
         let leaders = Arc::clone(&self.leaders);
         tokio::spawn(async move {
             if let Ok(Ok(_)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&*address)).await {
-                lock(&leaders).reached(&address);
+                leaders.lock().reached(&address);
             }
         });
     }
-}
-
-/// A panic elsewhere does not make what this guards wrong: every change is one step.
-fn lock(leaders: &Mutex<Leaders>) -> MutexGuard<'_, Leaders> {
-    leaders.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A random number from the system, by a system call. If the system has none, the clock's bits are enough for jitter and sessions.

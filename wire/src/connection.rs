@@ -3,7 +3,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use http::Uri;
 use http::uri::Authority;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
@@ -100,7 +101,7 @@ struct Silence(Arc<Mutex<Option<Instant>>>);
 impl Silence {
     /// Begins a try, unless it is part of one that got no answer.
     fn begin(&self) -> io::Result<Instant> {
-        let (now, last) = (Instant::now(), *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, last) = (Instant::now(), *self.0.lock());
         match last {
             Some(last) if now.duration_since(last) < SAME_TRY => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to an attempt to connect"))
@@ -112,7 +113,7 @@ impl Silence {
     /// A try has failed. If that took long, there was no answer.
     fn note(&self, began: Instant) {
         if began.elapsed() >= CONNECT_TIMEOUT / 2 {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.0.lock() = Some(Instant::now());
         }
     }
 }

@@ -10,7 +10,7 @@ use eggs_proto::address::host;
 use eggs_proto::flags::{LOST, STALE};
 use eggs_proto::{BlockServiceId, pb};
 
-use super::{Disk, lock};
+use super::Disk;
 use crate::store::{Contents, OpenProblem, inspect};
 
 /// What to do if there is no disk in its place.
@@ -98,7 +98,7 @@ impl Disk {
         if !vacant || !matches!(self.config.vacant, Vacant::Ask { .. }) {
             return problem.to_string();
         }
-        match self.state().missed {
+        match self.state.lock().missed {
             Some(id) => format!(
                 "{problem}, and disk {id} was here: is it mounted? `eggsctl doctor` says what to do if it does not come back"
             ),
@@ -122,13 +122,13 @@ impl Disk {
                 let info = map.block_services.iter().find(|info| info.id == id.0);
                 replaced.contains(&id) || info.is_none_or(|info| asker.is_elsewhere(info))
             };
-            if let Some((id, _)) = self.state().known.take_if(|(id, _)| is_given_up(*id)) {
-                lock(&self.ids).remove(&id);
+            if let Some((id, _)) = self.state.lock().known.take_if(|(id, _)| is_given_up(*id)) {
+                self.ids.lock().remove(&id);
             }
         }
         let place = Place { path: self.path(), failure_domain: &self.config.failure_domain, replaced };
         let memory = place.recall(map, asker);
-        self.state().missed = match memory {
+        self.state.lock().missed = match memory {
             Memory::Disk(info) => Some(BlockServiceId(info.id)),
             Memory::Nothing | Memory::Unclear => None,
         };

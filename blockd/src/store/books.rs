@@ -14,7 +14,7 @@ use rustix::fs::{self as rfs, Mode, OFlags};
 
 use super::files::DiskFile;
 use super::segment::GroupSync;
-use super::{Store, StoreError, io_error, lock};
+use super::{Store, StoreError, io_error};
 
 /// The name of the journal in the disk's folder …
 pub const JOURNAL: &str = "journal";
@@ -158,7 +158,7 @@ impl Store {
     /// Those of the disk; the old journal stays.
     pub fn rewrite_journal(&self) -> Result<(), StoreError> {
         let (entries, marked) = {
-            let mut books = lock(&self.books);
+            let mut books = self.books.lock();
             if books.since.is_some() {
                 return Ok(());
             }
@@ -171,7 +171,7 @@ impl Store {
         };
         let result = self.write_journal(entries, &marked);
         if result.is_err() {
-            let mut books = lock(&self.books);
+            let mut books = self.books.lock();
             books.since = None;
             books.marked.extend(marked);
         }
@@ -215,14 +215,14 @@ impl Store {
         };
         let take = |books: &mut Books| books.since.as_mut().map(std::mem::take).unwrap_or_default();
         for _ in 0..ROUNDS_MAX {
-            let since = take(&mut lock(&self.books));
+            let since = take(&mut self.books.lock());
             let little = since.len() <= LAST_ENTRIES_MAX;
             append(since)?;
             if little {
                 break;
             }
         }
-        let mut books = lock(&self.books);
+        let mut books = self.books.lock();
         append(take(&mut books))?;
         rfs::renameat(&self.root, JOURNAL_NEW, &self.root, JOURNAL).map_err(io_error("name a journal"))?;
         // The old journal has no name now, and after a power cut the new one may have none either. Until that is

@@ -18,7 +18,7 @@ use rustix::fs::{self as rfs, AtFlags};
 
 use super::incoming::Streamed;
 use super::segment::{Segment, WHOLE_BYTES_MAX, Whole};
-use super::{Claim, Store, StoreError, io_error, lock, segment_name};
+use super::{Claim, Store, StoreError, io_error, segment_name};
 use crate::limits::{COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND};
 
 impl Store {
@@ -30,12 +30,12 @@ impl Store {
         if self.is_read_only() {
             return Ok(());
         }
-        let wanted = lock(&self.books).wants_rewriting();
+        let wanted = self.books.lock().wants_rewriting();
         // Compaction works without this, and may make the room that it needs.
         let rewritten = if wanted { self.rewrite_journal() } else { Ok(()) };
         while !stop() {
             let pressed = self.space()?.available_bytes() == 0;
-            let Some(victim) = lock(&self.books).index.victim(pressed) else { break };
+            let Some(victim) = self.books.lock().index.victim(pressed) else { break };
             if !self.compact(victim, stop)? {
                 break;
             }
@@ -48,7 +48,7 @@ impl Store {
     /// # Errors
     /// Those of the disk.
     pub fn compact(self: &Arc<Self>, number: u32, stop: &dyn Fn() -> bool) -> Result<bool, StoreError> {
-        let live = || lock(&self.books).index.segment(number).map_or(0, |used| used.live_blocks);
+        let live = || self.books.lock().index.segment(number).map_or(0, |used| used.live_blocks);
         if live() > 0 {
             let Some(segment) = self.segment_if_there(number)? else { return Ok(false) };
             let begun = Instant::now();
@@ -67,14 +67,14 @@ impl Store {
         }
         if live() > 0 {
             // A block in it is being changed, or cannot be read. It is not tried again until more of it is dead.
-            lock(&self.books).index.stuck(number);
+            self.books.lock().index.stuck(number);
             return Ok(false);
         }
         // The segment is removed before the journal forgets it. A segment that the journal does not know would be read
         // at the next opening.
         rfs::unlinkat(&self.segments, segment_name(number), AtFlags::empty())
             .map_err(io_error("remove a segment"))?;
-        lock(&self.books).removed(number);
+        self.books.lock().removed(number);
         self.close_segment(number);
         self.counters.compacted_segment();
         Ok(true)
@@ -83,7 +83,7 @@ impl Store {
     /// The live blocks of a segment in the order of their places, in groups that are moved at once.
     fn batches(&self, number: u32) -> Vec<Vec<(BlockId, Place)>> {
         let mut live: Vec<(BlockId, Place)> =
-            lock(&self.books).index.blocks().filter(|(_, place)| place.segment == number).collect();
+            self.books.lock().index.blocks().filter(|(_, place)| place.segment == number).collect();
         live.sort_unstable_by_key(|(_, place)| place.offset);
         let mut batches = vec![Vec::new()];
         let mut bytes = 0;
@@ -112,7 +112,7 @@ impl Store {
         let mut bytes = 0;
         for (block, place) in blocks {
             let Ok(claim) = Claim::take(self, block) else { continue };
-            if lock(&self.books).index.get(block) != Some(place) {
+            if self.books.lock().index.get(block) != Some(place) {
                 continue;
             }
             bytes += place.extent().bytes();
@@ -176,7 +176,7 @@ impl Store {
     /// Switches the index to the copies. The originals keep their bytes for present readers, and are removed with their
     /// segment.
     fn moved(&self, placed: &[(BlockId, Place)]) {
-        let before = lock(&self.books).put(placed);
+        let before = self.books.lock().put(placed);
         for (&(block, _), before) in placed.iter().zip(before) {
             if let Some(before) = before
                 && let Ok(Some(segment)) = self.segment_if_there(before.segment)

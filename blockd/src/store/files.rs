@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{self as rfs, FallocateFlags};
 use rustix::io::{Errno, retry_on_intr};
-
-use super::lock;
 
 /// What can be made to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +44,7 @@ pub struct Faults {
 
 impl Faults {
     pub fn set(&self, faults: Vec<Fault>) {
-        *lock(&self.set) = faults;
+        *self.set.lock() = faults;
     }
 
     /// Removes all faults, and lets the operations go on that they delay.
@@ -56,19 +55,19 @@ impl Faults {
 
     /// Whether some of them have not happened yet.
     pub fn are_left(&self) -> bool {
-        lock(&self.set).iter().any(|fault| fault.times > 0)
+        self.set.lock().iter().any(|fault| fault.times > 0)
     }
 
     pub(super) fn meet(&self, doing: Doing, file: &str) -> Result<(), Errno> {
         let fault = {
-            let mut faults = lock(&self.set);
+            let mut faults = self.set.lock();
             let fits = |fault: &&mut Fault| fault.on == doing && fault.times > 0 && file.contains(fault.file);
             let Some(fault) = faults.iter_mut().find(fits) else { return Ok(()) };
             fault.times -= 1;
             fault.clone()
         };
         if !fault.delay.is_zero() {
-            drop(self.cleared.wait_timeout_while(lock(&self.set), fault.delay, |set| !set.is_empty()));
+            self.cleared.wait_while_for(&mut self.set.lock(), |set| !set.is_empty(), fault.delay);
         }
         fault.error.map_or(Ok(()), Err)
     }
@@ -84,14 +83,14 @@ pub struct Underway {
 impl Underway {
     /// How long the oldest write or sync has been running. Zero if none is under way.
     pub fn oldest(&self) -> Duration {
-        lock(&self.begun).first().map_or(Duration::ZERO, |(since, _)| since.elapsed())
+        self.begun.lock().first().map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
 
     fn during<R>(&self, work: impl FnOnce() -> R) -> R {
         let key = (Instant::now(), self.next.fetch_add(1, Ordering::Relaxed));
-        lock(&self.begun).insert(key);
+        self.begun.lock().insert(key);
         let result = work();
-        lock(&self.begun).remove(&key);
+        self.begun.lock().remove(&key);
         result
     }
 }

@@ -8,7 +8,7 @@ use eggs_blockd_core::{Place, Receiving, Record, WriteAdmission};
 use eggs_proto::{BlockError, BlockId, mac};
 
 use super::segment::{Hold, Segment, WHOLE_BYTES_MAX, Whole};
-use super::{Claim, Promise, Store, StoreError, io_error, lock};
+use super::{Claim, Promise, Store, StoreError, io_error};
 
 /// How an accepted write continues.
 #[derive(Debug)]
@@ -183,7 +183,7 @@ impl Store {
 
     /// Records that blocks are durable at their places, and gives up the copies that they replace.
     pub(super) fn placed(&self, placed: &[(BlockId, Place)]) {
-        let before = lock(&self.books).put(placed);
+        let before = self.books.lock().put(placed);
         for (&(block, _), before) in placed.iter().zip(before) {
             if let Some(before) = before {
                 self.give_up(block, before);

@@ -30,7 +30,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::admission::Space;
@@ -38,6 +38,7 @@ use eggs_blockd_core::index::BLOCKS_PER_DISK_MAX;
 use eggs_blockd_core::record::{Record, Seal};
 use eggs_blockd_core::{Identity, Place};
 use eggs_proto::{BlockError, BlockId};
+use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self as rfs, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -130,11 +131,6 @@ fn unseen(what: &'static str) -> impl FnOnce(Errno) -> CheckError {
 /// For `map_err`: an IO error and what was tried.
 fn io_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> StoreError {
     move |source| StoreError::Io { what, source: source.into() }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // A panic aborts the process, so a lock is never seen poisoned.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Counts what a disk does.
@@ -301,8 +297,8 @@ impl Store {
 
     /// What the disk holds, or held a moment ago. This never waits for the disk, unlike functions that change it.
     pub fn totals(&self) -> Totals {
-        let mut totals = lock(&self.totals);
-        if let Ok(books) = self.books.try_lock() {
+        let mut totals = self.totals.lock();
+        if let Some(books) = self.books.try_lock() {
             *totals = books.index.totals();
         }
         *totals
@@ -310,7 +306,7 @@ impl Store {
 
     /// Every block of the disk with its place, in the order of the places.
     pub fn list(&self) -> Vec<(BlockId, Place)> {
-        let mut blocks: Vec<_> = lock(&self.books).index.blocks().collect();
+        let mut blocks: Vec<_> = self.books.lock().index.blocks().collect();
         blocks.sort_unstable_by_key(|(_, place)| (place.segment, place.offset));
         blocks
     }
@@ -372,7 +368,7 @@ impl Store {
             }
         }
         let told: Vec<_> = going.iter().map(|(_, block, place, _)| (*block, *place)).collect();
-        let journal = lock(&self.books).erase(&told);
+        let journal = self.books.lock().erase(&told);
         match journal.and_then(|journal| journal.sync(self)) {
             Ok(()) => {
                 for (_, _, place, segment) in &going {
@@ -394,7 +390,7 @@ impl Store {
             return Err(BlockError::ReadOnly.into());
         }
         let (place, broken) = {
-            let books = lock(&self.books);
+            let books = self.books.lock();
             (books.index.get(block), books.is_broken())
         };
         match place {
@@ -411,7 +407,7 @@ impl Store {
         let record = Record::block(block, place.size, place.crc).erased();
         let offset = u64::from(place.offset);
         let header = record.encode(self.seal_key(), place.segment, offset);
-        lock(&self.books).marked.insert(place.segment);
+        self.books.lock().marked.insert(place.segment);
         if let Err(error) = segment.file.write_all(&header, offset) {
             tracing::warn!(path = %self.path.display(), %block, %error, "a header was not overwritten");
         }
@@ -435,7 +431,7 @@ impl Store {
     }
 
     fn grow(&self, segment: u32, bytes: i64) {
-        lock(&self.books).index.grow(segment, bytes);
+        self.books.lock().index.grow(segment, bytes);
     }
 
     /// On a disk that has vanished, `NotFound` says nothing about a block.
@@ -468,7 +464,7 @@ impl Store {
 
     /// An open segment; `None` if there is no such file.
     fn segment_if_there(&self, number: u32) -> Result<Option<Arc<Segment>>, StoreError> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         open.used += 1;
         let now = open.used;
         if let Some((segment, used)) = open.by_number.get_mut(&number) {
@@ -502,13 +498,13 @@ impl Store {
             .map_err(io_error("make a segment"))?;
         rfs::fsync(&self.segments).map_err(io_error("make a segment's name durable"))?;
         let segment = Arc::new(Segment::new(number, self.file(fd, &name)));
-        self.keep_open(&mut lock(&self.open), Arc::clone(&segment));
-        lock(&self.books).index.grow(number, 0);
+        self.keep_open(&mut self.open.lock(), Arc::clone(&segment));
+        self.books.lock().index.grow(number, 0);
         Ok(segment)
     }
 
     fn close_segment(&self, number: u32) {
-        lock(&self.open).by_number.remove(&number);
+        self.open.lock().by_number.remove(&number);
     }
 
     /// Seals a segment whose records are all complete or erased: durably in the segment, then in the journal.
@@ -516,7 +512,7 @@ impl Store {
         let bytes = Record::seal().encode(self.seal_key(), segment.number, u64::from(end));
         segment.file.write_all(&bytes, u64::from(end)).map_err(io_error("seal a segment"))?;
         segment.sync(self)?;
-        lock(&self.books).sealed(segment.number);
+        self.books.lock().sealed(segment.number);
         Ok(())
     }
 }
@@ -547,7 +543,7 @@ struct Claim {
 
 impl Claim {
     fn take(store: &Arc<Store>, block: BlockId) -> Result<Claim, BlockError> {
-        if !lock(&store.claims).insert(block) {
+        if !store.claims.lock().insert(block) {
             return Err(BlockError::Busy);
         }
         Ok(Claim { store: Arc::clone(store), block })
@@ -555,13 +551,13 @@ impl Claim {
 
     /// Waits a moment for the present owner, as while the block is moved.
     fn wait(store: &Arc<Store>, block: BlockId, deadline: Instant) -> Result<Claim, BlockError> {
-        let mut claims = lock(&store.claims);
+        let mut claims = store.claims.lock();
         while !claims.insert(block) {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(BlockError::Busy);
             }
-            claims = store.unclaimed.wait_timeout(claims, left).unwrap_or_else(PoisonError::into_inner).0;
+            store.unclaimed.wait_for(&mut claims, left);
         }
         Ok(Claim { store: Arc::clone(store), block })
     }
@@ -569,7 +565,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        lock(&self.store.claims).remove(&self.block);
+        self.store.claims.lock().remove(&self.block);
         self.store.unclaimed.notify_all();
     }
 }
@@ -584,7 +580,7 @@ struct Promise {
 impl Promise {
     /// BL-10: for blocks that need this many bytes together.
     fn take(store: &Arc<Store>, bytes: u64, blocks: usize) -> Result<Promise, StoreError> {
-        if lock(&store.books).index.len() + blocks > BLOCKS_PER_DISK_MAX {
+        if store.books.lock().index.len() + blocks > BLOCKS_PER_DISK_MAX {
             return Err(BlockError::NoSpace.into());
         }
         let promised = store.promised.fetch_add(bytes, Ordering::Relaxed);

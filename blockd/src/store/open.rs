@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use eggs_blockd_core::index::BLOCKS_PER_DISK_MAX;
@@ -15,6 +15,7 @@ use eggs_blockd_core::record::{Kind, Record, SEGMENT_BYTES_MAX};
 use eggs_blockd_core::recovery::{self, Recovery, ToErase, Walk, walk};
 use eggs_blockd_core::{Index, Place};
 use eggs_proto::{BlockError, BlockId, ClusterId};
+use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self as rfs, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -23,7 +24,7 @@ use super::files::{DiskFile, Faults};
 use super::format::{DIRECTORY, OpenError, OpenProblem, identity, lock as lock_folder};
 use super::progress::Progress;
 use super::segment::{Lane, Segment};
-use super::{Counters, OpenSegments, SEGMENTS, Store, StoreError, lock, segment_name, segment_number};
+use super::{Counters, OpenSegments, SEGMENTS, Store, StoreError, segment_name, segment_number};
 
 /// On a small disk a segment is a 64th of it, so that room is freed in time …
 const SEGMENT_SHARE: u64 = 64;
@@ -326,11 +327,11 @@ impl Store {
                 Err(Errno::NOENT) => continue,
                 Err(error) => return Err(OpenProblem::io("look at a segment")(error)),
             };
-            lock(&self.books).index.measured(number, stat.st_blocks as u64 * 512);
+            self.books.lock().index.measured(number, stat.st_blocks as u64 * 512);
             lengths.insert(number, stat.st_size as u64);
         }
         let mut cut = BTreeMap::<u32, u64>::new();
-        for (_, place) in lock(&self.books).index.blocks() {
+        for (_, place) in self.books.lock().index.blocks() {
             if lengths.get(&place.segment).is_some_and(|&length| length < u64::from(place.extent().end)) {
                 *cut.entry(place.segment).or_default() += 1;
             }
@@ -372,7 +373,7 @@ impl Store {
             if end == 0 {
                 rfs::unlinkat(&self.segments, segment_name(segment.number), rfs::AtFlags::empty())
                     .map_err(super::io_error("remove an empty segment"))?;
-                lock(&self.books).removed(segment.number);
+                self.books.lock().removed(segment.number);
                 self.close_segment(segment.number);
             } else if end < self.segment_bytes / 2
                 && let Some(lane) = lanes.next()
@@ -382,11 +383,11 @@ impl Store {
                 self.unless_full(self.seal(&segment, end))?;
             }
         }
-        if rewrite || lock(&self.books).wants_rewriting() {
+        if rewrite || self.books.lock().wants_rewriting() {
             self.unless_full(self.rewrite_journal())?;
         }
         // The journal was read, but may not be durable yet. Proofs of erased blocks depend on it (BL-5).
-        let journal = lock(&self.books).journal();
+        let journal = self.books.lock().journal();
         journal.map_or(Ok(()), |journal| journal.sync(self))
     }
 

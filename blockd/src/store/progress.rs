@@ -1,13 +1,12 @@
 //! The first opening of a disk: its identity, and whether it still answers. Without a good journal it may take hours to
 //! read, and the disk is not lost meanwhile. A disk that could not be opened is lost, however often it is tried again.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::Identity;
 use eggs_proto::{BlockServiceId, mac};
-
-use super::lock;
+use parking_lot::Mutex;
 
 /// Shared by the thread that opens the disk and those that ask about it.
 #[derive(Debug, Clone, Default)]
@@ -39,7 +38,7 @@ impl std::fmt::Debug for Opening {
 impl Progress {
     /// This process has locked the disk, and begins to read it.
     pub(super) fn begin(&self, identity: &Identity) {
-        let mut opening = lock(&self.0);
+        let mut opening = self.0.lock();
         if matches!(*opening, Opening::NotBegun) {
             let (id, key) = (identity.service, identity.key);
             *opening = Opening::Underway { id, key, answered: Instant::now() };
@@ -48,19 +47,19 @@ impl Progress {
 
     /// The disk has answered a read.
     pub fn answered(&self) {
-        if let Opening::Underway { answered, .. } = &mut *lock(&self.0) {
+        if let Opening::Underway { answered, .. } = &mut *self.0.lock() {
             *answered = Instant::now();
         }
     }
 
     /// The opening has ended, with or without success.
     pub fn end(&self) {
-        *lock(&self.0) = Opening::Over;
+        *self.0.lock() = Opening::Over;
     }
 
     /// The id and key of the disk, if it is being opened and was not silent for longer than `silence`.
     pub fn opening(&self, silence: Duration) -> Option<(BlockServiceId, mac::Key)> {
-        match &*lock(&self.0) {
+        match &*self.0.lock() {
             Opening::Underway { id, key, answered } if answered.elapsed() <= silence => Some((*id, *key)),
             _ => None,
         }

@@ -10,7 +10,7 @@ use eggs_proto::{BlockError, BlockId};
 use rustix::fs::Advice;
 
 use super::segment::Segment;
-use super::{Store, StoreError, io_error, lock};
+use super::{Store, StoreError, io_error};
 
 /// The place of a block and its open segment. It can still be read while the block is moved.
 #[derive(Debug)]
@@ -27,14 +27,14 @@ impl Store {
     /// # Errors
     /// `UnknownBlock`, `DiskLost` if the whole disk is gone, or those of the disk.
     pub fn read(&self, block: BlockId) -> Result<StoredBlock<'_>, StoreError> {
-        let Some(place) = lock(&self.books).index.get(block) else {
+        let Some(place) = self.books.lock().index.get(block) else {
             self.still_there()?;
             return Err(BlockError::UnknownBlock.into());
         };
         match self.segment_if_there(place.segment)? {
             Some(segment) => Ok(StoredBlock { store: self, segment, block, place }),
             // The block may have been moved at this moment, and its segment removed.
-            None if lock(&self.books).index.get(block) != Some(place) => self.read(block),
+            None if self.books.lock().index.get(block) != Some(place) => self.read(block),
             None => {
                 self.still_there()?;
                 Err(StoreError::Corrupt(format!("block {block}: its segment {:08x} is gone", place.segment)))
@@ -153,7 +153,7 @@ impl StoredBlock<'_> {
 
     /// The error for wrong bytes: the block was erased or moved meanwhile, or is damaged.
     fn wrong(&self) -> StoreError {
-        match lock(&self.store.books).index.get(self.block) {
+        match self.store.books.lock().index.get(self.block) {
             None => BlockError::UnknownBlock.into(),
             Some(place) if place != self.place => BlockError::Busy.into(),
             Some(_) => self.corrupt("its bytes are not those that were written"),

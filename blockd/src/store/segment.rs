@@ -5,15 +5,16 @@
 //! together with its header ([`eggs_blockd_core::record`]).
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use bytes::Bytes;
 use eggs_blockd_core::record::{ALIGNED_BYTES_MIN, SEGMENT_BYTES_MAX, record_bytes_max};
 use eggs_blockd_core::{Extent, Place, Record, WriteAdmission};
+use parking_lot::{Condvar, Mutex};
 
 use super::files::DiskFile;
-use super::{Counters, Store, StoreError, io_error, lock};
+use super::{Counters, Store, StoreError, io_error};
 
 /// One sync for all threads that wait for one (group commit). The first one does it, and the others wait.
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ impl GroupSync {
     /// # Errors
     /// Those of the disk; after one, all further calls fail.
     pub fn sync(&self, file: &DiskFile, counters: &Counters) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.asked += 1;
         let mine = state.asked;
         loop {
@@ -48,7 +49,7 @@ impl GroupSync {
                 return Err(rustix::io::Errno::IO.into());
             }
             if state.busy {
-                state = self.done.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.done.wait(&mut state);
                 continue;
             }
             state.busy = true;
@@ -56,7 +57,7 @@ impl GroupSync {
             drop(state);
             let result = file.sync();
             counters.synced(together);
-            state = lock(&self.state);
+            state = self.state.lock();
             state.busy = false;
             match &result {
                 Ok(()) => state.durable = all,
@@ -68,7 +69,7 @@ impl GroupSync {
     }
 
     pub fn has_failed(&self) -> bool {
-        lock(&self.state).failed
+        self.state.lock().failed
     }
 }
 
@@ -164,7 +165,7 @@ struct Open {
 impl Lane {
     /// Continues to write a segment at its end.
     pub fn resume(&self, segment: &Arc<Segment>, end: u32) {
-        *lock(&self.open) = Some(Open::new(Arc::clone(segment), end));
+        *self.open.lock() = Some(Open::new(Arc::clone(segment), end));
     }
 
     /// Writes complete blocks, one after the other. They are not durable yet. Returns their places in order.
@@ -173,7 +174,7 @@ impl Lane {
     /// Those of the disk; none of the blocks is stored then.
     pub fn append(&self, store: &Arc<Store>, blocks: &[Whole]) -> Result<(Hold, Vec<Place>), StoreError> {
         let room = blocks.iter().map(|block| record_bytes_max(block.admission.size)).sum();
-        let mut slot = lock(&self.open);
+        let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, room)?;
         let (segment, start) = (Arc::clone(&open.segment), open.end);
         let mut places = Vec::with_capacity(blocks.len());
@@ -214,7 +215,7 @@ impl Lane {
     /// # Errors
     /// Those of the disk.
     pub fn reserve(&self, store: &Arc<Store>, record: Record) -> Result<(Hold, Place), StoreError> {
-        let mut slot = lock(&self.open);
+        let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, record_bytes_max(record.size))?;
         let (segment, offset) = (Arc::clone(&open.segment), open.end);
         let extent = record.extent(offset);

@@ -3,11 +3,11 @@
 mod log_files;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::{MemoryTable, Row, Table};
 use eggs_proto::StoreId;
+use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
 use crate::storage::{
@@ -73,12 +73,12 @@ struct Record {
 impl MemoryLog {
     /// From now on, writes look durable but are not: a deliberate bug.
     pub fn skip_sync(&self) {
-        self.lock().skip_sync = true;
+        self.inner.lock().skip_sync = true;
     }
 
     /// Makes everything that was written so far durable.
     pub fn sync_now(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.durable.is_some() {
             inner.durable = Some(inner.groups.clone());
         }
@@ -86,38 +86,38 @@ impl MemoryLog {
 
     /// From now on, votes are not written: a deliberate bug.
     pub fn forget_votes(&self) {
-        self.lock().forget_votes = true;
+        self.inner.lock().forget_votes = true;
     }
 
     /// The next write fails, and nothing of it is written.
     pub fn fail_next(&self, why: &str) {
-        self.lock().fail_next = Some((why.to_owned(), Left::Nothing));
+        self.inner.lock().fail_next = Some((why.to_owned(), Left::Nothing));
     }
 
     /// The next write fails, although all of it is written.
     pub fn fail_after_next(&self, why: &str) {
-        self.lock().fail_next = Some((why.to_owned(), Left::All));
+        self.inner.lock().fail_next = Some((why.to_owned(), Left::All));
     }
 
     /// The next write fails, and only its entries are written, of groups that [only append](LogWrite::only_appends).
     pub fn fail_within_next(&self, why: &str) {
-        self.lock().fail_next = Some((why.to_owned(), Left::Appended));
+        self.inner.lock().fail_next = Some((why.to_owned(), Left::Appended));
     }
 
     /// Sets whether every write fails for lack of space.
     pub fn set_full(&self, full: bool) {
-        self.lock().full = full;
+        self.inner.lock().full = full;
     }
 
     /// The groups that have entries.
     pub fn groups_with_entries(&self) -> Vec<GroupId> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.groups.iter().filter(|(_, log)| !log.entries.is_empty()).map(|(&group, _)| group).collect()
     }
 
     /// First and last index of a group's entries, and the term of the last. Does not check for damage.
     pub fn ends(&self, group: GroupId) -> Option<(u64, u64, u64)> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let entries = &inner.groups.get(&group)?.entries;
         let (first, (last, record)) = (entries.first_key_value()?, entries.last_key_value()?);
         Some((*first.0, *last, record.entry.term))
@@ -126,7 +126,7 @@ impl MemoryLog {
     /// Flips a bit of the entry that is `from_end` places before a group's last. Returns false if there is no
     /// such entry, or it has no data.
     pub fn flip(&self, group: GroupId, from_end: usize, bit: usize) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Some(log) = inner.groups.get_mut(&group) else { return false };
         let Some(record) = log.entries.values_mut().rev().nth(from_end) else { return false };
         let mut data = record.entry.data.to_vec();
@@ -140,7 +140,7 @@ impl MemoryLog {
     /// Cuts every group's log before its first damaged entry, as if the rest had never been written: a
     /// deliberate bug.
     pub fn cut_damaged(&self) {
-        for log in self.lock().groups.values_mut() {
+        for log in self.inner.lock().groups.values_mut() {
             let damaged = log.entries.iter().find(|(_, record)| !record.is_whole).map(|(&index, _)| index);
             if let Some(index) = damaged {
                 log.entries.split_off(&index);
@@ -152,12 +152,12 @@ impl MemoryLog {
 
     /// The files that the log is in.
     pub fn files(&self) -> MemoryLogFiles {
-        self.lock().files.clone()
+        self.inner.lock().files.clone()
     }
 
     /// Replaces the files. What was only in those that are gone is lost.
     pub fn set_files(&self, files: MemoryLogFiles) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.groups.retain(|_, log| {
             log.entries.retain(|_, record| files.has(record.file));
             let has_votes = files.has(log.file);
@@ -172,7 +172,7 @@ impl MemoryLog {
     /// The log as a crash leaves it.
     #[must_use]
     pub fn crashed(&self) -> MemoryLog {
-        let mut inner = self.lock().clone();
+        let mut inner = self.inner.lock().clone();
         if let Some(durable) = inner.durable.take() {
             inner.groups = durable;
         }
@@ -183,21 +183,17 @@ impl MemoryLog {
 
     /// The number of fsyncs so far.
     pub fn syncs(&self) -> u64 {
-        self.lock().syncs
-    }
-
-    fn lock(&self) -> MutexGuard<'_, MemoryLogInner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().syncs
     }
 }
 
 impl LogStore for MemoryLog {
     fn groups(&self) -> Result<Vec<GroupId>, StorageError> {
-        Ok(self.lock().groups.keys().copied().collect())
+        Ok(self.inner.lock().groups.keys().copied().collect())
     }
 
     fn load(&self, group: GroupId) -> Result<Option<LogState>, StorageError> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let Some(log) = inner.groups.get(&group) else { return Ok(None) };
         if let Some((index, _)) = log.entries.iter().find(|(_, record)| !record.is_whole) {
             return Err(damaged(*index));
@@ -219,7 +215,7 @@ impl LogStore for MemoryLog {
         high: u64,
         max_bytes: u64,
     ) -> Result<Vec<Entry>, StorageError> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let log = inner.groups.get(&group).ok_or_else(|| StorageError::new("no such log".to_owned()))?;
         let mut bytes = 0;
         let mut found = Vec::new();
@@ -240,7 +236,7 @@ impl LogStore for MemoryLog {
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let failure = inner.fail_next.take();
         match &failure {
             Some((why, Left::Nothing)) => return Err(StorageError::new(why.clone())),
@@ -293,7 +289,7 @@ impl LogStore for MemoryLog {
     }
 
     fn truncate(&self, group: GroupId, first: u64) -> Result<(), StorageError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(log) = inner.groups.get_mut(&group) {
             log.entries = log.entries.split_off(&first);
             log.first = first;

@@ -5,13 +5,14 @@
 //! shuckle cannot be reached either, and it names what this host cannot reach.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use eggs_consensus::{GroupId, Handle};
 use eggs_daemon::BoxFuture;
 use eggs_daemon::registry::MapWatch;
 use eggs_proto::{StoreId, pb};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -64,7 +65,7 @@ impl Quorum {
     pub async fn unled(&self, group: GroupId) -> Option<String> {
         let now = Instant::now();
         let since = {
-            let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut refused = self.refused.lock();
             let (since, last) = refused.entry(group).or_insert((now, now));
             if now - *last > SAME_TROUBLE {
                 *since = now;

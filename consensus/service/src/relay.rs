@@ -4,7 +4,6 @@
 //! directly, and a leader of an earlier version does the same.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use eggs_consensus::{GroupId, Handle};
@@ -19,6 +18,7 @@ use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::{StoreId, pb};
 use eggs_wire_core::relay;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Semaphore;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -157,7 +157,7 @@ impl Relay {
     }
 
     fn channel(&self, address: &str) -> Result<Channel, Status> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use eggs_consensus::{Event, GroupId, GroupStatus, Handle, PeerHandler, Runner};
@@ -13,6 +13,7 @@ use eggs_machine::Machine;
 use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, level, pb};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::others;
@@ -203,7 +204,7 @@ impl Store {
         stop: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<Option<Joined>, StartError>> {
         Box::pin(async move {
-            let expected = self.directory().cluster();
+            let expected = self.directory.lock().cluster();
             let joined = Registry::join(&self.shuckle, Some(self.secret.clone()), expected, stop).await;
             let registry = match joined {
                 Err(JoinError::Stopped { .. }) => return Ok(None),
@@ -222,8 +223,8 @@ impl Store {
     /// # Errors
     /// The directory belongs to another cluster, or cannot be written.
     pub fn claim(&self, cluster: ClusterId, level: u32) -> Result<(), StartError> {
-        self.directory().claim(cluster)?;
-        self.directory().close_below(level)?;
+        self.directory.lock().claim(cluster)?;
+        self.directory.lock().close_below(level)?;
         self.secret.gate().learn_level(level);
         let _ = self.cluster.set(cluster);
         self.handle.join(cluster, self.secret.clone());
@@ -290,7 +291,7 @@ impl Store {
     /// Closes the directory to older programs when the whole cluster has the new version. The groups do nothing new before all
     /// stores have said that they have done this, so a store that goes back until then finds nothing that it does not know.
     fn close_to_older(&self, map: &pb::ClusterMapReply) {
-        let closed = self.directory().close_below(level::of_cluster(map));
+        let closed = self.directory.lock().close_below(level::of_cluster(map));
         match closed {
             Ok(false) => {}
             Ok(true) => self.news.notify_one(),
@@ -301,10 +302,6 @@ impl Store {
     /// Finishes what was accepted and makes the state durable. Blocks until that is done.
     pub fn stop(self) {
         self.runner.stop();
-    }
-
-    fn directory(&self) -> MutexGuard<'_, DataDirectory> {
-        self.directory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn report(&self, advertised: &str, mut reported: Reported, map: &MapWatch) -> Op {
@@ -318,7 +315,7 @@ impl Store {
         // Until the members are the wanted ones, others wait for each step, so the next heartbeat follows at
         // once. The early heartbeats stop if the change makes no progress for long.
         let mark = changing(&led, &map.get());
-        let mut last = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.changing.lock();
         *last = if mark == last.0 { (mark, last.1.saturating_add(1)) } else { (mark, 0) };
         if mark.is_some() && last.1 < EAGER_BEATS {
             self.news.notify_one();
@@ -341,7 +338,7 @@ impl Store {
             clock_lead: u64::try_from(self.handle.clock_lead().as_nanos()).unwrap_or(u64::MAX),
             level: LEVEL,
             full,
-            closed_below: self.directory().closed_below(),
+            closed_below: self.directory.lock().closed_below(),
             unheard: self.handle.unheard().iter().map(|store| store.0).collect(),
         })
     }

@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission};
 use rustix::fs::{Advice, fadvise};
 
@@ -76,7 +77,7 @@ impl FileSystem for LogDisk {
     /// Removes the file, after those that could not be removed before; names are in the order of age. A file
     /// that cannot be removed stays until the next call, with all that are newer.
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
-        let mut unneeded = self.unneeded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unneeded = self.unneeded.lock();
         unneeded.insert(path.as_ref().to_owned());
         while let Some(oldest) = unneeded.first() {
             match DefaultFileSystem.delete(oldest) {

@@ -400,7 +400,7 @@ fn a_loss_that_looks_like_a_gap_of_earlier_versions_is_noticed() {
             }])
             .unwrap();
         }
-        let mut written = log.written();
+        let mut written = log.written.lock();
         let mark = Mark { may_have_gaps: true, ..written.mark() };
         written.save(mark).unwrap();
     }

@@ -7,8 +7,8 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use eggs_consensus_core::StorageError;
 use eggs_consensus_core::space::{COPY_FACTOR, STATE_FACTOR};
 use eggs_machine::on_sled::{Change, to_sled};
 use eggs_machine::table::after;
+use parking_lot::Mutex;
 
 use crate::sled_state::names;
 use crate::sled_state::row_count::RowCount;
@@ -79,10 +80,6 @@ struct Copied {
 }
 
 impl Shared {
-    fn copied(&self) -> MutexGuard<'_, Option<Copied>> {
-        self.copied.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn goes_on(&self) -> Result<(), StorageError> {
         match self.stop.load(Ordering::Relaxed) {
             true => Err(StorageError::of_state("stopped")),
@@ -121,7 +118,7 @@ impl StateDb {
     pub(crate) fn apply(&mut self, changes: &[Change]) -> Result<(), StorageError> {
         self.changed = true;
         self.row_count.changed(changes.len());
-        let mut copied = self.copying.as_ref().map(|copying| copying.shared.copied());
+        let mut copied = self.copying.as_ref().map(|copying| copying.shared.copied.lock());
         self.db.apply_batch(to_sled(changes)).map_err(|error| not_written(&self.db, error))?;
         // One call may write many batches, as when a start rebuilds a large group.
         eggs_daemon::watchdog::progress();
@@ -191,7 +188,7 @@ impl StateDb {
         // Look again, even if nothing changes from here on: much may have changed meanwhile.
         self.changed = true;
         let result = thread.join().unwrap_or_else(|_| Err(StorageError::of_state("the thread panicked")));
-        let is_whole = shared.copied().take().is_some();
+        let is_whole = shared.copied.lock().take().is_some();
         let Counted { rows, copy } = match result {
             Ok(counted) if is_whole || counted.copy.is_none() => counted,
             result => {
@@ -238,7 +235,7 @@ impl StateDb {
         if let Some(Copying { shared, thread, .. }) = self.copying.take() {
             shared.stop.store(true, Ordering::Relaxed);
             let _ = thread.join();
-            shared.copied().take();
+            shared.copied.lock().take();
             self.row_count.end(None);
         }
     }
@@ -317,7 +314,7 @@ fn copy_if_worth(
     names::remove_directory(&path).map_err(|error| StorageError::of_state(error.to_string()))?;
     let copy = state_files::open_sled(&path)?;
     let synced = open_synced(&path, &space.directory)?;
-    *shared.copied() = Some(Copied { into: copy.clone(), next: Some(Vec::new()) });
+    *shared.copied.lock() = Some(Copied { into: copy.clone(), next: Some(Vec::new()) });
     while copy_page(from, shared)? {
         shared.goes_on()?;
         if !space.look().has_room(0, true) {
@@ -325,7 +322,7 @@ fn copy_if_worth(
         }
     }
     // Under the lock, because a flush after a failed write would never return.
-    shared.copied().as_ref().map(|copied| copied.into.flush()).transpose().map_err(failed)?;
+    shared.copied.lock().as_ref().map(|copied| copied.into.flush()).transpose().map_err(failed)?;
     Ok(Counted { rows, copy: Some((copy, synced)) })
 }
 
@@ -333,7 +330,7 @@ fn copy_if_worth(
 fn copy_page(from: &sled::Tree, shared: &Shared) -> Result<bool, StorageError> {
     let began = Instant::now();
     {
-        let mut copied = shared.copied();
+        let mut copied = shared.copied.lock();
         let Some(Copied { into, next }) = copied.as_mut() else {
             return Err(StorageError::of_state("the copy could not be written"));
         };
@@ -422,9 +419,9 @@ mod tests {
         state.insert("key", vec![7; 1 << 20]).unwrap();
         std::fs::remove_dir_all(directory.path().join("copy/blobs")).unwrap();
         let shared = Shared::default();
-        *shared.copied() = Some(Copied { into: copy.clone(), next: Some(Vec::new()) });
+        *shared.copied.lock() = Some(Copied { into: copy.clone(), next: Some(Vec::new()) });
         assert!(copy_page(&state, &shared).is_err());
-        assert!(shared.copied().is_none(), "later changes would be written to it");
+        assert!(shared.copied.lock().is_none(), "later changes would be written to it");
         let (done, is_done) = mpsc::channel();
         std::thread::spawn(move || {
             drop(copy);

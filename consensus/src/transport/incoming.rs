@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_daemon::server::{MAGIC_BYTES, Streams};
@@ -12,6 +12,7 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::{StoreId, pb};
 use eggs_wire::Socket;
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::Semaphore;
 use tokio_util::codec::FramedRead;
@@ -136,7 +137,7 @@ impl PeerHandler {
             }
             Err(refusal) => refusal,
         };
-        let mut refused = locked(&self.store.refused);
+        let mut refused = self.store.refused.lock();
         let why = refusal.0.clone();
         if refused.len() < REFUSED_MAX && refused.insert((greeting.from_store, why.clone())) {
             let (host, from) = (self.store.shared.name, StoreId(greeting.from_store));
@@ -189,23 +190,19 @@ impl PeerHandler {
         stop: &CancellationToken,
     ) -> Result<(), Refusal> {
         let replaced = CancellationToken::new();
-        if let Some(before) = locked(&self.store.streams).insert(from, replaced.clone()) {
+        if let Some(before) = self.store.streams.lock().insert(from, replaced.clone()) {
             before.cancel();
         }
         let room = {
-            let mut rooms = locked(&self.store.rooms);
+            let mut rooms = self.store.rooms.lock();
             Arc::clone(rooms.entry(from).or_insert_with(|| Arc::new(Semaphore::new(ROOM_UNITS))))
         };
         let intake = Intake::new(Arc::clone(&self.store.shared), from, room);
         let ended = intake.receive(batches, &replaced, stop).await;
-        let mut streams = locked(&self.store.streams);
+        let mut streams = self.store.streams.lock();
         if !replaced.is_cancelled() {
             streams.remove(&from);
         }
         ended
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
 use eggs_consensus_core::{GroupId, PeerBatch, PeerMessage};
 use eggs_proto::{StoreId, pb};
+use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
@@ -74,14 +74,10 @@ impl Link {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns false if there was no room for all of it.
     pub(super) fn push(&self, batch: PeerBatch) -> bool {
         let bytes: usize = batch.messages.iter().map(|(_, message)| peer_codec::cost(message)).sum();
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.heartbeat = Some(batch.heartbeat);
         let fits = waiting.messages.is_empty()
             || (waiting.bytes + bytes <= QUEUE_BYTES_MAX
@@ -116,7 +112,7 @@ impl Link {
 
     /// Waits until there is something to send.
     pub(super) async fn wait(&self) {
-        while self.lock().heartbeat.is_none() {
+        while self.waiting.lock().heartbeat.is_none() {
             self.ready.notified().await;
         }
     }
@@ -124,7 +120,7 @@ impl Link {
     /// Writes what is pushed to the stream, until that fails.
     pub(super) async fn pump(&self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Error {
         loop {
-            let taken = self.lock().take();
+            let taken = self.waiting.lock().take();
             let Some(taken) = taken else {
                 self.ready.notified().await;
                 continue;
@@ -137,7 +133,7 @@ impl Link {
 
     /// Drops what waits, because the stream is gone.
     pub(super) fn clear(&self) {
-        let dropped = std::mem::take(&mut *self.lock());
+        let dropped = std::mem::take(&mut *self.waiting.lock());
         self.dropped.increment(dropped.messages.len() as u64);
     }
 }
@@ -178,7 +174,7 @@ mod tests {
     }
 
     fn taken(link: &Link) -> Option<Taken> {
-        link.lock().take()
+        link.waiting.lock().take()
     }
 
     #[test]
@@ -202,7 +198,7 @@ mod tests {
             })
             .collect();
         assert_eq!(sizes, [1, 4]);
-        assert_eq!(link.lock().bytes, 0);
+        assert_eq!(link.waiting.lock().bytes, 0);
         assert!(link.push(batch(6, 2, BATCH_BYTES_MAX)));
         link.clear();
         assert!(taken(&link).is_none());

@@ -3,17 +3,17 @@
 //! The exporter cannot remove a gauge. So one that is not known has the value NaN, and is left out of the page until it is set again.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use metrics_exporter_prometheus::PrometheusRecorder;
+use parking_lot::Mutex;
 
 /// All gauges of the process.
 static GAUGES: Mutex<BTreeMap<Key, Gauge>> = Mutex::new(BTreeMap::new());
 
 /// Takes the gauges with these names off the page, whatever their labels.
 pub fn withdraw(is_withdrawn: impl Fn(&str) -> bool) {
-    let gauges = GAUGES.lock().unwrap_or_else(PoisonError::into_inner);
+    let gauges = GAUGES.lock();
     gauges.iter().filter(|(key, _)| is_withdrawn(key.name())).for_each(|(_, gauge)| gauge.set(f64::NAN));
 }
 
@@ -43,7 +43,7 @@ impl Recorder for Listing {
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
-        let mut gauges = GAUGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gauges = GAUGES.lock();
         gauges.entry(key.clone()).or_insert_with(|| self.0.register_gauge(key, metadata)).clone()
     }
 

@@ -1,7 +1,7 @@
 //! The replicas of shuckle: which ones are known, and how one after another is asked until the leader answers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::limits::{MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
@@ -14,6 +14,7 @@ use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies::refused_by_registry;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::error::nonsense;
@@ -68,20 +69,16 @@ impl Replicas {
         Ok(replicas)
     }
 
-    fn clients(&self) -> MutexGuard<'_, BTreeMap<String, RegistryServiceClient<Channel>>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn learn(&self, map: &pb::ClusterMapReply) {
         self.asker.leaders(|leaders| leaders.follow(map, self.asker.now()));
         let is_known = |address: &String| {
             self.given.contains(address) || map.stores.iter().any(|store| store.address == *address)
         };
-        self.clients().retain(|address, _| is_known(address));
+        self.clients.lock().retain(|address, _| is_known(address));
     }
 
     fn client(&self, address: &str) -> Result<RegistryServiceClient<Channel>, AddressError> {
-        let mut clients = self.clients();
+        let mut clients = self.clients.lock();
         if let Some(client) = clients.get(address) {
             return Ok(client.clone());
         }
@@ -213,14 +210,14 @@ struct Failures(Mutex<Vec<RegistryCallError>>);
 
 impl Failures {
     fn note(&self, error: RegistryCallError) {
-        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.0.lock();
         failures.retain(|other| other.address() != error.address());
         failures.push(error);
     }
 
     /// The error that says most.
     fn worst(&self) -> Option<RegistryCallError> {
-        let failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = self.0.lock();
         // A replica checks the secret before it says that it does not lead, or has no cluster yet. One may have been moved to another
         // cluster, and one may be of this process, and have its wrong secret, too. So most of them count.
         let count = |refusal| failures.iter().filter(|error| error.refusal() == Some(refusal)).count();

@@ -15,7 +15,7 @@
 use std::convert::Infallible;
 use std::future::ready;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::body::Body;
@@ -29,6 +29,7 @@ use eggs_proto::pass::Pass;
 use eggs_proto::pb::block_service_server::SERVICE_NAME as BLOCKS;
 use eggs_proto::pb::registry_service_server::SERVICE_NAME as REGISTRY;
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tower::Service;
@@ -221,7 +222,7 @@ impl Connection {
 
     /// The user of a pass. `None`: it is invalid.
     fn by_pass(&self, gate: &Gate, text: &[u8]) -> Option<Caller> {
-        let mut last = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.shown.lock();
         if let Some(shown) = last.as_ref().filter(|shown| *shown.text == *text) {
             return gate.is_good(&shown.pass).then(|| shown.caller.clone());
         }

@@ -7,11 +7,12 @@
 //!   of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl Connections {
     /// Takes in a new connection. An open cluster knows no strangers.
     pub(super) fn enter(self: &Arc<Self>, is_closed: bool) -> Arc<Guest> {
         let state = Arc::<State>::default();
-        let mut open = self.open();
+        let mut open = self.open.lock();
         if is_closed && open.strangers.len() >= self.limits.strangers {
             open.end_stranger(self.limits.patience);
         }
@@ -86,11 +87,11 @@ impl Connections {
 
     /// Ends the connection that has been a stranger's for longest, if that has had its time.
     pub(super) fn end_stranger(&self) {
-        self.open().end_stranger(self.limits.patience);
+        self.open.lock().end_stranger(self.limits.patience);
     }
 
     fn end_slowest(&self) {
-        let open = self.open();
+        let open = self.open.lock();
         let slowest = open.all.values().max_by_key(|state| state.unread.load(Ordering::Relaxed));
         // Its memory is free in a moment, and until then no other one has to end.
         if let Some(slowest) = slowest.filter(|state| !state.end.is_cancelled()) {
@@ -98,10 +99,6 @@ impl Connections {
             tracing::warn!(bytes, "ended the connection with most answers that its reader does not take");
             slowest.end.cancel();
         }
-    }
-
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -120,7 +117,7 @@ impl Guest {
     pub fn let_in(&self) {
         if !self.is_known.load(Ordering::Relaxed) {
             self.is_known.store(true, Ordering::Relaxed);
-            self.port.open().strangers.remove(&self.number);
+            self.port.open.lock().strangers.remove(&self.number);
         }
     }
 
@@ -144,7 +141,7 @@ impl Guest {
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        let mut open = self.port.open();
+        let mut open = self.port.open.lock();
         open.all.remove(&self.number);
         open.strangers.remove(&self.number);
     }
@@ -192,7 +189,7 @@ mod tests {
         port.end_stranger();
         assert_eq!([&known, &fourth, &fifth].map(|guest| has_ended(guest)), [false, true, false]);
         drop((first, known, fourth, fifth));
-        assert!(port.open().all.is_empty() && port.open().strangers.is_empty());
+        assert!(port.open.lock().all.is_empty() && port.open.lock().strangers.is_empty());
     }
 
     #[test]

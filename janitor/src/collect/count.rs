@@ -25,16 +25,16 @@ pub(crate) async fn run(context: &Context) {
         let jobs = jobs::open(context, Collect);
         if let Some(newer) = jobs.iter().map(|job| job.id).max().filter(|&id| id > newest_job) {
             newest_job = newer;
-            context.backlog().outdate(context.now());
+            context.backlog.lock().outdate(context.now());
         }
-        if !context.backlog().begin_count(context.now()) {
+        if !context.backlog.lock().begin_count(context.now()) {
             continue;
         }
         let counted = all(context, &jobs).await;
         if let Err(Ended::Failed(error)) = &counted {
             tracing::debug!(%error, "what is due was not counted");
         }
-        context.backlog().end_count(counted.is_ok(), context.now());
+        context.backlog.lock().end_count(counted.is_ok(), context.now());
     }
 }
 
@@ -105,7 +105,7 @@ impl Counter<'_> {
     /// Returns the time, unless the count should end.
     fn begin_request(&self) -> Result<Instant, Ended> {
         let context = self.round.context;
-        let goes_on = context.collects() && context.works() && context.backlog().is_counting();
+        let goes_on = context.collects() && context.works() && context.backlog.lock().is_counting();
         goes_on.then(Instant::now).ok_or(Ended::Stopped)
     }
 
@@ -162,7 +162,7 @@ impl Counter<'_> {
 async fn add(Round { context, keepers, .. }: &Round<'_>, judged: Vec<(pb::Entry, Verdict)>) {
     for (entry, verdict) in judged {
         if verdict == Verdict::Goes && matches!(keepers.pin_behind(&context.upkeep, &entry).await, Ok(None)) {
-            context.backlog().found(size(&entry));
+            context.backlog.lock().found(size(&entry));
         }
     }
 }

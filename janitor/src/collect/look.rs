@@ -1,6 +1,5 @@
 //! A look at the dead entries of one directory: reads them page by page, and removes those that are due.
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -72,7 +71,7 @@ impl<'a> Look<'a> {
             }
         }
         let pinned = {
-            let mut all = context.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = context.pinned.lock();
             all.set(self.directory, self.visit.pinned)
         };
         context.board.update(Collect, 0, context.now(), |task| {
@@ -267,7 +266,7 @@ impl<'a> Look<'a> {
                     self.gone.add(bytes);
                     has_blocks |= bytes > u64::from(DEFAULT_INLINE_BYTES);
                     // The count does not know the sizes of files on other shards.
-                    context.backlog().removed(size(&entry), now);
+                    context.backlog.lock().removed(size(&entry), now);
                 }
                 Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
                 Fate::Filled => {

@@ -17,7 +17,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 pub(super) fn effort(context: &Context) -> Effort {
     match is_nearly_full(&context.map.get()) {
         true => Effort::MOST,
-        false => context.lateness().effort(context.collect_interval(), context.now()),
+        false => context.lateness.lock().effort(context.collect_interval(), context.now()),
     }
 }
 

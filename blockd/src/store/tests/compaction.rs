@@ -73,7 +73,9 @@ fn a_crash_in_mid_compaction_loses_nothing_and_revives_nothing() {
         store.erase(*id).unwrap();
     }
     let kept: Vec<_> = all.iter().skip(1).step_by(2).cloned().collect();
-    let victims: Vec<u32> = lock(&store.books)
+    let victims: Vec<u32> = store
+        .books
+        .lock()
         .index
         .segments()
         .filter(|(_, used)| used.sealed)

@@ -133,11 +133,11 @@ fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
                     let id = block(thread * 1000 + n);
                     let length = if n % 7 == 0 { 300_000 } else { 2000 + 100 * n as usize };
                     write(store, id, &contents(id.0, length)).unwrap();
-                    lock(done).insert((id, length));
+                    done.lock().insert((id, length));
                     if n % 3 == 0 {
-                        lock(done).remove(&(id, length));
+                        done.lock().remove(&(id, length));
                         store.erase(id).unwrap();
-                        lock(erased).insert(id);
+                        erased.lock().insert(id);
                     }
                 }
             }
@@ -145,10 +145,10 @@ fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
         let writers: Vec<_> = (0..3).map(|thread| scope.spawn(writer(thread))).collect();
         let mut copies = 0;
         while copies < 8 || writers.iter().any(|writer| !writer.is_finished()) {
-            let (before, gone) = (lock(&done).clone(), lock(&erased).clone());
+            let (before, gone) = (done.lock().clone(), erased.lock().clone());
             let copy = copied(folder.path());
             let crashed = open_small(copy.path());
-            let after = lock(&done).clone();
+            let after = done.lock().clone();
             for (id, length) in before.intersection(&after) {
                 assert_eq!(read(&crashed, *id).unwrap(), contents(id.0, *length), "{id}");
             }

@@ -125,7 +125,7 @@ fn segment_of(folder: &Path, place: Place) -> fs::File {
 }
 
 fn place(store: &Store, id: BlockId) -> Place {
-    lock(&store.books).index.get(id).unwrap()
+    store.books.lock().index.get(id).unwrap()
 }
 
 fn listed(store: &Store) -> Vec<BlockId> {

@@ -279,7 +279,7 @@ fn what_a_disk_holds_is_told_while_it_hangs() {
     write(&store, block(1), b"contents").unwrap();
     let before = store.totals();
     assert_eq!(before.blocks, 1);
-    let _hangs = lock(&store.books);
+    let _hangs = store.books.lock();
     assert_eq!(store.totals(), before);
 }
 

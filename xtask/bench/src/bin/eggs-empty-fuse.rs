@@ -10,7 +10,6 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -18,6 +17,7 @@ use fuser::{
     InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
     ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyWrite, Request, Session, TimeOrNow, WriteFlags,
 };
+use parking_lot::Mutex;
 
 /// Longest piece that the kernel reads or writes, as in a mount of a cluster.
 const REQUEST_BYTES: u32 = 1 << 20;
@@ -122,10 +122,6 @@ impl Empty {
         let tree = Mutex::new(Tree { nodes, last: INodeNo::ROOT });
         Empty { tree, zeros: vec![0; REQUEST_BYTES as usize] }
     }
-
-    fn tree(&self) -> MutexGuard<'_, Tree> {
-        self.tree.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn send_entry(reply: ReplyEntry, found: Option<FileAttr>) {
@@ -160,12 +156,12 @@ impl Filesystem for Empty {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = self.tree().find(parent, name);
+        let found = self.tree.lock().find(parent, name);
         send_entry(reply, found);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let found = self.tree().attributes(ino);
+        let found = self.tree.lock().attributes(ino);
         send_attributes(reply, found);
     }
 
@@ -189,7 +185,7 @@ impl Filesystem for Empty {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let mut tree = self.tree();
+        let mut tree = self.tree.lock();
         if let (Some(size), Some(node)) = (size, tree.nodes.get_mut(&ino)) {
             node.size = size;
         }
@@ -199,17 +195,17 @@ impl Filesystem for Empty {
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: Owner, reply: ReplyEntry) {
-        let made = self.tree().make(parent, name, FileType::Directory);
+        let made = self.tree.lock().make(parent, name, FileType::Directory);
         send_entry(reply, made);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let removed = self.tree().remove(parent, name);
+        let removed = self.tree.lock().remove(parent, name);
         send_done(reply, removed);
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let removed = self.tree().remove(parent, name);
+        let removed = self.tree.lock().remove(parent, name);
         send_done(reply, removed);
     }
 
@@ -228,7 +224,7 @@ impl Filesystem for Empty {
             reply.error(Errno::EINVAL);
             return;
         }
-        let renamed = self.tree().rename((parent, name), (newparent, newname));
+        let renamed = self.tree.lock().rename((parent, name), (newparent, newname));
         send_done(reply, renamed);
     }
 
@@ -244,7 +240,7 @@ impl Filesystem for Empty {
         _: Owner,
         reply: ReplyCreate,
     ) {
-        let made = self.tree().make(parent, name, FileType::RegularFile);
+        let made = self.tree.lock().make(parent, name, FileType::RegularFile);
         match made {
             Some(attributes) => {
                 reply.created(&BELIEVED, &attributes, GENERATION, FileHandle(0), FopenFlags::empty());
@@ -279,7 +275,7 @@ impl Filesystem for Empty {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        if let Some(node) = self.tree().nodes.get_mut(&ino) {
+        if let Some(node) = self.tree.lock().nodes.get_mut(&ino) {
             node.size = node.size.max(offset + data.len() as u64);
         }
         reply.written(data.len() as u32);
@@ -295,7 +291,7 @@ impl Filesystem for Empty {
     }
 
     fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        for (number, kind, name) in self.tree().list(ino, offset) {
+        for (number, kind, name) in self.tree.lock().list(ino, offset) {
             if reply.add(number, number.0, kind, name) {
                 break;
             }
@@ -346,7 +342,7 @@ mod tests {
     #[test]
     fn listings_go_on_after_removals() {
         let empty = Empty::new();
-        let mut tree = empty.tree();
+        let mut tree = empty.tree.lock();
         for name in ["a", "b", "c"] {
             tree.make(INodeNo::ROOT, OsStr::new(name), FileType::RegularFile).unwrap();
         }

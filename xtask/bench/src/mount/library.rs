@@ -3,11 +3,11 @@
 //! One client does them for all threads, and has found its directories before, as it is in a mount.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use eggs_client::{Client, CreateOptions, Directory, Replace};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
@@ -33,12 +33,12 @@ impl Library {
     /// The directory that a path is in, and its name there.
     async fn place<'a>(&self, path: &'a str) -> Result<(Directory, &'a str)> {
         let (parent, name) = path.rsplit_once('/').context("no name")?;
-        let known = self.directories.lock().unwrap_or_else(PoisonError::into_inner).get(parent).cloned();
+        let known = self.directories.lock().get(parent).cloned();
         if let Some(directory) = known {
             return Ok((directory, name));
         }
         let directory = self.client.directory(parent).await?;
-        let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directories = self.directories.lock();
         directories.insert(parent.to_owned(), directory.clone());
         Ok((directory, name))
     }
