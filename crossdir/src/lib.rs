@@ -5,13 +5,11 @@
 //! life in a cluster, based on what all stores of replicas have in common ([`eggs_replica`]). Both the daemon
 //! `eggs-crossdir` and the embedded cluster run [`Service`].
 
-mod config;
 mod driving;
 mod handler;
 mod service;
 mod shard_host;
 mod shards;
 
-pub use config::Config;
-pub use eggs_replica::StartError;
+pub use eggs_replica::{Config, StartError, StoreService};
 pub use service::Service;

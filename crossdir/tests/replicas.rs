@@ -19,6 +19,7 @@ use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::pb::{crossdir_reply, crossdir_request, registry_reply, registry_request};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{ClusterId, CrossdirError, GroupId, InodeId, ServiceError, ShardError, pb};
+use eggs_shard::StoreService as _;
 use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status};
 
@@ -155,8 +156,8 @@ impl Host {
         let crossdir =
             tokio::task::spawn_blocking(|| eggs_crossdir::Service::open(crossdir)).await.unwrap().unwrap();
         let routes = Routes::from(shard.router().merge(crossdir.router()))
-            .with(peer_streams(vec![shard.peers(), crossdir.peers()]));
-        let routes = shard.encrypted(routes, &address);
+            .with(peer_streams(vec![shard.store().peers(), crossdir.store().peers()]));
+        let routes = shard.store().encrypted(routes, &address);
         let stop = CancellationToken::new();
         let (stopped, advertised) = (stop.clone(), address.clone());
         let life = tokio::spawn(async move {

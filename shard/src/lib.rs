@@ -5,11 +5,9 @@
 //! ([`eggs_replica`]). Both the daemon `eggs-shard` and the embedded cluster run [`Service`].
 
 mod changes;
-mod config;
 mod grpc;
 mod handler;
 mod service;
 
-pub use config::Config;
-pub use eggs_replica::StartError;
+pub use eggs_replica::{Config, StartError, StoreService};
 pub use service::Service;

@@ -1,23 +1,20 @@
 //! A shard service's life: open, join the cluster, serve, stop.
 
-use eggs_daemon::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
 use bytes::Bytes;
-use eggs_consensus::{ConsensusError, GroupId, PeerHandler};
-use eggs_daemon::CancellationToken;
+use eggs_consensus::{ConsensusError, GroupId};
 use eggs_daemon::registry::MapWatch;
-use eggs_daemon::server::Routes;
+use eggs_daemon::{BoxFuture, CancellationToken};
 use eggs_machine::Table;
 use eggs_proto::{Message, SessionId, ShardId, Time, pb};
-use eggs_replica::{Reported, Settings, StartError, Store};
+use eggs_replica::{Config, Reported, StartError, Store, StoreService};
 use eggs_shard_core::{Cluster, ShardMachine, shapes};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::config::Config;
 use crate::grpc;
 use crate::handler::{Handler, SHELL};
 
@@ -38,26 +35,11 @@ pub struct Service {
     store: Store,
 }
 
-impl Service {
-    /// Opens the data directory and applies the log to the state of every replica. Blocks; must be called within a
-    /// tokio runtime, on a thread that may block.
-    ///
-    /// # Errors
-    /// See [`Store::open`].
-    pub fn open(config: Config) -> Result<Service, StartError> {
-        let Config { data, secret, shuckle, host, read_lease, snapshot_bytes_per_second } = config;
-        let kind = pb::StoreKind::StoreShard;
-        let settings = Settings {
-            data,
-            kind,
-            host,
-            secret: secret.clone(),
-            shuckle,
-            read_lease,
-            snapshot_bytes_per_second,
-        };
+impl StoreService for Service {
+    fn open(config: Config) -> Result<Service, StartError> {
+        let secret = config.secret.clone();
         let machine = |group: GroupId| group.shard().map(|shard| ShardMachine { shard });
-        let store = Store::open(settings, machine, |_| {})?;
+        let store = Store::open(pb::StoreKind::StoreShard, config, machine, |_| {})?;
         let (cluster, receiver) =
             watch::channel(Arc::new(Cluster::from_map(&pb::ClusterMapReply::default())));
         let handler = Handler {
@@ -69,35 +51,16 @@ impl Service {
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }
 
-    /// Its routes on the port, without those for other stores: see [`peers`](Service::peers).
-    pub fn router(&self) -> Router {
+    fn store(&self) -> &Store {
+        &self.store
+    }
+
+    fn router(&self) -> Router {
         grpc::router(self.handler.clone())
     }
 
-    /// The handler for other stores. The port has one `peer_streams` for all stores behind it.
-    pub fn peers(&self) -> PeerHandler {
-        self.store.peers()
-    }
-
-    /// Lets the port speak TLS with other hosts, which reach it at `advertised`.
-    pub fn encrypted(&self, routes: Routes, advertised: &str) -> Routes {
-        self.store.encrypted(routes, advertised)
-    }
-
-    /// Checks the service.
-    ///
-    /// # Errors
-    /// A message for people if it does not work as it should.
-    pub fn health(&self) -> Result<(), String> {
-        self.store.health()
-    }
-
-    /// Joins the cluster and stays part of it until `stop`: registers as `advertised`, follows the cluster map, and
-    /// expires files without a writer. At the end it hands over its leaderships.
-    ///
-    /// # Errors
-    /// Those that no retry solves, and the end of the consensus thread.
-    pub fn run<'a>(
+    /// Its work is to follow the cluster map, expire files without a writer, raise levels and count spans.
+    fn run<'a>(
         &'a self,
         advertised: &'a str,
         stop: CancellationToken,
@@ -115,6 +78,12 @@ impl Service {
         })
     }
 
+    fn stop(self) {
+        self.store.stop();
+    }
+}
+
+impl Service {
     /// What the shards that are led here have, for the heartbeat.
     async fn reported(&self) -> Reported {
         let cluster = Arc::clone(&self.cluster.borrow());
@@ -151,7 +120,7 @@ impl Service {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
             let due = |view: &dyn Table, now| eggs_shard_core::expiry(view, now).ok().flatten();
             match self.tidy(usize::MAX, due).await {
-                // Who leads now will.
+                // The new leader will do it.
                 Ok(_) | Err(ConsensusError::NotLeader { .. }) => {}
                 Err(error) => tracing::warn!(%error, "files past their deadline could not be expired"),
             }
@@ -216,16 +185,11 @@ impl Service {
         let proposed = writes.len();
         while let Some(written) = writes.join_next().await {
             match written {
-                // Who leads now will do it.
+                // The new leader will do it.
                 Ok(Ok(Ok(_) | Err(ConsensusError::NotLeader { .. })) | Err(_)) | Err(_) => {}
                 Ok(Ok(Err(error))) => return Err(error),
             }
         }
         Ok(proposed)
-    }
-
-    /// Finishes what was accepted and makes the state durable. Blocks for as long as that takes.
-    pub fn stop(self) {
-        self.store.stop();
     }
 }

@@ -20,7 +20,7 @@ use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_service_server::{RegistryService, RegistryServiceServer};
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, StoreId, pb};
-use eggs_replica::{Reported, Settings, StartError, Store};
+use eggs_replica::{Reported, StartError, Store};
 use eggs_shuckle_core::RegistryMachine;
 use tonic::{Request, Response, Status};
 
@@ -187,9 +187,8 @@ impl Service {
             };
             // It asks itself first, because a shuckle with a replica knows the cluster.
             let shuckle = std::iter::once(&config.advertised).chain(peers.addresses()).cloned().collect();
-            let settings = Settings {
+            let settings = eggs_replica::Config {
                 data: config.directory.clone(),
-                kind: pb::StoreKind::StoreShuckle,
                 host: config.host,
                 secret: secret.clone(),
                 shuckle,
@@ -197,7 +196,8 @@ impl Service {
                 snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             };
             let machine = |group| (group == GROUP).then_some(RegistryMachine);
-            let opened = tokio::task::spawn_blocking(move || Store::open(settings, machine, on_event)).await;
+            let open = move || Store::open(pb::StoreKind::StoreShuckle, settings, machine, on_event);
+            let opened = tokio::task::spawn_blocking(open).await;
             let store = Arc::new(opened.map_err(|error| OpenError::Founding(error.to_string()))??);
             store.reachable_at(&config.advertised);
             let parts = Parts {

@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use eggs_consensus::{ConsensusError, Event, GroupId, Handle, Options, Runner};
+use eggs_consensus::{ConsensusError, Handle, Runner};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::DirectoryError;
 use eggs_daemon::registry::{JoinError, RegistryCallError};
-use eggs_machine::Machine;
 
 /// Why a daemon with replicas cannot start or continue, in one line each.
 #[derive(Debug, thiserror::Error)]
@@ -28,44 +27,26 @@ pub enum StartError {
     Failed { name: &'static str, why: String },
 }
 
-/// Options for the consensus of a store.
-#[derive(Debug, Clone)]
-pub struct StoreOptions {
-    /// The kind of its directory, in one word; also used in logs and metrics.
-    pub name: &'static str,
-    pub read_lease: bool,
-    pub snapshot_bytes_per_second: u64,
-}
-
-/// Opens the log in `directory` and brings the state up to it. Blocks; must be called within a tokio runtime.
+/// Calls `spawn`, which opens the log in `directory` and brings the state up to it.
 ///
 /// If the log has lost or damaged what it had acknowledged, the store would be a voter that forgets its
-/// promises. If `may_start_anew` allows it, the files are put aside, and the directory continues as a new,
+/// promises. If `may_start_empty` allows it, the files are put aside, and the directory continues as a new,
 /// empty store (RE-1).
 ///
 /// # Errors
-/// The advice of `may_start_anew`, in [`StartError::Damaged`]; files that cannot be read or written.
-pub fn start<M, Of, On>(
+/// The advice of `may_start_empty`, in [`StartError::Damaged`]; files that cannot be read or written.
+pub(crate) fn start(
     directory: &mut DataDirectory,
-    options: &StoreOptions,
-    may_start_anew: impl FnOnce() -> Result<(), String>,
-    machine_of: Of,
-    on_event: On,
-) -> Result<(Handle, Runner), StartError>
-where
-    M: Machine + Send + 'static,
-    M::Effect: Send + 'static,
-    Of: Fn(GroupId) -> Option<M> + Clone + Send + 'static,
-    On: FnMut(Event<M::Effect>) + Clone + Send + 'static,
-{
+    may_start_empty: impl FnOnce() -> Result<(), String>,
+    spawn: impl Fn(&DataDirectory) -> Result<(Handle, Runner), ConsensusError>,
+) -> Result<(Handle, Runner), StartError> {
     let failed = |path: PathBuf| move |error| StartError::Consensus { path, error };
     let path = directory.path().to_owned();
-    let first = spawn(directory, options, machine_of.clone(), on_event.clone());
-    let why = match first {
+    let why = match spawn(directory) {
         Err(ConsensusError::Damaged(why)) => why,
         started => return started.map_err(failed(path)),
     };
-    if let Err(advice) = may_start_anew() {
+    if let Err(advice) = may_start_empty() {
         return Err(StartError::Damaged { path, why, advice });
     }
     let old = directory.store();
@@ -74,27 +55,5 @@ where
         why, %old, new = %directory.store(), folder = %aside.display(),
         "the log is damaged: what was here is put aside, and this host begins again as a new store"
     );
-    spawn(directory, options, machine_of, on_event).map_err(failed(path))
-}
-
-fn spawn<M, Of, On>(
-    directory: &DataDirectory,
-    options: &StoreOptions,
-    machine_of: Of,
-    on_event: On,
-) -> Result<(Handle, Runner), ConsensusError>
-where
-    M: Machine + Send + 'static,
-    M::Effect: Send + 'static,
-    Of: Fn(GroupId) -> Option<M> + Send + 'static,
-    On: FnMut(Event<M::Effect>) + Send + 'static,
-{
-    let options = Options {
-        name: options.name,
-        directory: directory.path().to_owned(),
-        store: directory.store(),
-        lease: options.read_lease,
-        snapshot_bytes_per_second: options.snapshot_bytes_per_second,
-    };
-    eggs_consensus::spawn(&options, machine_of, on_event)
+    spawn(directory).map_err(failed(path))
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use eggs_consensus::{Event, GroupId, GroupStatus, Handle, PeerHandler, Runner};
+use eggs_consensus::{Event, GroupId, GroupStatus, Handle, Options, PeerHandler, Runner};
 use eggs_daemon::registry::{JoinError, MapWatch, Registry};
 use eggs_daemon::server::Routes;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret};
@@ -20,7 +20,7 @@ use crate::others;
 use crate::quorum::Quorum;
 use crate::relay::Relay;
 use crate::shell::{Shell, ShellOptions};
-use crate::start::{StartError, StoreOptions, start};
+use crate::start::{StartError, start};
 
 /// How long an orderly stop waits for others to take over leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
@@ -48,19 +48,20 @@ pub struct Reported {
     pub disks_hash: u64,
 }
 
-/// The settings of a store.
+/// The settings of a store. The registry decides which replicas it has.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct Config {
     /// Its data directory; created if missing.
     pub data: PathBuf,
-    pub kind: pb::StoreKind,
     /// The machine it runs on. No two replicas of a group share one.
     pub host: String,
     /// The cluster's secret, which is shown to shuckle and to the other stores.
     pub secret: Secret,
     /// `HOST:PORT` of each known shuckle.
     pub shuckle: Vec<String>,
+    /// Answer reads under a lease.
     pub read_lease: bool,
+    /// For replicas that are new or far behind.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -105,7 +106,12 @@ impl Store {
     /// # Errors
     /// A directory that is not ours, a log that cannot be read, or a damaged log if no other replica has what
     /// it held.
-    pub fn open<M, Of, On>(settings: Settings, machine_of: Of, on_event: On) -> Result<Store, StartError>
+    pub fn open<M, Of, On>(
+        kind: pb::StoreKind,
+        config: Config,
+        machine_of: Of,
+        on_event: On,
+    ) -> Result<Store, StartError>
     where
         M: Machine + Send + 'static,
         M::Effect: Send + 'static,
@@ -120,20 +126,23 @@ impl Store {
             }
             on_event(event);
         };
-        let Settings { data, kind, host, secret, shuckle, read_lease, snapshot_bytes_per_second } = settings;
+        let Config { data, host, secret, shuckle, read_lease, snapshot_bytes_per_second } = config;
         let boot = getrandom::u64().map_err(|error| StartError::Entropy(error.to_string()))?;
         let name = name(kind);
         let mut directory = DataDirectory::open(&data, name)?;
         let cluster = directory.cluster();
         secret.gate().learn_level(directory.closed_below());
-        let options = StoreOptions { name, read_lease, snapshot_bytes_per_second };
         let store = directory.store();
-        let may_start_anew = || match &shuckle[..] {
+        let may_start_empty = || match &shuckle[..] {
             // The registry itself, without peers: no other store can have a copy.
             [_] if kind == pb::StoreKind::StoreShuckle => Err(others::NO_OTHER.to_owned()),
             _ => others::have_it(store, &shuckle, &secret, cluster),
         };
-        let (handle, runner) = start(&mut directory, &options, may_start_anew, machine_of, on_event)?;
+        let (handle, runner) = start(&mut directory, may_start_empty, |directory| {
+            let (directory, store) = (directory.path().to_owned(), directory.store());
+            let options = Options { name, directory, store, lease: read_lease, snapshot_bytes_per_second };
+            eggs_consensus::spawn(&options, machine_of.clone(), on_event.clone())
+        })?;
         let known = OnceLock::new();
         if let Some(cluster) = cluster {
             // The cluster is known from an earlier run, so peers can be checked even without shuckle.
@@ -187,10 +196,7 @@ impl Store {
         if self.cluster.get().is_none() {
             return Err("not joined a cluster yet".to_owned());
         }
-        match clock_problem(self.handle.clock_offset()) {
-            Some(problem) => Err(problem),
-            None => Ok(()),
-        }
+        clock_problem(self.handle.clock_offset()).map_or(Ok(()), Err)
     }
 
     /// Finds the cluster, claims the directory for it and begins to watch its map. Returns `None` if `stop`

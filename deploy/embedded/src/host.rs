@@ -10,6 +10,7 @@ use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, peer_user};
 use eggs_proto::ClusterId;
 use eggs_proto::address::is_loopback;
+use eggs_shard::StoreService as _;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -109,8 +110,11 @@ impl RunningHost {
             .merge(blockd.router())
             .merge(metrics::router(health(&shuckle, &shard, &crossdir, &blockd)));
         let close = CancellationToken::new();
-        let routes =
-            Routes::from(router).with(peer_streams(vec![shuckle.peers(), shard.peers(), crossdir.peers()]));
+        let routes = Routes::from(router).with(peer_streams(vec![
+            shuckle.peers(),
+            shard.store().peers(),
+            crossdir.store().peers(),
+        ]));
         let routes = shuckle.encrypted(routes);
         let served = Some(tokio::spawn(server::serve(listener, routes, close.clone())));
         let mut host = RunningHost {
@@ -234,8 +238,8 @@ fn health(
     move || {
         let stopping = || "stopping".to_owned();
         shuckle()?;
-        shard.upgrade().ok_or_else(stopping)?.health()?;
-        crossdir.upgrade().ok_or_else(stopping)?.health()?;
+        shard.upgrade().ok_or_else(stopping)?.store().health()?;
+        crossdir.upgrade().ok_or_else(stopping)?.store().health()?;
         blockd()
     }
 }
@@ -246,22 +250,14 @@ async fn open_services(
     cluster: ClusterId,
 ) -> Result<(Arc<eggs_shard::Service>, Arc<eggs_crossdir::Service>, eggs_blockd::Service), StartError> {
     let folder = common.layout.folder(host);
-    let shard = eggs_shard::Config {
-        data: folder.join("shard"),
+    let [shard, crossdir] = ["shard", "crossdir"].map(|part| eggs_shard::Config {
+        data: folder.join(part),
         secret: common.secret.clone(),
         shuckle: common.shuckles(),
         host: Layout::name(host),
         read_lease: common.read_lease,
         snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
-    };
-    let crossdir = eggs_crossdir::Config {
-        data: folder.join("crossdir"),
-        secret: common.secret.clone(),
-        shuckle: common.shuckles(),
-        host: Layout::name(host),
-        read_lease: common.read_lease,
-        snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
-    };
+    });
     let blockd = eggs_blockd::Config { cluster, disks: common.layout.disks_of(host) };
     let shard = tokio::task::spawn_blocking(|| eggs_shard::Service::open(shard));
     let crossdir = tokio::task::spawn_blocking(|| eggs_crossdir::Service::open(crossdir));

@@ -1,0 +1,93 @@
+//! The daemon around a service with replicas: `eggs-shard` and `eggs-crossdir` differ only in their [`StoreService`].
+
+use std::sync::Arc;
+
+use axum::Router;
+use eggs_consensus::peer_streams;
+use eggs_daemon::args::{ClusterArgs, CommonArgs, DataArgs, HostArgs, ReplicaArgs};
+use eggs_daemon::server::{self, Routes};
+use eggs_daemon::{BoxFuture, CancellationToken, Secret, metrics, systemd};
+
+use crate::start::StartError;
+use crate::store::{Config, Store};
+
+/// A service whose data is in a [`Store`]. Its daemon runs it, and so does the embedded cluster.
+pub trait StoreService: Sized + Send + Sync + 'static {
+    /// Opens the data directory and applies the log to the state of every replica. Blocks; must be called within a
+    /// tokio runtime, on a thread that may block.
+    ///
+    /// # Errors
+    /// See [`Store::open`].
+    fn open(config: Config) -> Result<Self, StartError>;
+
+    fn store(&self) -> &Store;
+
+    /// Its routes on the port, without those for other stores: see [`Store::peers`].
+    fn router(&self) -> Router;
+
+    /// Joins the cluster, registers as `advertised`, and works until `stop`. At the end it hands over its leaderships.
+    ///
+    /// # Errors
+    /// Those that no retry solves, and the end of the consensus thread.
+    fn run<'a>(
+        &'a self,
+        advertised: &'a str,
+        stop: CancellationToken,
+    ) -> BoxFuture<'a, Result<(), StartError>>;
+
+    /// Finishes what was accepted and makes the state durable. Blocks for as long as that takes.
+    fn stop(self);
+}
+
+/// The settings of the daemon of a [`StoreService`].
+#[derive(Debug, clap::Args)]
+pub struct StoreArgs {
+    #[command(flatten)]
+    pub common: CommonArgs,
+    #[command(flatten)]
+    data: DataArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    #[command(flatten)]
+    host: HostArgs,
+    #[command(flatten)]
+    replica: ReplicaArgs,
+}
+
+impl StoreArgs {
+    /// Opens the port and the service, and serves until `stop`. An error is one line for the operator.
+    pub async fn serve<S: StoreService>(self, stop: CancellationToken) -> anyhow::Result<()> {
+        let secret = Secret::load(&self.cluster.secret_file)?;
+        let host = self.host.name().map_err(anyhow::Error::msg)?;
+        let listener = server::bind(self.common.listen).await?;
+        let address = listener.local_addr()?;
+        let advertised =
+            self.common.advertised(address, &self.cluster.shuckle).await.map_err(anyhow::Error::msg)?;
+        let config = Config {
+            data: self.data.data,
+            secret,
+            shuckle: self.cluster.shuckle,
+            host,
+            read_lease: self.replica.read_lease,
+            snapshot_bytes_per_second: self.replica.snapshot_bytes_per_second(),
+        };
+        let service = Arc::new(tokio::task::spawn_blocking(|| S::open(config)).await??);
+        let health = Arc::downgrade(&service);
+        let health = move || health.upgrade().ok_or("stopping")?.store().health();
+        let router = service.router().merge(metrics::router(health));
+        tracing::info!(%address, "listening");
+        systemd::ready();
+        // The port closes after other hosts have taken over the leaderships.
+        let close = CancellationToken::new();
+        let routes = Routes::from(router).with(peer_streams(vec![service.store().peers()]));
+        let routes = service.store().encrypted(routes, &advertised);
+        let served = tokio::spawn(server::serve(listener, routes, close.clone()));
+        let result = service.run(&advertised, stop).await;
+        close.cancel();
+        served.await?;
+        if let Some(service) = Arc::into_inner(service) {
+            tokio::task::spawn_blocking(|| service.stop()).await?;
+        }
+        Ok(result?)
+    }
+}
