@@ -53,6 +53,9 @@ impl Measure {
     }
 }
 
+#[global_allocator]
+static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
+
 #[tokio::main]
 async fn main() {
     let mut args = std::env::args().skip(1);

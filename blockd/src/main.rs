@@ -10,6 +10,9 @@ use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, systemd};
 
+#[global_allocator]
+static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
+
 fn main() -> ExitCode {
     let mut words = std::env::args_os();
     if words.nth(1).is_some_and(|word| word == "inspect") {

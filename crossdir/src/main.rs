@@ -15,6 +15,9 @@ struct Args {
     store: StoreArgs,
 }
 
+#[global_allocator]
+static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
+
 fn main() -> ExitCode {
     eggs_daemon::run(|args: &Args| &args.store.common, |args, stop| args.store.serve::<Service>(stop))
 }

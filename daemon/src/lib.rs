@@ -45,14 +45,12 @@ pub mod watchdog;
 pub use directory::DataDirectory;
 /// For functions that other crates await: an unboxed future would be compiled again in each of them.
 pub use futures_util::future::BoxFuture;
+/// The global allocator of our programs: sled allocates pages and messages of many sizes, for which that of glibc is slow (ADR 0010).
+/// Each program installs it, so that a program that embeds a cluster can choose its own.
+pub use mimalloc::MiMalloc as Allocator;
 pub use run::run;
 pub use secret::Secret;
 pub use tokio_util::sync::CancellationToken;
-
-/// The allocator of all of our programs: sled allocates pages and messages of many sizes, for which that of glibc is
-/// slow (ADR 0010).
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The version of this build, for messages.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -6,6 +6,9 @@ use eggs_daemon::{CancellationToken, Secret, metrics, server, systemd};
 use eggs_janitor::args::JanitorArgs;
 use eggs_janitor::{Config, Service};
 
+#[global_allocator]
+static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
+
 fn main() -> ExitCode {
     eggs_daemon::run(|args: &JanitorArgs| &args.common, serve)
 }

@@ -55,6 +55,9 @@ fn replicas(text: &str) -> Result<u32, String> {
     known.ok_or_else(|| "1, 3 or 5 is expected".to_owned())
 }
 
+#[global_allocator]
+static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
+
 fn main() -> ExitCode {
     eggs_daemon::run(|args: &Args| &args.common, serve)
 }

@@ -43,6 +43,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tasks that were interrupted get this long to remove their temporary files.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[global_allocator]
+static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
+
 fn main() -> ExitCode {
     let arguments = match mount_helper::arguments(std::env::args_os().collect()) {
         Ok(Some(arguments)) => arguments,
