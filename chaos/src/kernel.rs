@@ -154,12 +154,8 @@ impl fuser::Filesystem for Kernel {
         // A truncation sets the time by itself, also for a user who may not set times.
         let times = (size.is_none() && accessed.or(modified).is_some()).then_some(times);
         let wanted = Wanted { mode, uid, gid, size, times };
-        self.ask(
-            header,
-            file,
-            What::SetAttr { handle: handle.map(|handle| handle.0), wanted },
-            Reply::Attr(reply),
-        );
+        let what = What::SetAttr { handle: handle.map(|handle| handle.0), wanted };
+        self.ask(header, file, what, Reply::Attr(reply));
     }
 
     fn readlink(&self, header: &Header, file: INodeNo, reply: ReplyData) {
@@ -245,12 +241,8 @@ impl fuser::Filesystem for Kernel {
     }
 
     fn link(&self, header: &Header, target: INodeNo, file: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.ask(
-            header,
-            file,
-            What::Link { name: name.into(), target: FileId(target.0) },
-            Reply::Entry(reply),
-        );
+        let what = What::Link { name: name.into(), target: FileId(target.0) };
+        self.ask(header, file, what, Reply::Entry(reply));
     }
 
     fn open(&self, header: &Header, file: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -268,12 +260,8 @@ impl fuser::Filesystem for Kernel {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.ask(
-            header,
-            file,
-            What::Read { handle: handle.0, offset, size: size as usize },
-            Reply::Data(reply),
-        );
+        let what = What::Read { handle: handle.0, offset, size: size as usize };
+        self.ask(header, file, what, Reply::Data(reply));
     }
 
     fn write(
@@ -307,12 +295,8 @@ impl fuser::Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
-        self.ask(
-            header,
-            file,
-            What::Allocate { handle: handle.0, offset, length, flags },
-            Reply::Empty(reply),
-        );
+        let what = What::Allocate { handle: handle.0, offset, length, flags };
+        self.ask(header, file, what, Reply::Empty(reply));
     }
 
     fn flush(&self, header: &Header, file: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -378,12 +362,8 @@ impl fuser::Filesystem for Kernel {
     }
 
     fn access(&self, header: &Header, file: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        self.ask(
-            header,
-            file,
-            What::Access(Access::from_bits_retain(mask.bits().cast_unsigned())),
-            Reply::Empty(reply),
-        );
+        let what = What::Access(Access::from_bits_retain(mask.bits().cast_unsigned()));
+        self.ask(header, file, what, Reply::Empty(reply));
     }
 
     fn getxattr(&self, header: &Header, file: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {

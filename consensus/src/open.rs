@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 
 use eggs_consensus_core::{GroupId, LogStore, Now, Replicas, ReplicasOptions, Role, StorageError};
+use eggs_daemon::clock::wall;
 use eggs_machine::{Machine, Table, group};
 use eggs_proto::StoreId;
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use crate::handle::{ConsensusError, Look};
 use crate::labels::Labels;
 use crate::last_run;
 use crate::log_files::LogFiles;
-use crate::places::{Shared, wall};
+use crate::places::Shared;
 use crate::sled_state::SledState;
 use crate::snapshot_files::SnapshotFiles;
 use crate::space::Space;

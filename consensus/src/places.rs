@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use eggs_consensus_core::{GroupId, Membership, Role, Wanted};
 use eggs_daemon::Secret;
+use eggs_daemon::clock::wall;
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::time::HybridClock;
 use eggs_proto::{ClusterId, StoreId, Time, pb};
@@ -301,11 +302,6 @@ impl SharedClock {
     pub(crate) fn raise(&self, to: Time) {
         self.clock.lock().observe(to, to);
     }
-}
-
-pub(crate) fn wall() -> Time {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Time(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use eggs_consensus_core::reads::{Ended, Readable, Reads, Unconfirmed, Waiting};
 use eggs_consensus_core::{
     Answer, Grant, GroupError, GroupId, Now, PeerBatch, Proposal, ProposalId, ProposeError, Role, Ticks, Turn,
 };
+use eggs_daemon::clock::wall;
 use eggs_daemon::watchdog::Pulse;
 use eggs_machine::Machine;
 use eggs_machine::group::{self, Applied as GroupApplied};
@@ -18,7 +19,7 @@ use crate::idle::IdleState;
 use crate::inbox::{Mail, News};
 use crate::labels::TurnMetrics;
 use crate::open::{FileReplicas, Opened};
-use crate::places::{Shared, wall};
+use crate::places::Shared;
 use crate::reads::{READS_MAX, Reading};
 use crate::runner::Event;
 use crate::space::Space;

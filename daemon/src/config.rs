@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStr, StyledStr};
@@ -17,24 +16,15 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 pub const EXIT_USAGE: u8 = 2;
 
 /// Why the settings cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// `--help` or `--version`: not an error, the text to print.
+    #[error("{0}")]
     Display(Box<StyledStr>),
     /// One line for people.
+    #[error("{0}")]
     Invalid(String),
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::Display(text) => fmt::Display::fmt(text, f),
-            ConfigError::Invalid(line) => f.write_str(line),
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// The settings of this process. Prints a message and exits if there are none: with 0 after help, with 2 after an
 /// error.

@@ -99,11 +99,7 @@ impl DataDirectory {
     /// # Errors
     /// As [`DataDirectory::open`], but the directory may be in use.
     pub fn peek(path: &Path, kind: &str) -> Result<Option<ClusterId>, DirectoryError> {
-        let error = |problem| DirectoryError { path: path.to_owned(), problem };
-        if !look(path, kind).map_err(error)? {
-            return Ok(None);
-        }
-        Ok(read_format(path).map_err(error)?.and_then(|format| format.cluster))
+        Ok(peek_format(path, kind)?.and_then(|format| format.cluster))
     }
 
     /// The id of the replicas in a directory of this `kind`; `None` for a new or missing one. Only reads.
@@ -111,11 +107,7 @@ impl DataDirectory {
     /// # Errors
     /// As [`DataDirectory::peek`].
     pub fn peek_store(path: &Path, kind: &str) -> Result<Option<StoreId>, DirectoryError> {
-        let error = |problem| DirectoryError { path: path.to_owned(), problem };
-        if !look(path, kind).map_err(error)? {
-            return Ok(None);
-        }
-        Ok(read_format(path).map_err(error)?.map(|format| format.store))
+        Ok(peek_format(path, kind)?.map(|format| format.store))
     }
 
     pub fn path(&self) -> &Path {
@@ -275,6 +267,11 @@ fn look(path: &Path, kind: &str) -> Result<bool, Problem> {
     }
 }
 
+fn peek_format(path: &Path, kind: &str) -> Result<Option<Format>, DirectoryError> {
+    let format = look(path, kind).and_then(|exists| if exists { read_format(path) } else { Ok(None) });
+    format.map_err(|problem| DirectoryError { path: path.to_owned(), problem })
+}
+
 /// The names of the files and folders of the store in a directory.
 fn store_files(directory: &Path) -> io::Result<Vec<String>> {
     let is_of_store =
@@ -413,16 +410,11 @@ impl fmt::Display for DirectoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.problem {
-            Problem::InUse { process: Some(process) } => {
+            Problem::InUse { process } => {
+                let user = process.map_or("another process".to_owned(), |id| format!("process {id}"));
                 write!(
                     f,
-                    "data directory {path} is in use by process {process}: stop it first, or choose another directory"
-                )
-            }
-            Problem::InUse { process: None } => {
-                write!(
-                    f,
-                    "data directory {path} is in use by another process: stop it first, or choose another directory"
+                    "data directory {path} is in use by {user}: stop it first, or choose another directory"
                 )
             }
             Problem::NewerFormat { version } => write!(

@@ -89,12 +89,7 @@ fn level(word: &str) -> Option<LevelFilter> {
 /// Logs a panic with its place and aborts the process, because a daemon in an unknown state must not answer.
 pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(|info| {
-        let message = info
-            .payload()
-            .downcast_ref::<&str>()
-            .map(ToString::to_string)
-            .or_else(|| info.payload().downcast_ref::<String>().cloned())
-            .unwrap_or_default();
+        let message = info.payload_as_str().unwrap_or_default();
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
         let backtrace = std::backtrace::Backtrace::capture();

@@ -3,11 +3,11 @@
 //! Services only use the `metrics` macros, and describe their metrics in [`SECTIONS`]. The process that owns the port
 //! adds [`router`] once: services merged on one port would otherwise have it twice.
 
+use std::future::ready;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
 use axum::routing::get;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
@@ -72,25 +72,15 @@ pub(crate) fn upkeep() {
 pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     install();
     let health = Arc::new(health);
-    Router::new()
-        .route(
-            "/metrics",
-            get(|| async {
-                ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], render())
-            }),
-        )
-        .route(
-            "/healthz",
-            get(move || {
-                let health = Arc::clone(&health);
-                async move {
-                    match health() {
-                        Ok(()) => (StatusCode::OK, "ok\n".to_owned()).into_response(),
-                        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
-                    }
-                }
-            }),
-        )
+    let metrics =
+        || async { ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], render()) };
+    let healthz = move || {
+        ready(match health() {
+            Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        })
+    };
+    Router::new().route("/metrics", get(metrics)).route("/healthz", get(healthz))
 }
 
 /// The usual `process_*` figures, read from /proc at every scrape.

@@ -15,25 +15,24 @@ mod port;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use eggs_proto::ClusterId;
 use eggs_wire::Socket;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
 use self::caller::Connection;
@@ -116,12 +115,7 @@ pub trait Streams: Send + Sync + 'static {
 
     /// Serves one connection from its first byte to its last; the magic is not read yet. It must end soon after `stop`,
     /// or it is cut off. It may also be cut off until `guest` was let in.
-    fn serve(
-        &self,
-        stream: Socket,
-        guest: Arc<Guest>,
-        stop: CancellationToken,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+    fn serve(&self, stream: Socket, guest: Arc<Guest>, stop: CancellationToken) -> BoxFuture<'static, ()>;
 }
 
 /// What a port serves.
@@ -279,7 +273,10 @@ fn builder() -> Builder<TokioExecutor> {
 /// Serves HTTP on one connection, to its last byte. Its errors concern only the client.
 async fn serve_http(stream: Socket, connection: Connection, preface: Instant, stop: CancellationToken) {
     let received = Arc::new(AtomicUsize::new(0));
-    let io = TokioIo::new(Counted { stream, received: Arc::clone(&received) });
+    let counted = Arc::clone(&received);
+    let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
+        counted.fetch_add(bytes.len(), Ordering::Relaxed);
+    }));
     let builder = builder();
     let mut served = pin!(builder.serve_connection(io, connection));
     let mut preface = pin!(tokio::time::sleep_until(preface));
@@ -307,66 +304,9 @@ async fn serve_http(stream: Socket, connection: Connection, preface: Instant, st
     }
 }
 
-/// Counts received bytes.
-struct Counted {
-    stream: Socket,
-    received: Arc<AtomicUsize>,
-}
-
-impl AsyncRead for Counted {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        let before = buffer.filled().len();
-        let poll = Pin::new(&mut this.stream).poll_read(context, buffer);
-        this.received.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
-        poll
-    }
-}
-
-impl AsyncWrite for Counted {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write_vectored(context, slices)
-    }
-}
-
-/// gRPC's "unimplemented".
-const GRPC_UNIMPLEMENTED: HeaderValue = HeaderValue::from_static("12");
-
 async fn unknown(request: Request) -> Response {
     if is_grpc(&request) {
-        let kind = HeaderValue::from_static("application/grpc");
-        return (
-            [
-                (header::CONTENT_TYPE, kind),
-                (header::HeaderName::from_static("grpc-status"), GRPC_UNIMPLEMENTED),
-            ],
-            (),
-        )
-            .into_response();
+        return tonic::Status::unimplemented("").into_http();
     }
     (StatusCode::NOT_FOUND, axum::Json(serde_json::json!({ "error": "no such page" }))).into_response()
 }

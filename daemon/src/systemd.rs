@@ -2,6 +2,8 @@
 //!
 //! Without systemd the variable is unset, and nothing happens. A failure is logged and otherwise ignored, because the
 //! daemon works without it.
+//!
+//! The crate `sd-notify` would not do: it cannot reach an abstract socket (`@…`), and its sends block.
 
 use std::ffi::OsString;
 use std::io;

@@ -266,7 +266,7 @@ impl Store {
                 async { self.report(advertised, reported.await, &joined.map).await }
             };
             let registered = || tracing::info!(store = %self.handle.store(), host = self.host, "registered");
-            let heartbeat = joined.registry.heartbeat_with_news(report, registered, &self.news, stop);
+            let heartbeat = joined.registry.heartbeat_with(report, registered, |_| false, &self.news, stop);
             tokio::select! {
                 result = heartbeat => result?,
                 () = self.follow(joined.map.clone()) => {}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use eggs_daemon::clock::wall;
 use eggs_proto::{StoreId, pb};
 use eggs_wire::Socket;
 use futures_util::StreamExt as _;
@@ -18,7 +19,7 @@ use super::frames::Frames;
 use super::{label, snapshot_bytes};
 use crate::inbox::Mail;
 use crate::peer_codec;
-use crate::places::{Shared, wall};
+use crate::places::Shared;
 
 /// Bytes that are read from a peer at once.
 const READ_BYTES: usize = 64 << 10;

@@ -8,6 +8,7 @@ use eggs_proto::pb::registry_request::Op;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Registry;
 use super::retry::{Complaints, EAGER, RETRY, eager, jittered};
@@ -22,7 +23,7 @@ impl Registry {
         let (sender, receiver) = watch::channel(Arc::new(pb::ClusterMapReply::default()));
         let refresh = Arc::new(Notify::new());
         let task = tokio::spawn(watch_map(self.clone(), with_keys, sender, Arc::clone(&refresh), stop));
-        MapWatch { receiver, refresh, _task: Arc::new(AbortOnDrop(task)) }
+        MapWatch { receiver, refresh, _task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 }
 
@@ -31,7 +32,7 @@ impl Registry {
 pub struct MapWatch {
     receiver: watch::Receiver<Arc<pb::ClusterMapReply>>,
     refresh: Arc<Notify>,
-    _task: Arc<AbortOnDrop>,
+    _task: Arc<AbortOnDropHandle<()>>,
 }
 
 impl MapWatch {
@@ -53,15 +54,6 @@ impl MapWatch {
     /// For callers that wait in another way.
     pub fn receiver(&self) -> watch::Receiver<Arc<pb::ClusterMapReply>> {
         self.receiver.clone()
-    }
-}
-
-#[derive(Debug)]
-struct AbortOnDrop(tokio::task::JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 
