@@ -57,6 +57,12 @@ struct Proposed {
     answer: WriteAnswer,
 }
 
+/// What became of a write.
+enum Offered {
+    Proposed { proposal: ProposalId, bytes: usize },
+    Answered(Applied),
+}
+
 /// The groups of this store, as reads see them.
 struct Groups<'a, M: Machine> {
     replicas: &'a mut FileReplicas<M>,
@@ -180,7 +186,7 @@ where
         self.write_state()?;
         self.gauges();
         if stop && self.stop_at.is_none() {
-            self.hand_over();
+            self.replicas.leave();
             self.stop_at = Some(Instant::now() + HAND_OVER_MAX);
         }
         Ok(match self.stop_at {
@@ -249,7 +255,7 @@ where
             self.replicas.want(id, wanted)?;
         }
         if news.hand_over {
-            self.hand_over();
+            self.replicas.leave();
         }
         Ok(())
     }
@@ -304,13 +310,15 @@ where
     /// Handles a request. Returns the bytes that it proposed.
     fn take(&mut self, message: Message) -> usize {
         match message {
-            Message::Write { group, call, prepare, answer } => {
-                let before = self.proposed_bytes;
-                if let Err((answer, result)) = self.write(group, call, prepare, answer) {
-                    let _ = answer.send(result);
+            Message::Write { group, call, prepare, answer } => match self.write(group, call, prepare) {
+                Ok(Offered::Proposed { proposal, bytes }) => {
+                    self.proposed_bytes += bytes;
+                    self.waiting.insert(proposal, Proposed { group, call, bytes, answer });
+                    return bytes;
                 }
-                return self.proposed_bytes - before;
-            }
+                Ok(Offered::Answered(applied)) => drop(answer.send(Ok(applied))),
+                Err(error) => drop(answer.send(Err(error))),
+            },
             Message::Read { groups, reading } => self.read(groups, reading),
             Message::Local(read) => read(&Views::new(&self.replicas), self.shared.clock.now()),
             Message::Status(answer) => {
@@ -326,56 +334,43 @@ where
         ConsensusError::NotLeader { leader: self.shared.leader_address(group) }
     }
 
-    /// Proposes a write. If it can be answered at once, returns the answer as `Err`.
-    fn write(
-        &mut self,
-        id: GroupId,
-        call: Call,
-        prepare: Prepare,
-        answer: WriteAnswer,
-    ) -> Result<(), (WriteAnswer, Result<Applied, ConsensusError>)> {
-        let Some(view) = self.replicas.view(id) else { return Err((answer, Err(self.not_leader(id)))) };
+    /// Proposes a write, unless it can be answered at once.
+    fn write(&mut self, id: GroupId, call: Call, prepare: Prepare) -> Result<Offered, ConsensusError> {
+        let view = self.replicas.view(id).ok_or_else(|| self.not_leader(id))?;
         let (session, sequence) =
             if call.is_remembered { (call.session, call.sequence) } else { (SessionId(0), 0) };
         if session.0 != 0 {
-            match group::repeated(view, session, sequence) {
-                Ok(Some(reply)) => return Err((answer, Ok(Applied::Reply(reply)))),
-                Ok(None) => {}
-                Err(error) => return Err((answer, Err(ConsensusError::Storage(error.to_string())))),
+            let first = group::repeated(view, session, sequence);
+            if let Some(reply) = first.map_err(|error| ConsensusError::Storage(error.to_string()))? {
+                return Ok(Offered::Answered(Applied::Reply(reply)));
             }
         }
         if self.proposed_bytes >= PROPOSED_BYTES_MAX {
-            metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
-            return Err((answer, Err(ConsensusError::Busy)));
+            return Err(self.busy());
         }
         let time = self.shared.clock.now();
         let command = match prepare(view, time) {
             Ok(command) => command,
             // The result of the first attempt is not known yet.
-            Err(_) if self.is_proposed(id, call) => {
-                return Err((answer, Err(ConsensusError::Busy)));
-            }
-            Err(refusal) => return Err((answer, Ok(Applied::Refused(refusal)))),
+            Err(_) if self.is_proposed(id, call) => return Err(ConsensusError::Busy),
+            Err(refusal) => return Ok(Offered::Answered(Applied::Refused(refusal))),
         };
         let bytes = command.len();
         if bytes > COMMAND_BYTES_MAX {
             let what = format!("a command of {bytes} bytes, {COMMAND_BYTES_MAX} is the longest");
-            return Err((answer, Err(ConsensusError::Storage(what))));
+            return Err(ConsensusError::Storage(what));
         }
         match self.replicas.propose(id, Proposal { time, session, sequence, command }) {
-            Ok(proposal) => {
-                self.proposed_bytes += bytes;
-                self.waiting.insert(proposal, Proposed { group: id, call, bytes, answer });
-                Ok(())
-            }
-            Err(ProposeError::Busy) => {
-                metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
-                Err((answer, Err(ConsensusError::Busy)))
-            }
-            Err(ProposeError::NotLeader | ProposeError::UnknownGroup) => {
-                Err((answer, Err(self.not_leader(id))))
-            }
+            Ok(proposal) => Ok(Offered::Proposed { proposal, bytes }),
+            Err(ProposeError::Busy) => Err(self.busy()),
+            Err(ProposeError::NotLeader | ProposeError::UnknownGroup) => Err(self.not_leader(id)),
         }
+    }
+
+    /// Counts a request that is refused because too many wait.
+    fn busy(&self) -> ConsensusError {
+        metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
+        ConsensusError::Busy
     }
 
     fn is_proposed(&self, group: GroupId, call: Call) -> bool {
@@ -387,8 +382,7 @@ where
 
     fn read(&mut self, groups: Vec<GroupId>, reading: Box<dyn Reading>) {
         if self.reads.len() >= READS_MAX {
-            metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
-            return reading.finish(Err(ConsensusError::Busy));
+            return reading.finish(Err(self.busy()));
         }
         self.go_on(Waiting::new(reading), groups);
     }
@@ -531,11 +525,6 @@ where
     }
 
     // ---- stopping ----
-
-    /// Hands each group led here to a voter that is alive and has its log.
-    fn hand_over(&mut self) {
-        self.replicas.leave();
-    }
 
     /// Whether no caller waits here for an answer and no group is led here that others could lead, or
     /// `latest` has come.

@@ -13,13 +13,7 @@ use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore};
 /// each row.
 pub(crate) const ROWS_PER_CHANGE: usize = 256;
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     pub(crate) fn apply(
         &mut self,
         committed: Vec<(GroupId, Vec<Entry>)>,

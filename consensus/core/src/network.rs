@@ -23,13 +23,7 @@ const TRANSFER_TICKS: u64 = 20;
 /// Ticks between checks that idle groups have the preferred leader.
 const PREFERENCE_TICKS: u64 = 100;
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// Whether the host needs ticks: it does if some group has other members.
     pub fn needs_ticks(&self) -> bool {
         !self.peers.is_empty() || !self.awake.is_empty() || !self.unsettled.is_empty()

@@ -44,13 +44,7 @@ pub(crate) fn is_other_history(
     Ok(entries.first().is_none_or(|entry| entry.term != term))
 }
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// Opens a group that the log knows. A replica that was removed stays closed. `is_restored`: its rows were stored a moment
     /// ago, and need no verification.
     pub(crate) fn open_group(&mut self, id: GroupId, is_restored: bool) -> Result<(), StorageError> {

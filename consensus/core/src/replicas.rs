@@ -250,13 +250,7 @@ impl<M, L: LogStore, S, P> fmt::Debug for Replicas<M, L, S, P> {
     }
 }
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// Opens every group in the log, and verifies its state or rebuilds it (CO-4). The first turns apply the
     /// entries that the state lacks.
     ///

@@ -80,13 +80,7 @@ impl Restoring {
     }
 }
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// Begins to replace the state of a replica by that of its newest snapshot.
     pub(crate) fn restore(&mut self, id: GroupId, announcement: Option<eraftpb::Message>) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };

@@ -14,13 +14,7 @@ const SNAPSHOT_BYTES_PER_TURN: u64 = 32 << 20;
 /// What a snapshot costs besides its rows, because each is a file of its own.
 const SEALING_BYTES: u64 = 4096;
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// One step of installing a snapshot that was fetched, as the group's own.
     pub(crate) fn step_install(&mut self) -> Result<(), GroupError> {
         let replicas = &self.replicas;

@@ -36,13 +36,7 @@ impl fmt::Debug for BegunTurn {
     }
 }
 
-impl<M, L, S, P> Replicas<M, L, S, P>
-where
-    M: Machine,
-    L: LogStore,
-    S: StateStore,
-    P: SnapshotStore,
-{
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// A whole turn: [`Replicas::begin_turn`] and [`Replicas::end_turn`], if no answers are sent in between.
     pub fn turn(
         &mut self,

@@ -33,20 +33,11 @@ enum Verdict {
     Keep,
 }
 
-/// Asks the registry until the others have what `store` held. Blocks.
+/// Asks the registry until the others have what `store` held.
 ///
 /// # Errors
 /// Advice for the operator, if they do not have it in time.
-pub(crate) fn have_it(
-    store: StoreId,
-    shuckle: &[String],
-    secret: &Secret,
-    cluster: Option<ClusterId>,
-) -> Result<(), String> {
-    tokio::runtime::Handle::current().block_on(ask(store, shuckle, secret, cluster))
-}
-
-async fn ask(
+pub(crate) async fn have_it(
     store: StoreId,
     shuckle: &[String],
     secret: &Secret,

@@ -129,13 +129,8 @@ impl Quorum {
         let due = stores.iter().copied().filter(|store| !fresh(&probes, store));
         let tried = futures_util::future::join_all(due.map(|store| async move {
             let address = map.stores.iter().find(|info| info.id == store.0).map(|info| &info.address);
-            (
-                store,
-                match address {
-                    Some(address) => answers(address).await,
-                    None => false,
-                },
-            )
+            let Some(address) = address else { return (store, false) };
+            (store, answers(address).await)
         }));
         let now = Instant::now();
         // Forget stores that were not asked about recently.

@@ -136,7 +136,9 @@ impl Store {
         let may_start_empty = || match &shuckle[..] {
             // The registry itself, without peers: no other store can have a copy.
             [_] if kind == pb::StoreKind::StoreShuckle => Err(others::NO_OTHER.to_owned()),
-            _ => others::have_it(store, &shuckle, &secret, cluster),
+            _ => {
+                tokio::runtime::Handle::current().block_on(others::have_it(store, &shuckle, &secret, cluster))
+            }
         };
         let (handle, runner) = start(&mut directory, may_start_empty, |directory| {
             let (directory, store) = (directory.path().to_owned(), directory.store());
