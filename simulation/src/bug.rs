@@ -311,6 +311,10 @@ fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     command.encode_to_vec()
 }
 
+fn ops_of(command: &[u8]) -> impl Iterator<Item = Op> {
+    pb::ShardCommand::decode(command).unwrap_or_default().ops.into_iter().filter_map(|op| op.op?.op)
+}
+
 /// What a shard does alone with its directories, once all hosts can.
 fn is_local(op: &Op) -> bool {
     matches!(op, Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_))
@@ -338,8 +342,7 @@ fn spoil_past<T: Table + ?Sized>(
     if !matches!(bug, Bug::WholeSinceStays | Bug::ThinnedIsAbsent | Bug::ForgetAttributes) {
         return Ok(());
     }
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         match (bug, op) {
             (Bug::WholeSinceStays, Op::Purge(pb::Purge { directory, .. }))
             | (Bug::WholeSinceStays, Op::Collect(pb::Collect { directory, .. }))
@@ -385,8 +388,7 @@ fn forget_thinned<T: Table + ?Sized>(tx: &mut Tx<'_, T>, directory: u64) -> Resu
 
 /// What is about to be collected does not say any more which name it had before.
 fn forget_older_names<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         let deaths = match op {
             Op::PurgeDeadEdge(op) => vec![dead_key(InodeId(op.directory), &op.name, Time(op.died_at))],
             Op::Collect(op) => {
@@ -408,8 +410,7 @@ fn forget_older_names<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> 
 
 /// What every swap of a command means to replace becomes what is there, whatever that is.
 fn bless_swaps<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         let Op::SwapBlocks(swap) = op else { continue };
         let key = eden_key(InodeId(swap.eden));
         let Some(mut row) = tx.get(&key)?.and_then(|row| pb::EdenRow::decode(row).ok()) else { continue };
@@ -429,8 +430,7 @@ fn bless_swaps<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<
 
 /// The eden files of swaps, which list what was replaced, are gone.
 fn forget_swapped<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         let Op::SwapBlocks(swap) = op else { continue };
         let key = eden_key(InodeId(swap.eden));
         let row = tx.get(&key)?.and_then(|row| pb::EdenRow::decode(row).ok());
@@ -443,8 +443,7 @@ fn forget_swapped<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Resu
 
 /// After a swap, no file in writing says which of its blocks were moved.
 fn forget_moved<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    if !command.ops.iter().any(|op| matches!(op.op, Some(pb::WriteOp { op: Some(Op::SwapBlocks(_)) }))) {
+    if !ops_of(command).any(|op| matches!(op, Op::SwapBlocks(_))) {
         return Ok(());
     }
     for (key, row) in tx.page(&[EDEN], &prefix_end(&[EDEN]), ROWS_MAX)? {
@@ -509,9 +508,8 @@ fn named_dead<T: Table + ?Sized>(
     if bug != Bug::UndeleteKeepsDeath && bug != Bug::PurgeKeepsName {
         return Ok(Vec::new());
     }
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
     let mut rows = Vec::new();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         let (directory, name, died_at) = match (bug, op) {
             (Bug::UndeleteKeepsDeath, Op::Undelete(op)) => (op.directory, op.name, op.died_at),
             (Bug::PurgeKeepsName, Op::Purge(op)) => (op.directory, op.name, op.died_at),
@@ -538,8 +536,7 @@ fn spoil_dead<T: Table + ?Sized>(
     if bug != Bug::PurgeForgetsBlocks {
         return Ok(());
     }
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         let file = match op {
             Op::Purge(op) => op.target,
             Op::PurgeFile(op) => op.file,
@@ -580,8 +577,7 @@ fn delete<T: Table + ?Sized>(
 
 /// The outcomes of the steps that are about to be repeated.
 fn forget_steps<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.into_iter().filter_map(|op| op.op?.op) {
+    for op in ops_of(command) {
         let (transaction, step) = match op {
             Op::CreateDirectory(op) => (op.transaction, Step::CreateDirectory),
             Op::DiscardDirectory(op) => (op.transaction, Step::DiscardDirectory),

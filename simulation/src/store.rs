@@ -16,13 +16,14 @@ use eggs_consensus_core::{
     Replicas, Role, Ticks, Turn, Wanted,
 };
 use eggs_machine::{Machine, MemoryTable, group};
+use eggs_proto::limits::LEVEL;
 use eggs_proto::time::HybridClock;
 use eggs_proto::{SessionId, StoreId, Time, pb};
 use rand::{Rng, RngCore};
 
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, NodeId, PeerEnvelope, Timer};
-use crate::nodes::{Cluster, Me, node_at, turn_delay};
+use crate::nodes::{Cluster, Me, address, node_at, turn_delay};
 
 pub(crate) use crash::StateAfter;
 use crash::new_stores;
@@ -216,17 +217,27 @@ impl<M: Machine + Clone + 'static> Store<M> {
                 voters: ids(&status.membership.voters),
                 learners: ids(&status.membership.learners),
                 conf_index: status.membership.index,
-                progress: Vec::new(),
-                weight: 0,
                 ..Default::default()
             })
         };
         replicas.groups().filter_map(led).collect()
     }
 
-    /// The stores from which nothing arrives, for the registry.
-    pub fn unheard(&self) -> Vec<u64> {
-        self.replicas.iter().flat_map(Replicas::unheard).map(|store| store.0).collect()
+    /// What it reports each second. Its program and its directory are of the new version.
+    pub fn register(&self, me: &Me, kind: pb::StoreKind) -> pb::RegisterStore {
+        pb::RegisterStore {
+            id: self.id.0,
+            kind: kind.into(),
+            host: me.host(),
+            address: address(me.id),
+            clock_offset: self.replicas.as_ref().map_or(0, Replicas::clock_offset),
+            led: self.led_groups(),
+            unheard: self.replicas.iter().flat_map(Replicas::unheard).map(|store| store.0).collect(),
+            boot: me.life + 1,
+            level: LEVEL,
+            closed_below: LEVEL,
+            ..pb::RegisterStore::default()
+        }
     }
 
     // ---- work ----

@@ -19,7 +19,7 @@ use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
 use crate::nodes::relay::Passing;
 use crate::nodes::shards::ShardStore;
-use crate::nodes::{Cluster, Daemon, Me, Stop};
+use crate::nodes::{Cluster, Daemon, Me};
 
 /// The network when nothing in particular is wrong with it.
 pub(crate) const FAIR: Weather = Weather { lost: 5, duplicated: 10, slow: 10, broken: 1 };
@@ -368,8 +368,8 @@ impl World {
     }
 
     /// A daemon whose storage failed ends, and is started again; so does one whose hour has come.
-    fn stopped(&mut self, id: NodeId, result: Result<(), Stop>) -> Result<(), String> {
-        let Err(Stop::Storage(why)) = result else {
+    fn stopped(&mut self, id: NodeId, result: Result<(), String>) -> Result<(), String> {
+        let Err(why) = result else {
             let Some(left) = self.armed.get_mut(&id) else { return Ok(()) };
             *left = left.saturating_sub(1);
             if *left > 0 {

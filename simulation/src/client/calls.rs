@@ -36,7 +36,7 @@ use super::port::Port;
 use super::probing::Probes;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
-use crate::nodes::{decode, encode, node_at, request_header};
+use crate::nodes::{decode, encode, node_at, request_header, whole_map};
 
 /// A connection that loses a message is noticed after a while, and closed.
 const CALL_TIMEOUT: u64 = SECOND;
@@ -242,11 +242,7 @@ impl Calls {
     /// Whether there is a new map.
     pub async fn refresh(&self) -> bool {
         let asked_at = self.port.now();
-        let op = pb::registry_request::Op::Map(pb::ClusterMap {
-            with_keys: false,
-            known_version: 0,
-            ..Default::default()
-        });
+        let op = whole_map(false);
         let Ok(RegistryAnswer::Map(map)) = self.registry(op, asked_at + RENEW_TIMEOUT).await else {
             return false;
         };

@@ -10,7 +10,7 @@ use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
 use rand::{Rng, RngCore};
 
 use super::segments::Segments;
-use super::{Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, reply_header};
+use super::{Cluster, Daemon, Me, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer};
 
@@ -244,11 +244,7 @@ impl BlockHost {
             ..Default::default()
         };
         let op = pb::registry_request::Op::RegisterBlockServices(register);
-        let map = pb::registry_request::Op::Map(pb::ClusterMap {
-            with_keys: false,
-            known_version: 0,
-            ..Default::default()
-        });
+        let map = whole_map(false);
         let now = self.now(kernel);
         self.line.ask(kernel, &self.me, &self.cluster, now, vec![op, map]);
         let delay = if kernel.now < SECOND { 50 * MILLISECOND } else { self.line.pause() };
@@ -315,7 +311,7 @@ impl Daemon for BlockHost {
         Ok(())
     }
 
-    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), Stop> {
+    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
         let parts = match request.rpc {
             Rpc::WriteBlock => {
                 let Some(result) = self.begin_write(kernel, &request).transpose() else { return Ok(()) };
@@ -338,14 +334,14 @@ impl Daemon for BlockHost {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), Stop> {
+    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
         if self.line.arrived(reply.tag, Some(reply.parts)) {
             self.line.go_on(kernel, &self.me);
         }
         Ok(())
     }
 
-    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), Stop> {
+    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
         match timer {
             Timer::Disk(number) => self.go_on(kernel, number),
             Timer::Heartbeat => self.heartbeat(kernel),

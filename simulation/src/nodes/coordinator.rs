@@ -28,8 +28,8 @@ use eggs_wire_core::replies;
 use prost::Message;
 
 use super::{
-    Asking, BEGUN, Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, go_on, node_at, register,
-    reply_header, request_header, wishing,
+    Asking, BEGUN, Cluster, Daemon, Me, RegistryLine, decode, encode, go_on, node_at, reply_header,
+    request_header, whole_map, wishing,
 };
 use crate::bug::Bug;
 use crate::client::port::Port;
@@ -129,7 +129,7 @@ impl Coordinator {
         waiter: Waiter,
         caller: &Caller,
         request: pb::CrossdirRequest,
-    ) -> Result<Option<Answer>, Stop> {
+    ) -> Result<Option<Answer>, String> {
         let refused = |error: CrossdirError| Ok(Some(Answer::Error(error.bare())));
         let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
         let observe = |time| store.clock.observe(time, wall);
@@ -161,14 +161,10 @@ impl Coordinator {
         self.made += 1;
         let shard = place(&op, placing, &mut self.balance, self.made);
         let room = Room::of(&op, shard, &self.full, self.store.is_almost_full);
-        let offered = self
-            .store
-            .write(GROUP, SessionId(0), 0, wall, Some(waiter), |view, _| {
-                room.check(view, waiter.session, waiter.sequence)?;
-                prepare(view, &op, waiter.session, waiter.sequence, LEVEL, shard)
-                    .map(|command| encode(&command))
-            })
-            .map_err(Stop::Storage)?;
+        let offered = self.store.write(GROUP, SessionId(0), 0, wall, Some(waiter), |view, _| {
+            room.check(view, waiter.session, waiter.sequence)?;
+            prepare(view, &op, waiter.session, waiter.sequence, LEVEL, shard).map(|command| encode(&command))
+        })?;
         match offered {
             Offered::Proposed => {
                 self.store.go_on(kernel, &self.me);
@@ -185,14 +181,14 @@ impl Coordinator {
         Answer::Error(pb::Error { leader, ..CrossdirError::NotLeader.bare() })
     }
 
-    fn turn(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
-        let (early, rest) = self.store.turn(kernel, &self.me).map_err(Stop::Storage)?;
+    fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+        let (early, rest) = self.store.turn(kernel, &self.me)?;
         self.told(kernel, early)?;
-        self.told(kernel, rest.map_err(Stop::Storage)?)
+        self.told(kernel, rest?)
     }
 
     /// What half a turn came to.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), Stop> {
+    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), String> {
         if let Some((_, role)) = turned.roles.last() {
             self.resign(kernel);
             if matches!(role, Role::Leader { .. }) {
@@ -202,7 +198,7 @@ impl Coordinator {
         for (waiter, answer) in turned.answers {
             let is_own = answer.proposal.is_some();
             let Applied::Ran(outcome) = answer.applied else {
-                return Err(Stop::Storage("an entry without session was repeated".to_owned()));
+                return Err("an entry without session was repeated".to_owned());
             };
             for effect in outcome.effects {
                 // Who leads no more when the turn is over takes nothing up.
@@ -212,13 +208,13 @@ impl Coordinator {
                     && self.view().is_some()
                 {
                     // What the driver takes up is the state after all of this turn.
-                    self.recover(kernel, number).map_err(Stop::Storage)?;
+                    self.recover(kernel, number)?;
                 }
                 self.step(kernel, Input::Effect(effect))?;
             }
             let Some(waiter) = waiter else { continue };
-            let accepted = pb::TransactionAccepted::decode(outcome.reply)
-                .map_err(|error| Stop::Storage(error.to_string()))?;
+            let accepted =
+                pb::TransactionAccepted::decode(outcome.reply).map_err(|error| error.to_string())?;
             match accepted.error {
                 Some(error) => self.answer(kernel, waiter, Answer::Error(error)),
                 None => self.wait(kernel, Awaited::Answer(TransactionId(accepted.transaction)), waiter)?,
@@ -255,7 +251,7 @@ impl Coordinator {
         }
     }
 
-    fn wait(&mut self, kernel: &mut Kernel, awaited: Awaited, waiter: Waiter) -> Result<(), Stop> {
+    fn wait(&mut self, kernel: &mut Kernel, awaited: Awaited, waiter: Waiter) -> Result<(), String> {
         let waits = self.driver.as_ref().map(|driver| self.callers.wait(driver, awaited, waiter));
         let answer = match waits {
             None => self.not_leader(),
@@ -273,13 +269,13 @@ impl Coordinator {
     }
 
     /// The answer to a call whose transaction is over and gone from the driver.
-    fn known(&self, waiter: Waiter) -> Result<Answer, Stop> {
+    fn known(&self, waiter: Waiter) -> Result<Answer, String> {
         let Some(view) = self.view() else { return Ok(self.not_leader()) };
         let known = eggs_crossdir_core::answer(view, waiter.session, waiter.sequence);
-        Ok(known.map_err(|error| Stop::Storage(error.to_string()))?.reply())
+        Ok(known.map_err(|error| error.to_string())?.reply())
     }
 
-    fn step(&mut self, kernel: &mut Kernel, input: Input) -> Result<(), Stop> {
+    fn step(&mut self, kernel: &mut Kernel, input: Input) -> Result<(), String> {
         let now = self.now(kernel);
         let Some(driver) = &mut self.driver else { return Ok(()) };
         let outputs = driver.step(input, now);
@@ -289,7 +285,7 @@ impl Coordinator {
         self.perform(kernel, outputs)
     }
 
-    fn perform(&mut self, kernel: &mut Kernel, outputs: Vec<Output>) -> Result<(), Stop> {
+    fn perform(&mut self, kernel: &mut Kernel, outputs: Vec<Output>) -> Result<(), String> {
         for output in outputs {
             match output {
                 Output::SendWrite { shard, mut op, tag } => {
@@ -316,15 +312,15 @@ impl Coordinator {
         Ok(())
     }
 
-    fn propose(&mut self, kernel: &mut Kernel, command: &pb::CrossdirCommand) -> Result<(), Stop> {
+    fn propose(&mut self, kernel: &mut Kernel, command: &pb::CrossdirCommand) -> Result<(), String> {
         let (wall, command) = (self.me.wall(kernel), encode(command));
         let offered = self.store.write(GROUP, SessionId(0), 0, wall, None, |_, _| Ok(command));
-        offered.map_err(Stop::Storage)?;
+        offered?;
         self.store.go_on(kernel, &self.me);
         Ok(())
     }
 
-    fn take_over(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
+    fn take_over(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         self.taking_over = true;
         self.propose(kernel, &Driver::take_over())
     }
@@ -353,7 +349,7 @@ impl Coordinator {
     }
 
     /// Something has come for what it asks of the registry or the shards.
-    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), Stop> {
+    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
         if !self.line.arrived(tag, parts) {
             return Ok(());
         }
@@ -366,7 +362,7 @@ impl Coordinator {
             self.joined = true;
             self.balance = Balance::from_map(&map);
             self.full = FullHosts::from_map(&map);
-            self.store.follow(kernel, &self.me, &map).map_err(Stop::Storage)?;
+            self.store.follow(kernel, &self.me, &map)?;
         }
         for Stepped { asked, received, time } in steps {
             self.store.clock.observe(time, wall);
@@ -398,26 +394,16 @@ impl Coordinator {
         received
     }
 
-    fn heartbeat(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
+    fn heartbeat(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         if self.taking_over {
             // What was proposed may have been lost.
             self.take_over(kernel)?;
         }
-        let offset = self.store.replicas().map_or(0, eggs_consensus_core::Replicas::clock_offset);
-        let kind = pb::StoreKind::StoreCrossdir;
-        let mut register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
-        register.unheard = self.store.unheard();
+        let mut register = self.store.register(&self.me, pb::StoreKind::StoreCrossdir);
         register.full = self.store.is_almost_full;
         register.transactions = self.driver.as_ref().map_or(0, |driver| driver.unfinished() as u32);
         let time = self.now(kernel);
-        let ops = vec![
-            pb::registry_request::Op::RegisterStore(register),
-            pb::registry_request::Op::Map(pb::ClusterMap {
-                with_keys: false,
-                known_version: 0,
-                ..Default::default()
-            }),
-        ];
+        let ops = vec![pb::registry_request::Op::RegisterStore(register), whole_map(false)];
         self.line.ask(kernel, &self.me, &self.cluster, time, ops);
         let delay = if self.joined { self.line.pause() } else { 50 * MILLISECOND };
         self.me.timer(kernel, delay, Timer::Heartbeat);
@@ -442,7 +428,7 @@ impl Coordinator {
         let Some((driver, outputs)) = made else { return Ok(()) };
         self.taking_over = false;
         self.driver = Some(driver);
-        self.perform(kernel, outputs).map_err(|Stop::Storage(error)| error)
+        self.perform(kernel, outputs)
     }
 }
 
@@ -468,7 +454,7 @@ impl Daemon for Coordinator {
         Ok(())
     }
 
-    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), Stop> {
+    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
         let Some(message) = decode::<pb::CrossdirRequest>(&request.parts) else { return Ok(()) };
         let waiter = Waiter::new(&request, message.header.as_ref());
         let caller = self.cluster.caller(&request.parts);
@@ -478,14 +464,14 @@ impl Daemon for Coordinator {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), Stop> {
+    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
         self.arrived(kernel, reply.tag, Some(reply.parts))
     }
 
-    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), Stop> {
+    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
         match timer {
             Timer::Turn => self.turn(kernel)?,
-            Timer::RaftTick(at) => self.store.tick(kernel, &self.me, at).map_err(Stop::Storage)?,
+            Timer::RaftTick(at) => self.store.tick(kernel, &self.me, at)?,
             Timer::Heartbeat => self.heartbeat(kernel)?,
             Timer::Tick => {
                 self.tick_at = None;
@@ -504,8 +490,8 @@ impl Daemon for Coordinator {
         Ok(())
     }
 
-    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), Stop> {
-        self.store.receive(kernel, &self.me, envelope).map_err(Stop::Storage)
+    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), String> {
+        self.store.receive(kernel, &self.me, envelope)
     }
 }
 

@@ -19,11 +19,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus_core::Now;
 use eggs_proto::access::Caller;
-use eggs_proto::limits::{LEVEL, PROTOCOL_VERSION};
+use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::mac::Key;
 use eggs_proto::pass::Pass;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
-use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, StoreId, Time, pass, pb};
+use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, Time, pass, pb};
 use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask};
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::relay::Request;
@@ -141,24 +141,17 @@ impl Me {
     }
 }
 
-/// Why a node cannot go on.
-#[derive(Debug)]
-pub(crate) enum Stop {
-    /// Its storage failed: as every daemon then, it ends.
-    Storage(String),
-}
-
-/// Every daemon of the cluster, seen from the world.
+/// Every daemon of the cluster, seen from the world. An error says why its storage failed, which ends a daemon.
 pub(crate) trait Daemon {
     /// Begins to serve; its stores are as the last crash left them.
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String>;
     /// Loses everything that is not durable.
     fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String>;
-    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), Stop>;
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), Stop>;
-    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), Stop>;
+    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String>;
+    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String>;
+    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String>;
     /// Another store has something to say.
-    fn on_peer(&mut self, _kernel: &mut Kernel, _envelope: PeerEnvelope) -> Result<(), Stop> {
+    fn on_peer(&mut self, _kernel: &mut Kernel, _envelope: PeerEnvelope) -> Result<(), String> {
         Ok(())
     }
 }
@@ -355,24 +348,7 @@ fn refused(time: Time, error: pb::Error) -> Outcome<(Time, RegistryAnswer)> {
     refused_by_registry(error).map(|error| (time, RegistryAnswer::Error(error)))
 }
 
-/// What a store says of itself each second. Its program and its directory are of the new version.
-pub(crate) fn register(
-    me: &Me,
-    store: StoreId,
-    kind: pb::StoreKind,
-    clock_offset: i64,
-    led: Vec<pb::LedGroup>,
-) -> pb::RegisterStore {
-    pb::RegisterStore {
-        id: store.0,
-        kind: kind.into(),
-        host: me.host(),
-        address: address(me.id),
-        clock_offset,
-        led,
-        boot: me.life + 1,
-        level: LEVEL,
-        closed_below: LEVEL,
-        ..pb::RegisterStore::default()
-    }
+/// The request for the whole cluster map.
+pub(crate) fn whole_map(with_keys: bool) -> pb::registry_request::Op {
+    pb::registry_request::Op::Map(pb::ClusterMap { with_keys, ..Default::default() })
 }

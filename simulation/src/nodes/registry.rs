@@ -16,7 +16,7 @@ use eggs_shuckle_core::{
 };
 use prost::Message;
 
-use super::{Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, register, reply_header};
+use super::{Cluster, Daemon, Me, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, PeerEnvelope, Rpc, SECOND, Timer};
 use crate::store::{Offered, Store, Turned, Waiter};
@@ -97,7 +97,7 @@ impl Registry {
         Answer::Error(pb::Error { leader, ..RegistryError::NotLeader.bare() })
     }
 
-    fn take(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<Option<Answer>, Stop> {
+    fn take(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<Option<Answer>, String> {
         let refused = |error: RegistryError| Ok(Some(Answer::Error(error.bare())));
         let Some(message) = decode::<pb::RegistryRequest>(&request.parts) else {
             return refused(RegistryError::Malformed);
@@ -116,7 +116,7 @@ impl Registry {
         };
         match op {
             Op::ListPins(_) => {
-                let now = self.store.read_time(GROUP, wall).map_err(Stop::Storage)?;
+                let now = self.store.read_time(GROUP, wall)?;
                 self.read(kernel, waiter, Reading::Pins(now))
             }
             Op::GetPass(op) => self.read(kernel, waiter, Reading::Pass(op)),
@@ -137,12 +137,12 @@ impl Registry {
         waiter: Waiter,
         op: &Op,
         write: WriteId,
-    ) -> Result<Option<Answer>, Stop> {
+    ) -> Result<Option<Answer>, String> {
         let (now, wall, bug) = (self.even(kernel), self.me.wall(kernel), self.cluster.bug);
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else {
             return Ok(Some(self.not_leader()));
         };
-        let storage = |error: eggs_machine::TableError| Stop::Storage(error.to_string());
+        let storage = |error: eggs_machine::TableError| error.to_string();
         let write = if bug == Some(Bug::RegistryForgetsAnswers) { WriteId::NONE } else { write };
         let WriteId { session, sequence } = write.in_log(view, op, &self.cluster.secret).map_err(storage)?;
         if let Some(first) = group::repeated(view, session, sequence).map_err(storage)? {
@@ -159,7 +159,7 @@ impl Registry {
         };
         let offered = self.store.write(GROUP, session, sequence, wall, Some(waiter), |_, _| prepared);
         self.store.go_on(kernel, &self.me);
-        Ok(match offered.map_err(Stop::Storage)? {
+        Ok(match offered? {
             Offered::Proposed => None,
             Offered::Repeated(first) => Some(result_of(first)),
             Offered::Refused(error) => Some(Answer::Error(error)),
@@ -174,7 +174,7 @@ impl Registry {
         kernel: &mut Kernel,
         waiter: Waiter,
         reading: Reading,
-    ) -> Result<Option<Answer>, Stop> {
+    ) -> Result<Option<Answer>, String> {
         match self.store.read(kernel, &self.me, GROUP) {
             None => Ok(Some(self.not_leader())),
             Some(Grant::Now) => self.result(&reading).map(Some),
@@ -186,7 +186,7 @@ impl Registry {
     }
 
     /// By the rows that there were when the request came in, and maybe newer ones.
-    fn result(&self, reading: &Reading) -> Result<Answer, Stop> {
+    fn result(&self, reading: &Reading) -> Result<Answer, String> {
         let Some(view) = self.store.view(GROUP) else { return Ok(self.not_leader()) };
         let answer = match reading {
             Reading::Pins(now) => list_pins(view, *now).map(Answer::ListPins),
@@ -195,41 +195,35 @@ impl Registry {
                 Err(error) => Answer::Error(error),
             }),
         };
-        answer.map_err(|error| Stop::Storage(error.to_string()))
+        answer.map_err(|error| error.to_string())
     }
 
     /// What the leader decides by itself, about once a second.
-    fn plan(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
+    fn plan(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let now = self.even(kernel);
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else { return Ok(()) };
-        let next = health.next_command(view, now).map_err(|error| Stop::Storage(error.to_string()))?;
+        let next = health.next_command(view, now).map_err(|error| error.to_string())?;
         let Some(command) = next.and_then(|next| next.command) else { return Ok(()) };
         if let Command::PutGroups(pb::PutGroups { groups }) = &command {
             kernel.note(format_args!("{} plans {} groups: {:?}", self.me.id, groups.len(), groups.first()));
         }
-        self.log(kernel, command).map_err(Stop::Storage)
+        self.log(kernel, command)
     }
 
     /// Something has come for what it asks of the one that leads, which may be itself.
-    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), Stop> {
+    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
         if !self.line.arrived(tag, parts) {
             return Ok(());
         }
         let Some((time, map)) = self.line.go_on(kernel, &self.me) else { return Ok(()) };
         self.store.clock.observe(time, self.me.wall(kernel));
-        self.store.follow(kernel, &self.me, &map).map_err(Stop::Storage)
+        self.store.follow(kernel, &self.me, &map)
     }
 
     fn heartbeat(&mut self, kernel: &mut Kernel) {
-        let offset = self.store.replicas().map_or(0, eggs_consensus_core::Replicas::clock_offset);
-        let kind = pb::StoreKind::StoreShuckle;
-        let mut register = register(&self.me, self.store.id, kind, offset, self.store.led_groups());
-        register.unheard = self.store.unheard();
+        let register = self.store.register(&self.me, pb::StoreKind::StoreShuckle);
         let time = self.store.clock.now(self.me.wall(kernel));
-        let ops = vec![
-            Op::RegisterStore(register),
-            Op::Map(pb::ClusterMap { with_keys: false, known_version: 0, ..Default::default() }),
-        ];
+        let ops = vec![Op::RegisterStore(register), whole_map(false)];
         self.line.ask(kernel, &self.me, &self.cluster, time, ops);
         let pause = if kernel.now < SECOND { self.line.pause().min(SECOND / 10) } else { self.line.pause() };
         self.me.timer(kernel, pause, Timer::Heartbeat);
@@ -241,14 +235,14 @@ impl Registry {
         self.me.reply(kernel, waiter.from, waiter.tag, Rpc::Registry, vec![encode(&reply)]);
     }
 
-    fn turn(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
-        let (early, rest) = self.store.turn(kernel, &self.me).map_err(Stop::Storage)?;
+    fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+        let (early, rest) = self.store.turn(kernel, &self.me)?;
         self.told(kernel, early)?;
-        self.told(kernel, rest.map_err(Stop::Storage)?)
+        self.told(kernel, rest?)
     }
 
     /// What half a turn came to.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), Stop> {
+    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             let Some(waiter) = waiter else { continue };
             let result = match answer.applied {
@@ -328,21 +322,21 @@ impl Daemon for Registry {
         Ok(())
     }
 
-    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), Stop> {
+    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
         if let Some(answer) = self.take(kernel, &request)? {
             self.answer(kernel, Waiter::new(&request, None), answer);
         }
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), Stop> {
+    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
         self.arrived(kernel, reply.tag, Some(reply.parts))
     }
 
-    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), Stop> {
+    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
         match timer {
             Timer::Turn => self.turn(kernel)?,
-            Timer::RaftTick(at) => self.store.tick(kernel, &self.me, at).map_err(Stop::Storage)?,
+            Timer::RaftTick(at) => self.store.tick(kernel, &self.me, at)?,
             Timer::Heartbeat => self.heartbeat(kernel),
             Timer::Tick if self.health.is_some() => {
                 self.plan(kernel)?;
@@ -355,7 +349,7 @@ impl Daemon for Registry {
         Ok(())
     }
 
-    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), Stop> {
-        self.store.receive(kernel, &self.me, envelope).map_err(Stop::Storage)
+    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), String> {
+        self.store.receive(kernel, &self.me, envelope)
     }
 }

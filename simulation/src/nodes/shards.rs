@@ -23,7 +23,7 @@ use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
 
-use super::{Cluster, Daemon, Me, RegistryLine, Stop, decode, encode, register, reply_header};
+use super::{Cluster, Daemon, Me, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::{Bug, BuggyShard};
 use crate::kernel::{Envelope, Kernel, MILLISECOND, PeerEnvelope, Rpc, Timer};
 use crate::release::Release;
@@ -96,8 +96,8 @@ pub(crate) fn group_of(shard: ShardId) -> GroupId {
     GroupId(u16::from(shard.0))
 }
 
-fn storage(error: impl std::fmt::Display) -> Stop {
-    Stop::Storage(error.to_string())
+fn storage(error: impl std::fmt::Display) -> String {
+    error.to_string()
 }
 
 impl ShardStore {
@@ -193,7 +193,7 @@ impl ShardStore {
         waiter: Waiter,
         caller: &Caller,
         request: pb::ShardRequest,
-    ) -> Result<Option<Answer>, Stop> {
+    ) -> Result<Option<Answer>, String> {
         let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
         let observe = |time| store.clock.observe(time, wall);
         let is_secret = |secret: &Bytes| *secret == cluster.secret;
@@ -242,7 +242,7 @@ impl ShardStore {
         ended
     }
 
-    fn ended(&self, Ended { read, result }: Ended<Reading>) -> Result<Answer, Stop> {
+    fn ended(&self, Ended { read, result }: Ended<Reading>) -> Result<Answer, String> {
         match result {
             Ok(()) => self.found(read),
             Err(Unconfirmed::Busy) => Ok(Answer::Error(ShardError::Busy.bare())),
@@ -250,7 +250,7 @@ impl ShardStore {
         }
     }
 
-    fn found(&self, read: Reading) -> Result<Answer, Stop> {
+    fn found(&self, read: Reading) -> Result<Answer, String> {
         read.found.unwrap_or_else(|| Ok(self.not_leader(read.shard))).map_err(storage)
     }
 
@@ -263,7 +263,7 @@ impl ShardStore {
         waiter: Waiter,
         shard: ShardId,
         op: Op,
-    ) -> Result<Option<Answer>, Stop> {
+    ) -> Result<Option<Answer>, String> {
         let now = self.store.clock.now(self.me.wall(kernel));
         let local = |shard: ShardId| self.store.local_view(group_of(shard));
         let led = |shard: ShardId| self.view(shard);
@@ -282,7 +282,7 @@ impl ShardStore {
         Ok(None)
     }
 
-    fn look_again(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
+    fn look_again(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         for (waiter, shard, op) in std::mem::take(&mut self.parked) {
             if let Some(answer) = self.look_back(kernel, waiter, shard, op)? {
                 self.answer(kernel, waiter, answer);
@@ -292,11 +292,11 @@ impl ShardStore {
     }
 
     /// Moves the clock of a group to now with an empty command, unless one is on its way.
-    fn settle(&mut self, kernel: &mut Kernel, group: GroupId) -> Result<(), Stop> {
+    fn settle(&mut self, kernel: &mut Kernel, group: GroupId) -> Result<(), String> {
         if self.settling.insert(group) {
             let (wall, empty) = (self.me.wall(kernel), encode(&pb::ShardCommand::default()));
             let offered = self.store.write(group, SessionId(0), 0, wall, None, |_, _| Ok(empty));
-            offered.map_err(Stop::Storage)?;
+            offered?;
             self.store.go_on(kernel, &self.me);
         }
         Ok(())
@@ -310,7 +310,7 @@ impl ShardStore {
         authorized: bool,
         write: pb::Write,
         waiter: Waiter,
-    ) -> Result<Option<Answer>, Stop> {
+    ) -> Result<Option<Answer>, String> {
         let (session, wall) = (SessionId(header.session), self.me.wall(kernel));
         let (services, rng, bug) = (&self.services, &mut kernel.rng, self.cluster.bug);
         let mut room = check_room(shard, &write, authorized, services, self.store.is_almost_full);
@@ -318,9 +318,13 @@ impl ShardStore {
             room = Err(ShardError::NoSpace.bare());
         }
         let mut chosen = None;
-        let offered = self
-            .store
-            .write(group_of(shard), session, header.sequence, wall, Some(waiter), |view, now| {
+        let offered = self.store.write(
+            group_of(shard),
+            session,
+            header.sequence,
+            wall,
+            Some(waiter),
+            |view, now| {
                 room?;
                 let mut entropy = || rng.next_u64();
                 let asked =
@@ -339,8 +343,8 @@ impl ShardStore {
                         command
                     },
                 )
-            })
-            .map_err(Stop::Storage)?;
+            },
+        )?;
         match offered {
             Offered::Proposed => {
                 self.store.go_on(kernel, &self.me);
@@ -377,18 +381,18 @@ impl ShardStore {
         }
     }
 
-    fn turn(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
+    fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         if std::mem::take(&mut self.fail_next_write) {
             self.store.fail_next_write(kernel);
         }
-        let (early, rest) = self.store.turn(kernel, &self.me).map_err(Stop::Storage)?;
+        let (early, rest) = self.store.turn(kernel, &self.me)?;
         self.told(kernel, early)?;
-        self.told(kernel, rest.map_err(Stop::Storage)?)?;
+        self.told(kernel, rest?)?;
         self.look_again(kernel)
     }
 
     /// What half a turn came to.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), Stop> {
+    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             self.settling.remove(&answer.group);
             let Some(waiter) = waiter else { continue };
@@ -426,7 +430,7 @@ impl ShardStore {
     }
 
     /// As the daemon's housekeeping: files whose writers are gone, and groups that all stores can do more for.
-    fn tidy(&mut self, kernel: &mut Kernel) -> Result<(), Stop> {
+    fn tidy(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let wall = self.me.wall(kernel);
         let now = self.store.clock.now(wall);
         for group in self.store.led() {
@@ -436,9 +440,7 @@ impl ShardStore {
             let count = eggs_shard_core::shapes::due(view, &self.services).map_err(storage)?;
             for command in raise.into_iter().chain(expire).chain(count) {
                 let command = encode(&command);
-                self.store
-                    .write(group, SessionId(0), 0, wall, None, |_, _| Ok(command))
-                    .map_err(Stop::Storage)?;
+                self.store.write(group, SessionId(0), 0, wall, None, |_, _| Ok(command))?;
                 self.store.go_on(kernel, &self.me);
             }
         }
@@ -446,7 +448,7 @@ impl ShardStore {
     }
 
     /// Something has come for what it asks of the registry.
-    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), Stop> {
+    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
         if !self.line.arrived(tag, parts) {
             return Ok(());
         }
@@ -456,14 +458,12 @@ impl ShardStore {
         let common = eggs_proto::level::of_cluster(&map).min(self.release.level());
         self.closed_below = self.closed_below.max(common);
         self.joined = true;
-        self.store.follow(kernel, &self.me, &map).map_err(Stop::Storage)
+        self.store.follow(kernel, &self.me, &map)
     }
 
     fn heartbeat(&mut self, kernel: &mut Kernel) {
-        let offset = self.store.replicas().map_or(0, eggs_consensus_core::Replicas::clock_offset);
-        let kind = pb::StoreKind::StoreShard;
-        let mut led = self.store.led_groups();
-        for group in &mut led {
+        let mut register = self.store.register(&self.me, pb::StoreKind::StoreShard);
+        for group in &mut register.led {
             let view = ShardId::try_from(group.group).ok().and_then(|shard| self.view(shard));
             group.weight = view.and_then(|view| eggs_shard_core::weight(view).ok()).unwrap_or(0);
             group.spans =
@@ -473,20 +473,11 @@ impl ShardStore {
             }
             group.disks_hash = self.services.disks_hash;
         }
-        let mut register = register(&self.me, self.store.id, kind, offset, led);
-        register.unheard = self.store.unheard();
         register.full = self.store.is_almost_full;
         register.level = self.release.level();
         register.closed_below = self.closed_below;
         let time = self.store.clock.now(self.me.wall(kernel));
-        let ops = vec![
-            pb::registry_request::Op::RegisterStore(register),
-            pb::registry_request::Op::Map(pb::ClusterMap {
-                with_keys: true,
-                known_version: 0,
-                ..Default::default()
-            }),
-        ];
+        let ops = vec![pb::registry_request::Op::RegisterStore(register), whole_map(true)];
         self.line.ask(kernel, &self.me, &self.cluster, time, ops);
         let delay = if self.joined { self.line.pause() } else { 50 * MILLISECOND };
         self.me.timer(kernel, delay, Timer::Heartbeat);
@@ -516,7 +507,7 @@ impl Daemon for ShardStore {
         Ok(())
     }
 
-    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), Stop> {
+    fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
         let Some(message) = decode::<pb::ShardRequest>(&request.parts) else { return Ok(()) };
         let waiter = Waiter::new(&request, message.header.as_ref());
         let caller = self.cluster.caller(&request.parts);
@@ -526,14 +517,14 @@ impl Daemon for ShardStore {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), Stop> {
+    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
         self.arrived(kernel, reply.tag, Some(reply.parts))
     }
 
-    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), Stop> {
+    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
         match timer {
             Timer::Turn => self.turn(kernel)?,
-            Timer::RaftTick(at) => self.store.tick(kernel, &self.me, at).map_err(Stop::Storage)?,
+            Timer::RaftTick(at) => self.store.tick(kernel, &self.me, at)?,
             Timer::Heartbeat => {
                 self.tidy(kernel)?;
                 self.heartbeat(kernel);
@@ -545,7 +536,7 @@ impl Daemon for ShardStore {
         Ok(())
     }
 
-    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), Stop> {
-        self.store.receive(kernel, &self.me, envelope).map_err(Stop::Storage)
+    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), String> {
+        self.store.receive(kernel, &self.me, envelope)
     }
 }
