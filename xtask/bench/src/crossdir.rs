@@ -7,7 +7,6 @@
 //! for each operation, the coordinator's and all shards' together; a row `…_alone` how many percent of the operations the
 //! coordinator did not hear of.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -16,58 +15,23 @@ use eggs_client::{CreateOptions, Directory, Replace};
 
 use super::Setup;
 use super::counted::Counted;
-use super::load::{Load, Place, Worker};
+use super::load::{Load, Operation, Place, Worker};
 use super::report::{Report, Sample};
 
 const CLIENTS: [u32; 3] = [1, 16, 64];
 /// Directories made before rmdir is measured, beside those that mkdir makes in one run: more than rmdir removes in one.
 const REMOVED_SHARE: f64 = 2.0;
 
-/// The names of an operation's rows.
-#[derive(Clone, Copy)]
-struct Rows {
-    rate: &'static str,
-    fsyncs: &'static str,
-    alone: &'static str,
-    place: Place,
+/// The names of an operation's rows in all places.
+fn rows(name: &str) -> [(String, Place); 4] {
+    let places = [
+        ("", Place::Own),
+        ("_spread", Place::OwnSpread),
+        ("_shared", Place::Shared),
+        ("_shared_spread", Place::SharedSpread),
+    ];
+    places.map(|(suffix, place)| (format!("{name}{suffix}"), place))
 }
-
-/// The rows of one operation in all places.
-macro_rules! rows {
-    ($name:literal) => {
-        [
-            Rows {
-                rate: $name,
-                fsyncs: concat!($name, "_fsyncs"),
-                alone: concat!($name, "_alone"),
-                place: Place::Own,
-            },
-            Rows {
-                rate: concat!($name, "_spread"),
-                fsyncs: concat!($name, "_spread_fsyncs"),
-                alone: concat!($name, "_spread_alone"),
-                place: Place::OwnSpread,
-            },
-            Rows {
-                rate: concat!($name, "_shared"),
-                fsyncs: concat!($name, "_shared_fsyncs"),
-                alone: concat!($name, "_shared_alone"),
-                place: Place::Shared,
-            },
-            Rows {
-                rate: concat!($name, "_shared_spread"),
-                fsyncs: concat!($name, "_shared_spread_fsyncs"),
-                alone: concat!($name, "_shared_spread_alone"),
-                place: Place::SharedSpread,
-            },
-        ]
-    };
-}
-
-const MKDIR: [Rows; 4] = rows!("mkdir");
-const RMDIR: [Rows; 4] = rows!("rmdir");
-const MOVE_FILE: [Rows; 4] = rows!("move_file");
-const MOVE_DIRECTORY: [Rows; 4] = rows!("move_directory");
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
@@ -83,8 +47,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         Ok(())
     };
     for clients in CLIENTS {
-        for (made, rows) in MKDIR.into_iter().zip(RMDIR) {
-            if !setup.wants(made.rate) && !setup.wants(rows.rate) {
+        for (made, rows) in rows("mkdir").into_iter().zip(rows("rmdir")) {
+            if !setup.wants(&made.0) && !setup.wants(&rows.0) {
                 continue;
             }
             let rate = measure(setup, report, &load, made, clients, (0, nothing), (u64::MAX, mkdir)).await?;
@@ -94,7 +58,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         }
     }
     for clients in CLIENTS {
-        for rows in MOVE_FILE.into_iter().filter(|rows| setup.wants(rows.rate)) {
+        for rows in rows("move_file").into_iter().filter(|rows| setup.wants(&rows.0)) {
             let make = |worker: Arc<Worker>, _| async move {
                 let [here, _] = sides(&worker).await?;
                 here.put_bytes(thing(&worker), Bytes::new(), &CreateOptions::default()).await?;
@@ -104,7 +68,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         }
     }
     for clients in CLIENTS {
-        for rows in MOVE_DIRECTORY.into_iter().filter(|rows| setup.wants(rows.rate)) {
+        for rows in rows("move_directory").into_iter().filter(|rows| setup.wants(&rows.0)) {
             let make = |worker: Arc<Worker>, _| async move {
                 let [here, _] = sides(&worker).await?;
                 here.mkdir(thing(&worker), None).await?;
@@ -142,25 +106,19 @@ fn thing(worker: &Worker) -> String {
 
 /// The rows of one operation in one place: each client first does `prepare`, and then, timed, `operation`; each so often at most.
 /// Returns the highest rate.
-async fn measure<P, Prepared, F, Done>(
+async fn measure(
     setup: &Setup,
     report: &mut Report,
     load: &Load<'_>,
-    rows: Rows,
+    (name, place): (String, Place),
     clients: u32,
-    prepare: (u64, P),
-    operation: (u64, F),
-) -> Result<f64>
-where
-    P: Fn(Arc<Worker>, u64) -> Prepared + Clone + Send + 'static,
-    Prepared: Future<Output = Result<()>> + Send,
-    F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-    Done: Future<Output = Result<()>> + Send,
-{
+    prepare: (u64, impl Operation),
+    operation: (u64, impl Operation),
+) -> Result<f64> {
     let [mut rates, mut fsyncs, mut alone] = [const { Vec::<Sample>::new() }; 3];
     for run in 0..setup.runs {
-        let folder = format!("{}-{clients}-{run}", rows.rate);
-        let workers = load.workers(&folder, clients, rows.place).await?;
+        let folder = format!("{name}-{clients}-{run}");
+        let workers = load.workers(&folder, clients, place).await?;
         load.all(&workers, prepare.0, None, prepare.1.clone()).await?;
         let before = Counted::now(load.cluster)?;
         let done = load.all(&workers, operation.0, Some(setup.run_time), operation.1.clone()).await?;
@@ -169,8 +127,8 @@ where
         fsyncs.push(after.fsyncs(before, done.operations));
         alone.push(after.alone(before, done.operations));
     }
-    report.row(rows.rate, clients, "ops/s", &rates);
-    report.row(rows.fsyncs, clients, "/op", &fsyncs);
-    report.row(rows.alone, clients, "%", &alone);
+    report.row(&name, clients, "ops/s", &rates);
+    report.row(format!("{name}_fsyncs"), clients, "/op", &fsyncs);
+    report.row(format!("{name}_alone"), clients, "%", &alone);
     Ok(rates.iter().map(|rate| rate.value).fold(0.0, f64::max))
 }

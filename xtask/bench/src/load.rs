@@ -1,6 +1,5 @@
 //! Clients at work: each a [`Client`] of its own with one operation in flight.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,6 +30,19 @@ pub struct Worker {
     pub number: u32,
     /// Of those who move things to and fro.
     pub sides: OnceCell<[Directory; 2]>,
+}
+
+/// What a worker does again and again. It is told its number within the run and client.
+pub trait Operation: Fn(Arc<Worker>, u64) -> Self::Done + Clone + Send + 'static {
+    type Done: Future<Output = Result<()>> + Send;
+}
+
+impl<F, Done> Operation for F
+where
+    F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
+    Done: Future<Output = Result<()>> + Send,
+{
+    type Done = Done;
 }
 
 /// Where the clients of a row work.
@@ -80,30 +92,27 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Lets `clients` clients do `operation` for the time of a run, below a new directory of this name. The operation
-    /// is told its number within the run and client.
-    pub async fn run<F, Done>(&self, name: &str, clients: u32, place: Place, operation: F) -> Result<Run>
-    where
-        F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-        Done: Future<Output = Result<()>> + Send,
-    {
+    /// Lets `clients` clients do `operation` for the time of a run, below a new directory of this name.
+    pub async fn run(
+        &self,
+        name: &str,
+        clients: u32,
+        place: Place,
+        operation: impl Operation,
+    ) -> Result<Run> {
         let workers = self.workers(name, clients, place).await?;
         let run = self.all(&workers, u64::MAX, Some(self.setup.run_time), operation).await;
         run.with_context(|| name.to_owned())
     }
 
     /// Runs `operation` on every worker, at most `times` times each and for at most `time`.
-    pub async fn all<F, Done>(
+    pub async fn all(
         &self,
         workers: &[Arc<Worker>],
         times: u64,
         time: Option<Duration>,
-        operation: F,
-    ) -> Result<Run>
-    where
-        F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-        Done: Future<Output = Result<()>> + Send,
-    {
+        operation: impl Operation,
+    ) -> Result<Run> {
         let mut counts = vec![0; workers.len()];
         let work = async |until: Option<Instant>| {
             let mut tasks = tokio::task::JoinSet::new();

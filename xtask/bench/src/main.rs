@@ -158,8 +158,8 @@ impl Setup {
     }
 
     /// Whether one of these rows was asked for.
-    fn wants_any(&self, rows: &[&str]) -> bool {
-        rows.iter().any(|row| self.wants(row))
+    fn wants_any(&self, rows: &[impl AsRef<str>]) -> bool {
+        rows.iter().any(|row| self.wants(row.as_ref()))
     }
 
     /// The cluster to load: one of our own, unless an address was given.

@@ -4,7 +4,6 @@
 //! of its own, as programs mostly do; `…_shared` rows put all of them into one directory. These directories are on one
 //! shard; in `…_apart` rows each is on another. Every operation that changes something is durable when it is counted.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,7 +16,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::Setup;
 use super::counted::Counted;
-use super::load::{Load, Place, Worker};
+use super::load::{Load, Operation, Place, Worker};
 use super::report::Report;
 
 /// Entries of the directory that is listed.
@@ -85,18 +84,14 @@ impl Bench<'_> {
     }
 
     /// As `rate`, with what the cluster did for each operation.
-    async fn counted<F, Done>(
+    async fn counted(
         &self,
         report: &mut Report,
         name: &'static str,
         clients: u32,
         place: Place,
-        operation: F,
-    ) -> Result<()>
-    where
-        F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-        Done: Future<Output = Result<()>> + Send,
-    {
+        operation: impl Operation,
+    ) -> Result<()> {
         if !self.setup.wants(name) {
             return Ok(());
         }
@@ -235,18 +230,14 @@ impl Bench<'_> {
     }
 
     /// A row: `clients` clients do `operation` for the time of a run, in every run.
-    async fn rate<F, Done>(
+    async fn rate(
         &self,
         report: &mut Report,
         name: &'static str,
         clients: u32,
         place: Place,
-        operation: F,
-    ) -> Result<()>
-    where
-        F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-        Done: Future<Output = Result<()>> + Send,
-    {
+        operation: impl Operation,
+    ) -> Result<()> {
         if !self.setup.wants(name) {
             return Ok(());
         }

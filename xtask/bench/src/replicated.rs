@@ -18,7 +18,7 @@ use eggs_client::CreateOptions;
 
 use super::Setup;
 use super::cluster::Cluster;
-use super::load::{Load, Place, Worker};
+use super::load::{Load, Operation, Place, Worker};
 use super::report::{Report, Sample};
 use super::start::rest;
 
@@ -27,31 +27,6 @@ const CLIENTS: [u32; 3] = [1, 16, 64];
 const TREE_CLIENTS: u32 = 16;
 const SETTLE: Duration = Duration::from_secs(8);
 const FSYNCS: &str = "eggs_consensus_fsyncs_total";
-
-/// The names of an operation's rows.
-struct Rows {
-    single: &'static str,
-    replicated: &'static str,
-    ratio: &'static str,
-    fsyncs_single: &'static str,
-    fsyncs: &'static str,
-}
-
-const CREATE: Rows = Rows {
-    single: "create_single",
-    replicated: "create_replicated",
-    ratio: "create_ratio",
-    fsyncs_single: "create_fsyncs_single",
-    fsyncs: "create_fsyncs",
-};
-
-const MKDIR: Rows = Rows {
-    single: "mkdir_single",
-    replicated: "mkdir_replicated",
-    ratio: "mkdir_ratio",
-    fsyncs_single: "mkdir_fsyncs_single",
-    fsyncs: "mkdir_fsyncs",
-};
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let replicated =
@@ -77,12 +52,12 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         Ok(())
     };
     for clients in CLIENTS {
-        compare(setup, report, &loads, &CREATE, clients, create).await?;
+        compare(setup, report, &loads, "create", clients, create).await?;
     }
     // What was created is in the state store within seconds: that work is not the next operation's.
     tokio::time::sleep(SETTLE).await;
     for clients in CLIENTS {
-        compare(setup, report, &loads, &MKDIR, clients, mkdir).await?;
+        compare(setup, report, &loads, "mkdir", clients, mkdir).await?;
     }
     one_tree(setup, report, &loads.1, "", create).await?;
     loads.0.close().await;
@@ -97,17 +72,13 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
 
 /// What it costs that a tree has one leader: clients in one tree, and on different shards, in turns. The names of the rows end with
 /// `suffix`.
-pub async fn one_tree<F, Done>(
+pub async fn one_tree(
     setup: &Setup,
     report: &mut Report,
     load: &Load<'_>,
     suffix: &str,
-    operation: F,
-) -> Result<()>
-where
-    F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-    Done: Future<Output = Result<()>> + Send,
-{
+    operation: impl Operation,
+) -> Result<()> {
     let [mut together, mut apart, mut ratios] = [const { Vec::<Sample>::new() }; 3];
     for run in 0..setup.runs {
         let one = load.run(&format!("tree-{run}"), TREE_CLIENTS, Place::Own, operation.clone()).await?.sample;
@@ -124,23 +95,19 @@ where
 }
 
 /// One operation on both clusters in turns.
-async fn compare<F, Done>(
+async fn compare(
     setup: &Setup,
     report: &mut Report,
     (single, replicated): &(Load<'_>, Load<'_>),
-    rows: &Rows,
+    name: &str,
     clients: u32,
-    operation: F,
-) -> Result<()>
-where
-    F: Fn(Arc<Worker>, u64) -> Done + Clone + Send + 'static,
-    Done: Future<Output = Result<()>> + Send,
-{
+    operation: impl Operation,
+) -> Result<()> {
     let (mut rates, mut fsyncs): ([Vec<Sample>; 2], [Vec<Sample>; 2]) = Default::default();
     let mut ratios = Vec::new();
     for run in 0..setup.runs {
         for (n, (load, hosts)) in [(single, 1), (replicated, REPLICAS)].into_iter().enumerate() {
-            let folder = format!("{}-{clients}-{run}", rows.single);
+            let folder = format!("{name}_single-{clients}-{run}");
             let before = load.cluster.counter(FSYNCS)?;
             let done = load.run(&folder, clients, Place::Apart, operation.clone()).await?;
             let synced = (load.cluster.counter(FSYNCS)? - before) / f64::from(hosts);
@@ -149,10 +116,10 @@ where
         }
         ratios.push((rates[1][ratios.len()].value / rates[0][ratios.len()].value).into());
     }
-    report.row(rows.single, clients, "ops/s", &rates[0]);
-    report.row(rows.replicated, clients, "ops/s", &rates[1]);
-    report.row(rows.ratio, clients, "of single", &ratios);
-    report.row(rows.fsyncs_single, clients, "/op", &fsyncs[0]);
-    report.row(rows.fsyncs, clients, "/op/host", &fsyncs[1]);
+    report.row(format!("{name}_single"), clients, "ops/s", &rates[0]);
+    report.row(format!("{name}_replicated"), clients, "ops/s", &rates[1]);
+    report.row(format!("{name}_ratio"), clients, "of single", &ratios);
+    report.row(format!("{name}_fsyncs_single"), clients, "/op", &fsyncs[0]);
+    report.row(format!("{name}_fsyncs"), clients, "/op/host", &fsyncs[1]);
     Ok(())
 }

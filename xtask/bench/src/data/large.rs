@@ -12,53 +12,31 @@ use crate::report::Report;
 pub const GIB: u64 = 1 << 30;
 const SPAN_BYTES: u32 = 64 << 20;
 
-struct Rows {
-    code: Code,
-    put: &'static str,
-    get: &'static str,
-    degraded: &'static str,
-    written: &'static str,
-    fsyncs: &'static str,
-    ratio: &'static str,
-}
-
-const ROWS: [Rows; 2] = [
-    Rows {
-        code: Code { data: 4, parity: 2 },
-        put: "put_1gib",
-        get: "get_1gib",
-        degraded: "get_1gib_degraded",
-        written: "put_1gib_written",
-        fsyncs: "put_1gib_fsyncs",
-        ratio: "degraded_ratio",
-    },
-    Rows {
-        code: Code { data: 10, parity: 4 },
-        put: "put_1gib_10_4",
-        get: "get_1gib_10_4",
-        degraded: "get_1gib_10_4_degraded",
-        written: "put_1gib_10_4_written",
-        fsyncs: "put_1gib_10_4_fsyncs",
-        ratio: "degraded_ratio_10_4",
-    },
-];
-
-impl Rows {
-    fn all(&self) -> [&'static str; 6] {
-        [self.put, self.get, self.degraded, self.written, self.fsyncs, self.ratio]
-    }
-}
+/// The codes, and what the names of their rows have for them.
+const CODES: [(Code, &str); 2] = [(Code { data: 4, parity: 2 }, ""), (Code { data: 10, parity: 4 }, "_10_4")];
 
 pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
-    for rows in ROWS.into_iter().filter(|rows| setup.wants_any(&rows.all())) {
-        let blocks = rows.code.data + rows.code.parity;
+    for (code, suffix) in CODES {
+        let rows = [
+            "put_1gib#",
+            "put_1gib#_written",
+            "put_1gib#_fsyncs",
+            "get_1gib#",
+            "get_1gib#_degraded",
+            "degraded_ratio#",
+        ];
+        let rows = rows.map(|row| row.replace('#', suffix));
+        if !setup.wants_any(&rows) {
+            continue;
+        }
+        let blocks = code.data + code.parity;
         let (mut puts, mut gets, mut degraded) = (Vec::new(), Vec::new(), Vec::new());
         let (mut written, mut fsyncs, mut ratio) = (Vec::new(), Vec::new(), Vec::new());
         let cluster = Cluster::start_with_disks(&setup.eggsctl, &setup.scratch.fresh("cluster")?, blocks)?;
         setup.settle(&cluster).await;
         let client = cluster.client().await?;
         let directory = "/bench-large";
-        coded_directory(&client, directory, rows.code, SPAN_BYTES).await?;
+        coded_directory(&client, directory, code, SPAN_BYTES).await?;
         let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
         for run in 0..setup.runs {
             setup.turn.pass().await;
@@ -70,7 +48,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             let cost = costed(&cluster, async || get(&client, &path).await).await?;
             gets.push(cost.throughput(GIB));
         }
-        take_disks(setup, &client, 0..rows.code.parity).await?;
+        take_disks(setup, &client, 0..code.parity).await?;
         for run in 0..setup.runs {
             setup.turn.pass().await;
             let path = format!("{directory}/file-{run}");
@@ -80,12 +58,13 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         }
         client.close().await;
         setup.stop(cluster).await?;
-        report.row(rows.put, 1, "MB/s", &puts);
-        report.row(rows.written, 1, "B/B", &written);
-        report.row(rows.fsyncs, 1, "/file", &fsyncs);
-        report.row(rows.get, 1, "MB/s", &gets);
-        report.row(rows.degraded, 1, "MB/s", &degraded);
-        report.row(rows.ratio, 1, "of whole", &ratio);
+        let [put_row, written_row, fsyncs_row, get_row, degraded_row, ratio_row] = rows;
+        report.row(put_row, 1, "MB/s", &puts);
+        report.row(written_row, 1, "B/B", &written);
+        report.row(fsyncs_row, 1, "/file", &fsyncs);
+        report.row(get_row, 1, "MB/s", &gets);
+        report.row(degraded_row, 1, "MB/s", &degraded);
+        report.row(ratio_row, 1, "of whole", &ratio);
     }
     Ok(())
 }

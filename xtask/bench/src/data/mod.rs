@@ -161,11 +161,7 @@ async fn take_disks(setup: &Setup, client: &Client, disks: std::ops::Range<u32>)
 }
 
 /// Waits until something is so.
-async fn until<F, So>(so: F) -> Result<()>
-where
-    F: Fn() -> So,
-    So: Future<Output = Result<bool>>,
-{
+async fn until<So: Future<Output = Result<bool>>>(so: impl Fn() -> So) -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(600);
     let began = Instant::now();
     while !so().await? {

@@ -18,47 +18,25 @@ const CALL: usize = 1000;
 struct Rows {
     files: usize,
     bytes: usize,
-    put: &'static str,
-    fsyncs: &'static str,
-    written: &'static str,
-    get: &'static str,
+    /// The size in the names of the rows.
+    size: &'static str,
 }
 
 const ROWS: [Rows; 3] = [
-    Rows {
-        files: 10_000,
-        bytes: 1 << 10,
-        put: "put_1k",
-        fsyncs: "put_1k_fsyncs",
-        written: "put_1k_written",
-        get: "get_1k",
-    },
-    Rows {
-        files: 2_000,
-        bytes: 64 << 10,
-        put: "put_64k",
-        fsyncs: "put_64k_fsyncs",
-        written: "put_64k_written",
-        get: "get_64k",
-    },
-    Rows {
-        files: 1_000,
-        bytes: 1 << 20,
-        put: "put_1m",
-        fsyncs: "put_1m_fsyncs",
-        written: "put_1m_written",
-        get: "get_1m",
-    },
+    Rows { files: 10_000, bytes: 1 << 10, size: "1k" },
+    Rows { files: 2_000, bytes: 64 << 10, size: "64k" },
+    Rows { files: 1_000, bytes: 1 << 20, size: "1m" },
 ];
 
 impl Rows {
-    fn all(&self) -> [&'static str; 4] {
-        [self.put, self.fsyncs, self.written, self.get]
+    fn names(&self) -> [String; 4] {
+        let (put, get) = (format!("put_{}", self.size), format!("get_{}", self.size));
+        [put.clone(), format!("{put}_fsyncs"), format!("{put}_written"), get]
     }
 }
 
 pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
-    let wanted: Vec<Rows> = ROWS.into_iter().filter(|rows| setup.wants_any(&rows.all())).collect();
+    let wanted: Vec<Rows> = ROWS.into_iter().filter(|rows| setup.wants_any(&rows.names())).collect();
     if wanted.is_empty() {
         return Ok(());
     }
@@ -73,7 +51,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             let cost = costed(&cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {
-                    let directory = made(&client, &format!("/bench-{}-{run}-{files}", rows.put)).await?;
+                    let directory = made(&client, &format!("/bench-put_{}-{run}-{files}", rows.size)).await?;
                     inodes = put(&directory, &rows, random).await?;
                     files += rows.files;
                 }
@@ -95,10 +73,11 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             let cost = cost.await?;
             gets.push(cost.rate(files as f64));
         }
-        report.row(rows.put, 1, "files/s", &puts);
-        report.row(rows.fsyncs, 1, "/file", &fsyncs);
-        report.row(rows.written, 1, "B/B", &written);
-        report.row(rows.get, 1, "files/s", &gets);
+        let [put_row, fsyncs_row, written_row, get_row] = rows.names();
+        report.row(put_row, 1, "files/s", &puts);
+        report.row(fsyncs_row, 1, "/file", &fsyncs);
+        report.row(written_row, 1, "B/B", &written);
+        report.row(get_row, 1, "files/s", &gets);
     }
     client.close().await;
     setup.stop(cluster).await
