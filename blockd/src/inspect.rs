@@ -13,16 +13,16 @@ use std::sync::Arc;
 use eggs_blockd_core::identity::{IDENTITY_BYTES_MAX, IDENTITY_FILE};
 use eggs_blockd_core::record::{Kind, SEGMENT_BYTES_MAX, Seal};
 use eggs_blockd_core::recovery::{Recovery, is_whole, walk};
-use eggs_blockd_core::{Identity, Place, journal};
+use eggs_blockd_core::{Identity, Location, journal};
 use eggs_proto::BlockId;
 
 use crate::store::{DiskFile, JOURNAL, JOURNAL_BYTES_MAX, numbers, segment_path};
 
 /// A block of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
+pub struct InspectedBlock {
     pub block: BlockId,
-    pub place: Place,
+    pub place: Location,
     /// Its bytes are as they were written.
     pub whole: bool,
     /// The journal knows it, but it is not at its place.
@@ -47,7 +47,7 @@ pub fn identity(path: &Path) -> io::Result<Identity> {
 }
 
 /// The places of the blocks that the journal of the disk at `path` knows. Empty without a good journal.
-fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Place)> {
+fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Location)> {
     let bytes = std::fs::File::open(path.join(JOURNAL)).and_then(|file| {
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut io::Read::take(file, JOURNAL_BYTES_MAX), &mut bytes).map(|_| bytes)
@@ -69,7 +69,7 @@ fn known(path: &Path, identity: &Identity) -> BTreeMap<(u32, u32), (BlockId, Pla
 ///
 /// # Errors
 /// If the disk cannot be read at all, or `tell` fails.
-pub fn inspect(path: &Path, mut tell: impl FnMut(Found) -> io::Result<()>) -> io::Result<()> {
+pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<()>) -> io::Result<()> {
     let identity = identity(path)?;
     let mut unseen = known(path, &identity);
     let folder = std::fs::File::open(path.join("segments")).map_err(|error| {
@@ -89,10 +89,10 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(Found) -> io::Result<()>) -> io
         for (offset, record) in found.records {
             unseen.remove(&(number, offset));
             if record.kind == Kind::Block {
-                let place = Place { segment: number, offset, size: record.size, crc: record.crc };
+                let place = Location { segment: number, offset, size: record.size, crc: record.crc };
                 let read = |at, into: &mut [u8]| file.read_exact(into, u64::from(at));
                 let whole = is_whole(Seal::from(&identity), record.block, place, read).unwrap_or(false);
-                tell(Found { block: record.block, place, whole, missing: false })?;
+                tell(InspectedBlock { block: record.block, place, whole, missing: false })?;
             }
         }
     }
@@ -103,7 +103,7 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(Found) -> io::Result<()>) -> io
     let still = known(path, &identity);
     for (at, (block, place)) in unseen {
         if still.get(&at) == Some(&(block, place)) {
-            tell(Found { block, place, whole: false, missing: true })?;
+            tell(InspectedBlock { block, place, whole: false, missing: true })?;
         }
     }
     Ok(())
@@ -141,7 +141,7 @@ pub fn run(paths: &[PathBuf]) -> ExitCode {
     if unusable || damaged > 0 || missing > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(Found)) -> io::Result<()> {
+fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(InspectedBlock)) -> io::Result<()> {
     let identity = identity(path)?;
     writeln!(
         out,
@@ -151,7 +151,7 @@ fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(Found)) -> io::
     writeln!(out, "{:16} {:8} {:>10} {:>10} {:8} verdict", "block", "segment", "offset", "size", "crc")?;
     inspect(path, |found| {
         count(found);
-        let Found { block, place: Place { segment, offset, size, crc }, whole, missing } = found;
+        let InspectedBlock { block, place: Location { segment, offset, size, crc }, whole, missing } = found;
         let verdict = match (whole, missing) {
             (true, _) => "good",
             (false, false) => "damaged",

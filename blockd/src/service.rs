@@ -66,7 +66,7 @@ struct Inner {
 
 /// A place among the blocks in flight, of the disk and of the process.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Slot {
     _disk: OwnedSemaphorePermit,
     _total: OwnedSemaphorePermit,
 }
@@ -300,12 +300,12 @@ impl Service {
     }
 
     /// Waits for a place to write to a disk.
-    pub(crate) async fn write_place(&self, disk: &Disk) -> Result<Place, Refusal> {
+    pub(crate) async fn write_place(&self, disk: &Disk) -> Result<Slot, Refusal> {
         place(&self.inner.waiting_writes, &disk.writes, &self.inner.writes).await
     }
 
     /// Waits for a place to read from a disk.
-    pub(crate) async fn read_place(&self, disk: &Disk) -> Result<Place, Refusal> {
+    pub(crate) async fn read_place(&self, disk: &Disk) -> Result<Slot, Refusal> {
         place(&self.inner.waiting_reads, &disk.reads, &self.inner.reads).await
     }
 
@@ -329,14 +329,14 @@ impl Service {
 }
 
 /// Waits for a place for a block in flight, but not long, and not if too many wait already (BL-9).
-async fn place(waiting: &Semaphore, disk: &Arc<Semaphore>, total: &Arc<Semaphore>) -> Result<Place, Refusal> {
+async fn place(waiting: &Semaphore, disk: &Arc<Semaphore>, total: &Arc<Semaphore>) -> Result<Slot, Refusal> {
     let busy = || Refusal::new(BlockError::Busy, "too many blocks in flight");
     let _waiting = waiting.try_acquire().map_err(|_| busy())?;
     let both = async {
         // The place of the disk comes first, so that the queue of a hung disk takes no places from the others.
         let of_disk = Arc::clone(disk).acquire_owned().await.map_err(|_| busy())?;
         let of_total = Arc::clone(total).acquire_owned().await.map_err(|_| busy())?;
-        Ok(Place { _disk: of_disk, _total: of_total })
+        Ok(Slot { _disk: of_disk, _total: of_total })
     };
     timeout(WAIT_MAX, both).await.unwrap_or_else(|_| Err(busy()))
 }

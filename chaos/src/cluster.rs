@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use crate::backing::open_root;
 use crate::error::{At as _, Error, Result};
-use crate::places;
+use crate::mountpoints;
 use crate::socket::{PATIENCE, POLL};
 
 /// The process that has the mount.
@@ -24,7 +24,7 @@ pub(crate) struct PrivateMount {
 impl PrivateMount {
     /// Returns the top of the mount. `mount` makes the command for a mountpoint. That prints a line once it has mounted, or gives up.
     pub fn start(mount: &dyn Fn(&Path) -> Command) -> Result<(PrivateMount, File)> {
-        let mountpoint = places::new_directory(&std::env::temp_dir())?;
+        let mountpoint = mountpoints::new_directory(&std::env::temp_dir())?;
         let started = PrivateMount::start_at(mount(&mountpoint), &mountpoint);
         // Not with what is in it: if something is still mounted there, that is the cluster.
         let _ = std::fs::remove_dir(&mountpoint);
@@ -55,7 +55,7 @@ impl PrivateMount {
 
 /// Starts a process that may outlive this one. Its standard error goes to a file without a name, since a pipe would break.
 pub(crate) fn spawn_quietly(command: &mut Command) -> Result<(Child, File)> {
-    let said = places::nameless_file()?;
+    let said = mountpoints::nameless_file()?;
     command.current_dir("/").stdin(Stdio::null()).stderr(said.try_clone().at("a temporary file")?);
     Ok((command.spawn().at(command.get_program())?, said))
 }

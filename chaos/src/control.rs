@@ -15,7 +15,7 @@ use crate::cluster::{PrivateMount, last_words, spawn_quietly};
 use crate::error::{At as _, Error, Result};
 use crate::server::Server;
 use crate::socket::{self, Order, PATIENCE, POLL, Response, Wire};
-use crate::{Joined, LogPlace, MountOptions, Stop, places};
+use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
 
 /// How long a server may take to start. With a cluster, that includes connecting to it.
 const START: Duration = Duration::from_secs(180);
@@ -102,7 +102,7 @@ pub fn mount(
     stop: Stop<'_>,
 ) -> Result<Connection> {
     let name = source.socket_name()?;
-    let mountpoint = places::free_mountpoint(&options.mountpoint)?;
+    let mountpoint = mountpoints::free_mountpoint(&options.mountpoint)?;
     let backing = match source {
         Source::Folder(typed) => Some(typed.canonicalize().at(typed)?),
         Source::Cluster { .. } => None,
@@ -117,7 +117,7 @@ pub fn mount(
         ));
     }
     let outside = |typed: &PathBuf| {
-        let path = places::outside_mounts(typed, Some(&mountpoint))?;
+        let path = mountpoints::outside_mounts(typed, Some(&mountpoint))?;
         let is_inside = backing.as_ref().is_some_and(|backing| path.starts_with(backing));
         if is_inside { Err(Error::at(typed, "it must not be in the backing")) } else { Ok(path) }
     };
@@ -132,7 +132,7 @@ pub fn mount(
     while began.elapsed() < START {
         match ask(&name, &order, START, stop).at(&mountpoint)? {
             Some((Response::Joined(joined), wire)) => {
-                let mounted = places::at(&mountpoint)?
+                let mounted = mountpoints::at(&mountpoint)?
                     .ok_or_else(|| Error::at(&mountpoint, "it was unmounted at once"))?;
                 return Ok(Connection { joined, mounted, wire });
             }
@@ -168,8 +168,8 @@ impl Connection {
             show(&line);
         }
         let mountpoint = &self.mounted.mountpoint;
-        let is_left = places::at(mountpoint).is_ok_and(|top| top.as_ref() == Some(&self.mounted));
-        let is_busy = is_left && places::detach(&self.mounted)?;
+        let is_left = mountpoints::at(mountpoint).is_ok_and(|top| top.as_ref() == Some(&self.mounted));
+        let is_busy = is_left && mountpoints::detach(&self.mounted)?;
         if is_left && !stop() {
             return Err(Error::at(mountpoint, format!("its server, process {}, has died", self.joined.pid)));
         }
@@ -188,10 +188,11 @@ pub fn unmount(typed: &Path) -> Result<bool> {
     /// A server that is stopped must not hold up the sweep.
     const ANSWER: Duration = Duration::from_secs(2);
     // The table may have a path that cannot be walked, below a dead mount.
-    let mountpoint = if places::at(typed)?.is_some() { typed.to_owned() } else { full(typed).at(typed)? };
-    let Some(mounted) = places::at(&mountpoint)? else { return Ok(false) };
+    let mountpoint =
+        if mountpoints::at(typed)?.is_some() { typed.to_owned() } else { full(typed).at(typed)? };
+    let Some(mounted) = mountpoints::at(&mountpoint)? else { return Ok(false) };
     let watch = ask(&mounted.source, &Order::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
-    if let (false, Some((_, mut wire))) = (places::detach(&mounted)?, watch) {
+    if let (false, Some((_, mut wire))) = (mountpoints::detach(&mounted)?, watch) {
         // Afterwards all that was written is in the backing, and the log is complete.
         let _ = wire.receive::<Response>(PATIENCE, &|| false);
     }
@@ -225,7 +226,7 @@ pub fn settle(path: &Path) -> Result<()> {
 /// # Errors
 /// There is no mount to settle.
 pub fn settle_below(base: &Path) -> Result<()> {
-    match crate::places::mounts_below(base)?.iter().filter(|path| settle(path).is_ok()).count() {
+    match mountpoints::mounts_below(base)?.iter().filter(|path| settle(path).is_ok()).count() {
         0 => Err(Error::at(base, "there is no live chaos mount below it")),
         _ => Ok(()),
     }
@@ -240,7 +241,7 @@ pub fn check_mounted(path: &Path) -> Result<()> {
 }
 
 fn mount_over(path: &Path) -> Result<Mounted> {
-    places::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))
+    mountpoints::over(&full(path).at(path)?)?.ok_or_else(|| Error::at(path, "it is in no chaos mount"))
 }
 
 fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Response> {

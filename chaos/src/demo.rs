@@ -6,7 +6,7 @@ use eggs_chaos_core::{Knobs, Plan, Preset};
 
 use crate::error::Result;
 use crate::trial::{Trial, Verdict, Workplace};
-use crate::{LogPlace, Stop, places};
+use crate::{LogPlace, Stop, mountpoints};
 
 /// No demo takes this long on any machine.
 const TIMEOUT_MS: u64 = 300_000;
@@ -34,7 +34,9 @@ pub fn demo(demo: Demo, log_dir: Option<&Path>, stop: Stop<'_>) -> Result<Verdic
         mounts: ["a", "b"].map(|client| (client.to_owned(), Knobs::of(preset, 0))).into(),
         schedule: None,
         is_shown: true,
-        log: log_dir.map(|path| places::outside_mounts(path, None).map(LogPlace::Directory)).transpose()?,
+        log: log_dir
+            .map(|path| mountpoints::outside_mounts(path, None).map(LogPlace::Directory))
+            .transpose()?,
     };
     let workplace = Workplace::new(None, None)?;
     Ok(trial.run(&workplace.path.join("run"), stop, &mut |_| {})?.verdict)

@@ -21,7 +21,7 @@ use rustix::fs::{
 };
 
 use crate::engine::Shared;
-use crate::places::SUBTYPE;
+use crate::mountpoints::SUBTYPE;
 use crate::request::{Caller, MountId, New, Request, Wanted, What};
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.

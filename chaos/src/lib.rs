@@ -5,7 +5,7 @@
 //!
 //! Reading order. One request: `kernel` (in and out), `request`, `engine` (when it is answered), `filesystem` (how), `backing` (the
 //! system calls), `journal` (trace and logs). Mounts: `server` (all those of a backing), `socket` and `control` (how other processes
-//! reach it), `places` (checks and the sweep), `cluster`. Finding bugs: `trial` (one run), `recording`, `hunt`, `demo`.
+//! reach it), `mountpoints` (checks and the sweep), `cluster`. Finding bugs: `trial` (one run), `recording`, `hunt`, `demo`.
 
 mod backing;
 mod cluster;
@@ -17,7 +17,7 @@ mod filesystem;
 mod hunt;
 mod journal;
 mod kernel;
-mod places;
+mod mountpoints;
 mod recording;
 mod request;
 mod server;
@@ -30,7 +30,7 @@ pub use eggs_chaos_core::{Fault, Glob, Knobs, Preset, Settings, parse_chance, pa
 pub use error::{Error, Result};
 pub use hunt::{CLIENTS_MAX, Event, Finding, Hunt, Outcome, REPLAYS, replay};
 pub use journal::LogPlace;
-pub use places::mounts_below;
+pub use mountpoints::mounts_below;
 pub use server::{Joined, MountOptions, parse_client};
 pub use trial::{Ending, Verdict};
 

@@ -22,7 +22,7 @@ use crate::error::{At as _, Error, Result};
 use crate::filesystem::Filesystem;
 use crate::journal::{Log, LogPlace, Trace};
 use crate::kernel::Kernel;
-use crate::places;
+use crate::mountpoints;
 use crate::request::MountId;
 use crate::socket::{Order, PATIENCE, POLL, Response, Wire};
 
@@ -157,7 +157,7 @@ impl Server {
         terminal: Option<SyncSender<String>>,
     ) -> Result<(MountId, Joined)> {
         let (mountpoint, knobs) = (&options.mountpoint, &options.knobs);
-        if places::at(mountpoint)?.is_some() {
+        if mountpoints::at(mountpoint)?.is_some() {
             return Err(Error::at(mountpoint, "already mounted"));
         }
         if mounts.live.len() >= MOUNTS_MAX {
@@ -181,7 +181,7 @@ impl Server {
             Kernel { engine: Arc::clone(&self.engine), mount, client, allow_other: options.allow_other };
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted =
-            places::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
+            mountpoints::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
         // The client joins only now, so that a mount that fails changes nothing for the others.
         let mut engine = self.engine();
         join(&mut engine, &name, knobs, trace)?;
@@ -232,7 +232,7 @@ impl Server {
             mounts.live.values().rev().map(|(_, mounted)| mounted.clone()).collect()
         };
         // What cannot be unmounted is left to a sweep.
-        live.iter().for_each(|mounted| drop(places::detach(mounted)));
+        live.iter().for_each(|mounted| drop(mountpoints::detach(mounted)));
         self.wait(LAST_REQUESTS, |mounts| mounts.live.is_empty());
         self.engine.close();
     }
@@ -285,7 +285,7 @@ impl Server {
                 if foreground || told.is_err() {
                     let _ = told.and_then(|()| forward(&lines, &mut wire));
                     let mounted = self.mounts.lock().live.get(&mount).map(|(_, mounted)| mounted.clone());
-                    mounted.iter().for_each(|mounted| drop(places::detach(mounted)));
+                    mounted.iter().for_each(|mounted| drop(mountpoints::detach(mounted)));
                     self.linger(Some(mount));
                 }
                 Ok(())

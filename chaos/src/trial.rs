@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use crate::backing::open_root;
 use crate::error::{At as _, Error, Result};
 use crate::server::{LOG_LINES_MAX, Server};
-use crate::{LogPlace, MountOptions, Stop, places, random_seed, socket};
+use crate::{LogPlace, MountOptions, Stop, mountpoints, random_seed, socket};
 
 /// What a run leaves in its folder.
 pub(crate) const BACKING: &str = "backing";
@@ -238,7 +238,8 @@ pub(crate) struct Workplace {
 impl Workplace {
     /// Makes one in `above`, or among the temporary files. `from`: what the backings will be copies of.
     pub fn new(above: Option<&Path>, from: Option<&Path>) -> Result<Workplace> {
-        let above = places::outside_mounts(&above.map_or_else(std::env::temp_dir, Path::to_owned), None)?;
+        let above =
+            mountpoints::outside_mounts(&above.map_or_else(std::env::temp_dir, Path::to_owned), None)?;
         if let Some(from) = from.filter(|from| above.starts_with(from)) {
             return Err(Error::at(
                 from,
@@ -246,7 +247,7 @@ impl Workplace {
             ));
         }
         fs::create_dir_all(&above).at(&above)?;
-        Ok(Workplace { path: places::new_directory(&above)?, is_kept: false })
+        Ok(Workplace { path: mountpoints::new_directory(&above)?, is_kept: false })
     }
 }
 

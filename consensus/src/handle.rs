@@ -14,8 +14,8 @@ use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
 use tokio::sync::{oneshot, watch};
 
 use crate::idle::ReadWhileIdle;
-use crate::places::{Joined, Shared};
 use crate::reads::{self, Reading};
+use crate::shared::{Joined, Shared};
 use crate::space::Space;
 use crate::transport::PeerHandler;
 
@@ -235,7 +235,7 @@ impl Handle {
     /// Founds groups with these voters, which include this store. Groups that it already has any trace of
     /// stay as they are.
     pub fn found(&self, groups: Vec<(GroupId, Vec<StoreId>)>) {
-        self.shared.inbox.tell(|news| news.found.extend(groups));
+        self.shared.inbox.tell(|notices| notices.found.extend(groups));
     }
 
     /// Sets where stores are, before there is a map.
@@ -299,7 +299,7 @@ impl Handle {
 
     /// Hands the groups led here to other stores that have caught up. Call it before an orderly stop.
     pub fn hand_over(&self) {
-        self.shared.inbox.tell(|news| news.hand_over = true);
+        self.shared.inbox.tell(|notices| notices.hand_over = true);
     }
 
     /// A time later than every one returned or observed before.
@@ -335,7 +335,7 @@ impl Handle {
         match self.idle_state.read(read) {
             Ok(false) => {}
             // A thread that has ended has answered the read.
-            Ok(true) => drop(self.shared.inbox.tell(|news| news.work = true)),
+            Ok(true) => drop(self.shared.inbox.tell(|notices| notices.work = true)),
             Err(read) => return self.ask(read),
         }
         Ok(())

@@ -6,12 +6,12 @@
 use eggs_machine::Machine;
 use parking_lot::Mutex;
 
+use crate::event_loop::EventLoop;
 use crate::handle::Message;
 use crate::runner::Event;
-use crate::turner::Turner;
 
 /// Empty while the thread is awake. A read that panics changes nothing, so the state stays good.
-pub(crate) struct IdleState<M: Machine, F>(Mutex<Option<Box<Turner<M, F>>>>);
+pub(crate) struct IdleState<M: Machine, F>(Mutex<Option<Box<EventLoop<M, F>>>>);
 
 impl<M: Machine, F> IdleState<M, F> {
     pub(crate) fn new() -> Self {
@@ -19,12 +19,12 @@ impl<M: Machine, F> IdleState<M, F> {
     }
 
     /// The thread is about to wait.
-    pub(crate) fn leave(&self, turner: Box<Turner<M, F>>) {
-        *self.0.lock() = Some(turner);
+    pub(crate) fn leave(&self, event_loop: Box<EventLoop<M, F>>) {
+        *self.0.lock() = Some(event_loop);
     }
 
     /// The thread is awake again. Waits for the read that is running.
-    pub(crate) fn take(&self) -> Option<Box<Turner<M, F>>> {
+    pub(crate) fn take(&self) -> Option<Box<EventLoop<M, F>>> {
         self.0.lock().take()
     }
 }
@@ -42,7 +42,7 @@ where
 {
     fn read(&self, request: Message) -> Result<bool, Message> {
         match self.0.try_lock().as_deref_mut() {
-            Some(Some(turner)) => Ok(turner.read_while_idle(request)),
+            Some(Some(event_loop)) => Ok(event_loop.read_while_idle(request)),
             Some(None) | None => Err(request),
         }
     }

@@ -46,12 +46,12 @@ struct Waiting {
     /// … or until this time.
     until: Option<Instant>,
     requests: VecDeque<Message>,
-    news: News,
+    notices: Notices,
 }
 
 /// Everything that waits, except requests.
 #[derive(Default)]
-pub(crate) struct News {
+pub(crate) struct Notices {
     pub(crate) mail: Vec<Mail>,
     /// Stores that something could not be sent to.
     pub(crate) unreachable: BTreeSet<StoreId>,
@@ -63,7 +63,7 @@ pub(crate) struct News {
     pub(crate) stop: bool,
 }
 
-impl News {
+impl Notices {
     pub(crate) fn is_empty(&self) -> bool {
         self.mail.is_empty()
             && self.unreachable.is_empty()
@@ -98,7 +98,7 @@ impl Inbox {
             return false;
         }
         let can_wait = mail.batch.messages.is_empty();
-        waiting.news.mail.push(mail);
+        waiting.notices.mail.push(mail);
         let soon = || waiting.until.is_some_and(|until| until <= Instant::now() + NEAR);
         if !(can_wait && soon()) {
             self.wake(waiting);
@@ -107,12 +107,12 @@ impl Inbox {
     }
 
     /// Returns false if the thread has ended.
-    pub(crate) fn tell(&self, news: impl FnOnce(&mut News)) -> bool {
+    pub(crate) fn tell(&self, notices: impl FnOnce(&mut Notices)) -> bool {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
             return false;
         }
-        news(&mut waiting.news);
+        notices(&mut waiting.notices);
         self.wake(waiting);
         true
     }
@@ -131,14 +131,14 @@ impl Inbox {
         }
     }
 
-    /// Waits until something comes, or until `until` (`None`: without limit), and takes the news. Takes the
+    /// Waits until something comes, or until `until` (`None`: without limit), and takes the notices. Takes the
     /// requests too if `requests` is empty.
-    pub(crate) fn take(&self, requests: &mut VecDeque<Message>, until: Option<Instant>) -> News {
+    pub(crate) fn take(&self, requests: &mut VecDeque<Message>, until: Option<Instant>) -> Notices {
         let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
         let mut waiting = self.waiting.lock();
         waiting.until = until;
         let sleeps = |waiting: &mut Waiting| {
-            waiting.asleep = requests.is_empty() && waiting.requests.is_empty() && waiting.news.is_empty();
+            waiting.asleep = requests.is_empty() && waiting.requests.is_empty() && waiting.notices.is_empty();
             waiting.asleep
         };
         self.wake.wait_while_for(&mut waiting, sleeps, left);
@@ -146,14 +146,14 @@ impl Inbox {
         if requests.is_empty() {
             std::mem::swap(requests, &mut waiting.requests);
         }
-        std::mem::take(&mut waiting.news)
+        std::mem::take(&mut waiting.notices)
     }
 
     /// Accepts nothing more. What waits is dropped, which answers its callers.
     pub(crate) fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;
-        let dropped = (std::mem::take(&mut waiting.requests), std::mem::take(&mut waiting.news));
+        let dropped = (std::mem::take(&mut waiting.requests), std::mem::take(&mut waiting.notices));
         drop(waiting);
         drop(dropped);
     }
@@ -191,7 +191,7 @@ mod tests {
             let until = wait.map(|wait| Instant::now() + wait);
             *inbox.waiting.lock() = Waiting { asleep: true, until, ..Waiting::default() };
             assert!(inbox.post(mail(messages)));
-            assert_eq!(inbox.waiting.lock().news.mail.len(), 1);
+            assert_eq!(inbox.waiting.lock().notices.mail.len(), 1);
             !inbox.is_asleep()
         };
         assert!(!wakes(Some(TICK), 0));

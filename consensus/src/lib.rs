@@ -37,6 +37,7 @@
 //!   room for its log, it also removes its state and rebuilds it. It ends only if that does not help.
 //! - **CS-9** A state is removed to make room only after every byte of the log and of the snapshots was verified.
 
+mod event_loop;
 mod handle;
 mod idle;
 mod inbox;
@@ -46,17 +47,16 @@ mod log_check;
 mod log_files;
 mod open;
 mod peer_codec;
-mod places;
 mod reads;
 mod recent_rows;
 mod runner;
+mod shared;
 mod sled_state;
 mod snapshot_files;
 mod space;
 mod state_files;
 mod survivors;
 mod transport;
-mod turner;
 
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
 pub use handle::{Applied, ConsensusError, Handle, Views};

@@ -18,7 +18,7 @@ use crate::handle::{ConsensusError, Look};
 use crate::labels::Labels;
 use crate::last_run;
 use crate::log_files::LogFiles;
-use crate::places::Shared;
+use crate::shared::Shared;
 use crate::sled_state::SledState;
 use crate::snapshot_files::SnapshotFiles;
 use crate::space::Space;

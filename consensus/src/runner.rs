@@ -11,14 +11,14 @@ use eggs_machine::Machine;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::event_loop::{EventLoop, Next};
 use crate::handle::{ConsensusError, Handle};
 use crate::idle::IdleState;
 use crate::last_run;
 use crate::open::cause::is_full;
 use crate::open::{MachineOf, Opened, Options, machine, open, raise_clock};
-use crate::places::Shared;
+use crate::shared::Shared;
 use crate::space::Space;
-use crate::turner::{Next, Turner};
 
 /// A store whose disk is full again this soon after it was opened again rebuilds its state. If it has just done that, it ends.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,14 +86,14 @@ where
     let (stopped_sender, stopped) = watch::channel(None);
     let closing = Arc::clone(&shared);
     let theirs = Arc::clone(&space);
-    let turner = Box::new(Turner::new(replicas, &space, Arc::clone(&shared), runtime, on_event));
+    let event_loop = Box::new(EventLoop::new(replicas, &space, Arc::clone(&shared), runtime, on_event));
     let idle = Arc::new(IdleState::new());
     let idle_state = Arc::clone(&idle);
     let thread = std::thread::Builder::new()
         .name(format!("{name}-consensus"))
         .spawn(move || {
             let _closed = CloseAtEnd(closing);
-            let result = run(turner, &idle, roles, &theirs, |rebuild| {
+            let result = run(event_loop, &idle, roles, &theirs, |rebuild| {
                 open_apart(&options, &machines, &theirs, rebuild)
             });
             if let Err(error) = &result {
@@ -111,7 +111,7 @@ where
 
 /// What the consensus thread does.
 fn run<M, F>(
-    mut turner: Box<Turner<M, F>>,
+    mut event_loop: Box<EventLoop<M, F>>,
     idle: &IdleState<M, F>,
     roles: Vec<(GroupId, Role)>,
     space: &Space,
@@ -125,14 +125,14 @@ where
     let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
     let (mut is_stopping, mut rebuild, mut soon_until) = (false, false, Instant::now());
     let pulse = Pulse::of_this_thread();
-    turner.begin(roles);
+    event_loop.begin(roles);
     let worked = loop {
-        let (awake, news) =
-            turner.wait(idle, &pulse).ok_or_else(|| failed("the state is gone".to_owned()))?;
-        turner = awake;
-        is_stopping |= news.stop;
+        let (awake, notices) =
+            event_loop.wait(idle, &pulse).ok_or_else(|| failed("the state is gone".to_owned()))?;
+        event_loop = awake;
+        is_stopping |= notices.stop;
         let is_soon = Instant::now() < soon_until;
-        rebuild = match turner.work(news) {
+        rebuild = match event_loop.work(notices) {
             Ok(Next::GoOn) => continue,
             Ok(Next::End) => break Ok(()),
             Ok(Next::RebuildState) => true,
@@ -144,15 +144,16 @@ where
             Err(error) => break Err(error),
         };
         last_run::write_failed(&space.directory);
-        turner =
-            pulse.waiting(|| turner.reopen(|| open(rebuild))).map_err(|error| failed(error.to_string()))?;
+        event_loop = pulse
+            .waiting(|| event_loop.reopen(|| open(rebuild)))
+            .map_err(|error| failed(error.to_string()))?;
         soon_until = Instant::now() + REOPEN_INTERVAL;
     };
     let worked = worked.inspect_err(distrust);
     // Closing reads and syncs the whole state, which may take long.
     drop(pulse);
-    turner.end();
-    worked.and_then(|()| turner.close().inspect_err(distrust))
+    event_loop.end();
+    worked.and_then(|()| event_loop.close().inspect_err(distrust))
 }
 
 /// Opens in a thread that reads no other log ([`log_files`](crate::log_files)), because the caller's thread
@@ -196,7 +197,7 @@ impl Runner {
 
     fn join(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        self.shared.inbox.tell(|news| news.stop = true);
+        self.shared.inbox.tell(|notices| notices.stop = true);
         let _ = thread.join();
     }
 }

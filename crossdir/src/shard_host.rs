@@ -28,11 +28,11 @@ const FRAMING_BYTES: usize = 4;
 pub(crate) struct ShardHost {
     channel: Channel,
     /// The driver bounds these by its requests in flight.
-    ready: Arc<Mutex<Vec<Step>>>,
+    ready: Arc<Mutex<Vec<QueuedStep>>>,
 }
 
 #[derive(Debug)]
-struct Step {
+struct QueuedStep {
     request: pb::ShardRequest,
     /// If this is dropped, the caller sends the step alone.
     reply: oneshot::Sender<pb::ShardReply>,
@@ -46,7 +46,7 @@ impl ShardHost {
     /// Sends a step, which may arrive twice. The caller limits the time.
     pub(crate) async fn call(&self, request: pb::ShardRequest) -> Result<pb::ShardReply, Status> {
         let (reply, replied) = oneshot::channel();
-        self.ready.lock().push(Step { request: request.clone(), reply });
+        self.ready.lock().push(QueuedStep { request: request.clone(), reply });
         // Tasks that can run now add their steps. Whichever continues first sends all of them.
         tokio::task::yield_now().await;
         let mut ready = take(&mut *self.ready.lock());
@@ -67,8 +67,8 @@ impl ShardHost {
 }
 
 /// Divides steps into calls within the limits of [`pb::Steps`]. A step that exceeds them by itself is alone in its call.
-fn calls(steps: Vec<Step>) -> Vec<Vec<Step>> {
-    let (mut calls, mut bytes) = (Vec::<Vec<Step>>::new(), 0);
+fn calls(steps: Vec<QueuedStep>) -> Vec<Vec<QueuedStep>> {
+    let (mut calls, mut bytes) = (Vec::<Vec<QueuedStep>>::new(), 0);
     for step in steps {
         let more = step.request.encoded_len() + FRAMING_BYTES;
         match calls.last_mut() {
@@ -86,7 +86,7 @@ fn calls(steps: Vec<Step>) -> Vec<Vec<Step>> {
 }
 
 /// Passes on each reply as it comes. The error needs no report: the steps meet it again when they are sent alone.
-async fn call_together(channel: Channel, steps: Vec<Step>) -> Result<(), Status> {
+async fn call_together(channel: Channel, steps: Vec<QueuedStep>) -> Result<(), Status> {
     let (requests, mut callers): (_, Vec<_>) =
         steps.into_iter().map(|step| (step.request, Some(step.reply))).unzip();
     let mut client = StepServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -156,10 +156,10 @@ mod tests {
     }
 
     /// The shard says which step it is.
-    fn step(number: usize, bytes: usize) -> Step {
+    fn step(number: usize, bytes: usize) -> QueuedStep {
         let header = pb::RequestHeader { secret: vec![7; bytes].into(), ..pb::RequestHeader::default() };
         let request = pb::ShardRequest { header: Some(header), shard: number as u32, op: None };
-        Step { request, reply: oneshot::channel().0 }
+        QueuedStep { request, reply: oneshot::channel().0 }
     }
 
     /// Checks the calls for steps of these sizes, and returns their lengths.

@@ -23,7 +23,7 @@ const NAMED_MAX: usize = 32;
 
 /// What a round tells people.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Found {
+struct RoundReport {
     /// Directories whose policy 0.1.0 has stored, at most [`NAMED_MAX`], and the number of all of them.
     old: Vec<u64>,
     old_total: u64,
@@ -32,7 +32,7 @@ struct Found {
 }
 
 pub(crate) async fn run(context: &Context) {
-    let (mut done, mut told, mut known) = (None, Found::default(), Vec::new());
+    let (mut done, mut told, mut known) = (None, RoundReport::default(), Vec::new());
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
@@ -70,12 +70,12 @@ fn jobs(map: &pb::ClusterMapReply) -> Vec<(u64, bool)> {
 }
 
 /// Looks at every directory with a policy of its own, and makes missing snapshots.
-async fn round(context: &Context) -> Result<Found, ClientError> {
+async fn round(context: &Context) -> Result<RoundReport, ClientError> {
     let began = Instant::now();
     let existing = context.upkeep.pins().await?.pins;
     let existing: BTreeSet<(u64, &str)> =
         existing.iter().map(|pin| (pin.directory, pin.name.as_str())).collect();
-    let mut found = Found::default();
+    let mut found = RoundReport::default();
     for shard in ShardId::all() {
         let mut after = InodeId::NULL;
         loop {

@@ -15,14 +15,14 @@ use crate::nodes::shards::group_of;
 use crate::world::{Node, World};
 
 /// A block service and a block.
-type Place = (u64, u64);
+type BlockOnDisk = (u64, u64);
 
 /// What every span can bear.
 #[derive(Debug, Default)]
 pub(crate) struct Redundancy {
     spans: Vec<SpanNow>,
     /// Where a block is in which span.
-    of_block: BTreeMap<Place, Vec<(usize, usize)>>,
+    of_block: BTreeMap<BlockOnDisk, Vec<(usize, usize)>>,
 }
 
 #[derive(Debug)]

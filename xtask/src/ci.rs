@@ -27,7 +27,7 @@ const DENY: &[&str] = &["deny", "--locked", "check"];
 pub struct Ci {
     /// Leave a step out; repeatable
     #[arg(long, value_name = "STEP")]
-    skip: Vec<Step>,
+    skip: Vec<Stage>,
     /// Check the advisories too (needs the network)
     #[arg(long)]
     advisories: bool,
@@ -37,7 +37,7 @@ pub struct Ci {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Step {
+enum Stage {
     Fmt,
     Clippy,
     Api,
@@ -54,22 +54,22 @@ enum Step {
 impl Ci {
     pub fn run(&self) -> Result<()> {
         let (mut steps, began, mut missing) = (Steps::default(), Instant::now(), Vec::new());
-        for &step in Step::value_variants() {
+        for &step in Stage::value_variants() {
             if self.skip.contains(&step) {
                 continue;
             }
             match step {
-                Step::Fmt => steps.step("fmt", || run(cargo(&["fmt", "--all", "--check"]))),
-                Step::Clippy => steps.step("clippy", || run(clippy())),
-                Step::Api => steps.step("api", api::check),
-                Step::Layers => steps.step("layers", layers::check),
-                Step::Features => steps.step("features", features::check),
-                Step::Docs => steps.step("docs", docs::check),
-                Step::Package => steps.step("package", package::check),
-                Step::Deny => steps.step("deny", || self.deny()),
-                Step::Test => steps.step("test", || Test::default().run()),
-                Step::Sim => steps.step("sim", sim),
-                Step::Upgrade => {
+                Stage::Fmt => steps.step("fmt", || run(cargo(&["fmt", "--all", "--check"]))),
+                Stage::Clippy => steps.step("clippy", || run(clippy())),
+                Stage::Api => steps.step("api", api::check),
+                Stage::Layers => steps.step("layers", layers::check),
+                Stage::Features => steps.step("features", features::check),
+                Stage::Docs => steps.step("docs", docs::check),
+                Stage::Package => steps.step("package", package::check),
+                Stage::Deny => steps.step("deny", || self.deny()),
+                Stage::Test => steps.step("test", || Test::default().run()),
+                Stage::Sim => steps.step("sim", sim),
+                Stage::Upgrade => {
                     steps.step("old", || self.build_releases(began, &mut missing));
                     let name = if missing.is_empty() { "upgrade" } else { "upgrade (INCOMPLETE)" };
                     let without: Vec<_> = missing.iter().map(|(release, _)| release.as_str()).collect();

@@ -20,14 +20,14 @@ const DEAD_BYTES_MIN: u64 = 1 << 20;
 
 /// Where a block lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     pub segment: u32,
     pub offset: u32,
     pub size: u32,
     pub crc: u32,
 }
 
-impl Place {
+impl Location {
     pub fn extent(&self) -> Extent {
         Extent::new(self.offset, self.size)
     }
@@ -66,19 +66,19 @@ pub struct Totals {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Index {
-    blocks: BTreeMap<BlockId, Place>,
+    blocks: BTreeMap<BlockId, Location>,
     segments: BTreeMap<u32, SegmentUse>,
     live_bytes: u64,
     disk_bytes: u64,
 }
 
 impl Index {
-    pub fn get(&self, block: BlockId) -> Option<Place> {
+    pub fn get(&self, block: BlockId) -> Option<Location> {
         self.blocks.get(&block).copied()
     }
 
     /// Sets the place of a block, and returns the former one.
-    pub fn put(&mut self, block: BlockId, place: Place) -> Option<Place> {
+    pub fn put(&mut self, block: BlockId, place: Location) -> Option<Location> {
         let before = self.blocks.insert(block, place);
         if let Some(before) = before {
             self.release(before);
@@ -91,13 +91,13 @@ impl Index {
     }
 
     /// Removes a block, and returns its place.
-    pub fn remove(&mut self, block: BlockId) -> Option<Place> {
+    pub fn remove(&mut self, block: BlockId) -> Option<Location> {
         let place = self.blocks.remove(&block)?;
         self.release(place);
         Some(place)
     }
 
-    fn release(&mut self, place: Place) {
+    fn release(&mut self, place: Location) {
         let bytes = place.extent().bytes();
         self.live_bytes = self.live_bytes.saturating_sub(bytes);
         if let Some(used) = self.segments.get_mut(&place.segment) {
@@ -153,7 +153,7 @@ impl Index {
         self.segments.iter().map(|(&number, &used)| (number, used))
     }
 
-    pub fn blocks(&self) -> impl Iterator<Item = (BlockId, Place)> + '_ {
+    pub fn blocks(&self) -> impl Iterator<Item = (BlockId, Location)> + '_ {
         self.blocks.iter().map(|(&block, &place)| (block, place))
     }
 
@@ -199,8 +199,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn place(segment: u32, offset: u32, size: u32) -> Place {
-        Place { segment, offset, size, crc: 1 }
+    fn place(segment: u32, offset: u32, size: u32) -> Location {
+        Location { segment, offset, size, crc: 1 }
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
                 }
                 index.grow(segment, 100);
             }
-            let bytes = |of: &dyn Fn(&Place) -> bool| -> u64 {
+            let bytes = |of: &dyn Fn(&Location) -> bool| -> u64 {
                 index.blocks().filter(|(_, place)| of(place)).map(|(_, place)| place.extent().bytes()).sum()
             };
             prop_assert_eq!(index.totals().used_bytes, bytes(&|_| true));

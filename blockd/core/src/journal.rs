@@ -17,7 +17,7 @@
 use eggs_proto::{BlockId, BlockServiceId};
 
 use crate::identity::DISK_FORMAT;
-use crate::index::Place;
+use crate::index::Location;
 
 /// The size of the head and of each entry.
 pub const ENTRY_BYTES: usize = 32;
@@ -27,8 +27,8 @@ const CRC_AT: usize = 28;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry {
-    Put { block: BlockId, place: Place },
-    Erased { block: BlockId, place: Place },
+    Put { block: BlockId, place: Location },
+    Erased { block: BlockId, place: Location },
     Sealed { segment: u32 },
     Removed { segment: u32 },
 }
@@ -56,7 +56,7 @@ pub fn head(service: BlockServiceId) -> [u8; ENTRY_BYTES] {
 impl Entry {
     /// The bytes of this entry at `number` in the file, where the head is number 0.
     pub fn encode(&self, number: u64) -> [u8; ENTRY_BYTES] {
-        let (kind, segment, of_block): (u8, u32, Option<(BlockId, Place)>) = match *self {
+        let (kind, segment, of_block): (u8, u32, Option<(BlockId, Location)>) = match *self {
             Entry::Put { block, place } => (1, place.segment, Some((block, place))),
             Entry::Erased { block, place } => (2, place.segment, Some((block, place))),
             Entry::Sealed { segment } => (3, segment, None),
@@ -86,7 +86,7 @@ impl Entry {
         block.copy_from_slice(&bytes[8..16]);
         let block = BlockId(u64::from_le_bytes(block));
         let segment = u32_at(4);
-        let place = Place { segment, offset: u32_at(16), size: u32_at(20), crc: u32_at(24) };
+        let place = Location { segment, offset: u32_at(16), size: u32_at(20), crc: u32_at(24) };
         match bytes[0] {
             1 => Some(Entry::Put { block, place }),
             2 => Some(Entry::Erased { block, place }),
@@ -133,7 +133,7 @@ mod tests {
     const SERVICE: BlockServiceId = BlockServiceId(0x0102_0304_0506_0708);
 
     fn entries() -> Vec<Entry> {
-        let place = Place { segment: 7, offset: 0x40, size: 5, crc: 0xdead_beef };
+        let place = Location { segment: 7, offset: 0x40, size: 5, crc: 0xdead_beef };
         let block = BlockId(0x0100_0000_0000_0001);
         vec![
             Entry::Put { block, place },

@@ -39,5 +39,5 @@ pub mod recovery;
 
 pub use admission::{Receiving, WriteAdmission};
 pub use identity::{DISK_FORMAT, Identity, IdentityError};
-pub use index::{Index, Place, Totals};
+pub use index::{Index, Location, Totals};
 pub use record::{Extent, Record};

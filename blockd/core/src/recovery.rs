@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use eggs_proto::BlockId;
 
-use crate::index::{Index, Place};
+use crate::index::{Index, Location};
 use crate::journal::Entry;
 use crate::record::{
     Extent, Kind, PAGE_BYTES, RECORD_ALIGN, RECORD_HEADER_BYTES, Record, Seal, looks_like_a_header, pages,
@@ -39,7 +39,7 @@ pub struct Recovery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ToErase {
     pub block: BlockId,
-    pub place: Place,
+    pub place: Location,
 }
 
 impl Recovery {
@@ -72,7 +72,7 @@ impl Recovery {
         }
     }
 
-    fn dead(&mut self, place: Place) {
+    fn dead(&mut self, place: Location) {
         self.highest = self.highest.max(place.segment);
         if !self.sealed.contains(&place.segment) {
             self.dead.insert((place.segment, place.offset));
@@ -116,13 +116,13 @@ impl Recovery {
         &mut self,
         segment: u32,
         walk: &Walk,
-        mut is_whole: impl FnMut(BlockId, Place) -> Option<bool>,
+        mut is_whole: impl FnMut(BlockId, Location) -> Option<bool>,
     ) -> Vec<ToErase> {
         let mut to_erase = Vec::new();
         let mut doubtful = false;
         for &(offset, record) in &walk.records {
             let block = record.block;
-            let place = Place { segment, offset, size: record.size, crc: record.crc };
+            let place = Location { segment, offset, size: record.size, crc: record.crc };
             let known = self.index.get(block);
             match record.kind {
                 Kind::Seal => {}
@@ -187,7 +187,7 @@ pub struct Walk {
 pub fn is_whole<E>(
     seal: Seal<'_>,
     block: BlockId,
-    place: Place,
+    place: Location,
     mut read: impl FnMut(u32, &mut [u8]) -> Result<(), E>,
 ) -> Result<bool, E> {
     let extent = place.extent();
@@ -294,7 +294,7 @@ mod tests {
     #[derive(Default, Clone)]
     struct Written {
         bytes: Vec<u8>,
-        places: Vec<(BlockId, Place)>,
+        places: Vec<(BlockId, Location)>,
     }
 
     impl Written {
@@ -309,7 +309,7 @@ mod tests {
             self.bytes.resize(extent.data_at as usize, 0);
             self.bytes.extend(contents);
             self.bytes.resize(extent.end as usize, 0);
-            let place = Place { segment, offset, size: record.size, crc: record.crc };
+            let place = Location { segment, offset, size: record.size, crc: record.crc };
             self.places.push((record.block, place));
         }
 
@@ -332,7 +332,7 @@ mod tests {
             })
         }
 
-        fn is_whole(&self, place: Place) -> bool {
+        fn is_whole(&self, place: Location) -> bool {
             let at = place.extent().data_at as usize;
             let bytes = self.bytes.get(at..at + place.size as usize);
             bytes.is_some_and(|bytes| crc32fast::hash(bytes) == place.crc)

@@ -48,7 +48,7 @@ impl Asker {
 
 /// A place on this host.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct Site<'a> {
     pub path: &'a Path,
     pub failure_domain: &'a str,
     pub replaced: &'a [BlockServiceId],
@@ -65,7 +65,7 @@ pub(crate) enum Memory<'a> {
     Disk(&'a pb::BlockServiceInfo),
 }
 
-impl Place<'_> {
+impl Site<'_> {
     pub fn recall<'a>(&self, map: &'a pb::ClusterMapReply, asker: &Asker) -> Memory<'a> {
         let here = |info: &&pb::BlockServiceInfo| {
             Path::new(&info.path) == self.path
@@ -126,7 +126,7 @@ impl Disk {
                 self.ids.lock().remove(&id);
             }
         }
-        let place = Place { path: self.path(), failure_domain: &self.config.failure_domain, replaced };
+        let place = Site { path: self.path(), failure_domain: &self.config.failure_domain, replaced };
         let memory = place.recall(map, asker);
         self.state.lock().missed = match memory {
             Memory::Disk(info) => Some(BlockServiceId(info.id)),
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_place_is_that_of_a_disk_which_was_there_and_is_nowhere_else() {
         let asker = Asker { address: "a:5003".to_owned(), since: 100 };
-        let place = Place { path: Path::new("/disks/0"), failure_domain: "rack", replaced: &[] };
+        let place = Site { path: Path::new("/disks/0"), failure_domain: "rack", replaced: &[] };
         let info = |id, path: &str, address: &str, flags| pb::BlockServiceInfo {
             id,
             path: path.to_owned(),
@@ -178,7 +178,7 @@ mod tests {
             last_seen: 100,
             ..Default::default()
         };
-        let found = |place: Place<'_>, block_services: &[pb::BlockServiceInfo]| {
+        let found = |place: Site<'_>, block_services: &[pb::BlockServiceInfo]| {
             let map = pb::ClusterMapReply { block_services: block_services.to_vec(), ..Default::default() };
             match place.recall(&map, &asker) {
                 Memory::Nothing => "nothing".to_owned(),
@@ -196,12 +196,12 @@ mod tests {
         assert_eq!(found(place, &[heard]), "nothing", "it is there");
         let silent = pb::BlockServiceInfo { flags: STALE, ..other };
         assert_eq!(found(place, std::slice::from_ref(&silent)), "1");
-        assert_eq!(found(Place { failure_domain: "a", ..place }, &[silent]), "nothing", "of another host");
+        assert_eq!(found(Site { failure_domain: "a", ..place }, &[silent]), "nothing", "of another host");
 
         let both = [info(3, "/disks/0", "a:5003", STALE), info(2, "/disks/0", "a:5003", STALE)];
         assert_eq!(found(place, &both), "3");
         let replaced = [BlockServiceId(3), BlockServiceId(2)];
-        assert_eq!(found(Place { replaced: &replaced[..1], ..place }, &both), "2");
-        assert_eq!(found(Place { replaced: &replaced, ..place }, &both), "nothing");
+        assert_eq!(found(Site { replaced: &replaced[..1], ..place }, &both), "2");
+        assert_eq!(found(Site { replaced: &replaced, ..place }, &both), "nothing");
     }
 }

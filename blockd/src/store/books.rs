@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use eggs_blockd_core::journal::{ENTRY_BYTES, Entry, head};
-use eggs_blockd_core::{Index, Place};
+use eggs_blockd_core::{Index, Location};
 use eggs_proto::BlockId;
 use rustix::fs::{self as rfs, Mode, OFlags};
 
@@ -71,7 +71,7 @@ impl Books {
     }
 
     /// Records that blocks are durable at new places. Returns their former places.
-    pub fn put(&mut self, blocks: &[(BlockId, Place)]) -> Vec<Option<Place>> {
+    pub fn put(&mut self, blocks: &[(BlockId, Location)]) -> Vec<Option<Location>> {
         let entries: Vec<Entry> = blocks.iter().map(|&(block, place)| Entry::Put { block, place }).collect();
         // If the entries are missing, the journal must not call the segment sealed. So it is not used any more.
         let _ = self.tell(&entries);
@@ -82,7 +82,7 @@ impl Books {
     ///
     /// # Errors
     /// Those of the journal; the blocks are still there then.
-    pub fn erase(&mut self, blocks: &[(BlockId, Place)]) -> Result<Arc<JournalFile>, StoreError> {
+    pub fn erase(&mut self, blocks: &[(BlockId, Location)]) -> Result<Arc<JournalFile>, StoreError> {
         let entries: Vec<Entry> =
             blocks.iter().map(|&(block, place)| Entry::Erased { block, place }).collect();
         let journal = self.tell(&entries).map_err(io_error("write the journal"))?;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use eggs_blockd_core::record::{Record, pages};
 use eggs_blockd_core::recovery::VERIFY_BYTES;
-use eggs_blockd_core::{Place, WriteAdmission};
+use eggs_blockd_core::{Location, WriteAdmission};
 use eggs_proto::BlockId;
 use rustix::fs::{self as rfs, AtFlags};
 
@@ -81,8 +81,8 @@ impl Store {
     }
 
     /// The live blocks of a segment in the order of their places, in groups that are moved at once.
-    fn batches(&self, number: u32) -> Vec<Vec<(BlockId, Place)>> {
-        let mut live: Vec<(BlockId, Place)> =
+    fn batches(&self, number: u32) -> Vec<Vec<(BlockId, Location)>> {
+        let mut live: Vec<(BlockId, Location)> =
             self.books.lock().index.blocks().filter(|(_, place)| place.segment == number).collect();
         live.sort_unstable_by_key(|(_, place)| place.offset);
         let mut batches = vec![Vec::new()];
@@ -104,7 +104,7 @@ impl Store {
     fn move_blocks(
         self: &Arc<Self>,
         from: &Arc<Segment>,
-        blocks: Vec<(BlockId, Place)>,
+        blocks: Vec<(BlockId, Location)>,
     ) -> Result<u64, StoreError> {
         // Blocks that are being written again or erased are left for the next time.
         let mut claims = Vec::new();
@@ -151,7 +151,7 @@ impl Store {
         self: &Arc<Self>,
         from: &Arc<Segment>,
         block: BlockId,
-        place: Place,
+        place: Location,
     ) -> Result<io::Result<()>, StoreError> {
         let mut copy = Streamed::begin(self, Record::block(block, place.size, place.crc))?;
         let extent = place.extent();
@@ -175,7 +175,7 @@ impl Store {
 
     /// Switches the index to the copies. The originals keep their bytes for present readers, and are removed with their
     /// segment.
-    fn moved(&self, placed: &[(BlockId, Place)]) {
+    fn moved(&self, placed: &[(BlockId, Location)]) {
         let before = self.books.lock().put(placed);
         for (&(block, _), before) in placed.iter().zip(before) {
             if let Some(before) = before
@@ -187,7 +187,7 @@ impl Store {
     }
 }
 
-fn read_whole(from: &Segment, block: BlockId, place: Place) -> Result<Whole, StoreError> {
+fn read_whole(from: &Segment, block: BlockId, place: Location) -> Result<Whole, StoreError> {
     let extent = place.extent();
     let read = |at: u32, length: u32| {
         from.file.read(u64::from(at), length as usize).map_err(io_error("read a block"))

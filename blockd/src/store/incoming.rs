@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_blockd_core::record::{PageSums, record_bytes_max};
-use eggs_blockd_core::{Place, Receiving, Record, WriteAdmission};
+use eggs_blockd_core::{Location, Receiving, Record, WriteAdmission};
 use eggs_proto::{BlockError, BlockId, mac};
 
 use super::segment::{Hold, Segment, WHOLE_BYTES_MAX, Whole};
@@ -43,7 +43,7 @@ pub(super) struct Streamed {
     store: Arc<Store>,
     pub hold: Hold,
     record: Record,
-    pub place: Place,
+    pub place: Location,
     kept: bool,
 }
 
@@ -172,7 +172,7 @@ impl Store {
     pub(super) fn sync_whole(
         &self,
         segment: &Segment,
-        placed: &[(BlockId, Place)],
+        placed: &[(BlockId, Location)],
     ) -> Result<(), StoreError> {
         let result = segment.sync(self);
         if result.is_err() {
@@ -182,7 +182,7 @@ impl Store {
     }
 
     /// Records that blocks are durable at their places, and gives up the copies that they replace.
-    pub(super) fn placed(&self, placed: &[(BlockId, Place)]) {
+    pub(super) fn placed(&self, placed: &[(BlockId, Location)]) {
         let before = self.books.lock().put(placed);
         for (&(block, _), before) in placed.iter().zip(before) {
             if let Some(before) = before {

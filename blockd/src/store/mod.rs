@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 use eggs_blockd_core::admission::Space;
 use eggs_blockd_core::index::BLOCKS_PER_DISK_MAX;
 use eggs_blockd_core::record::{Record, Seal};
-use eggs_blockd_core::{Identity, Place};
+use eggs_blockd_core::{Identity, Location};
 use eggs_proto::{BlockError, BlockId};
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self as rfs, AtFlags, Mode, OFlags};
@@ -305,7 +305,7 @@ impl Store {
     }
 
     /// Every block of the disk with its place, in the order of the places.
-    pub fn list(&self) -> Vec<(BlockId, Place)> {
+    pub fn list(&self) -> Vec<(BlockId, Location)> {
         let mut blocks: Vec<_> = self.books.lock().index.blocks().collect();
         blocks.sort_unstable_by_key(|(_, place)| (place.segment, place.offset));
         blocks
@@ -354,7 +354,7 @@ impl Store {
 
     fn erase_claimed(
         &self,
-        going: Vec<(usize, BlockId, Place, Option<Arc<Segment>>)>,
+        going: Vec<(usize, BlockId, Location, Option<Arc<Segment>>)>,
         results: &mut [Result<(), StoreError>],
     ) {
         if going.is_empty() {
@@ -403,7 +403,7 @@ impl Store {
 
     /// Overwrites the header of a record that is not needed any more. This is not durable yet, but the journal is. If
     /// it fails, the block would only return on a disk that loses its journal.
-    fn mark_erased(&self, segment: &Segment, block: BlockId, place: Place) {
+    fn mark_erased(&self, segment: &Segment, block: BlockId, place: Location) {
         let record = Record::block(block, place.size, place.crc).erased();
         let offset = u64::from(place.offset);
         let header = record.encode(self.seal_key(), place.segment, offset);
@@ -414,7 +414,7 @@ impl Store {
     }
 
     /// Frees the room of an erased record.
-    fn punch(&self, segment: &Segment, place: Place) {
+    fn punch(&self, segment: &Segment, place: Location) {
         if let Some((start, end)) = place.extent().hole()
             && segment.file.punch(u64::from(start), u64::from(end - start))
         {
@@ -423,7 +423,7 @@ impl Store {
     }
 
     /// Gives up a copy of a block, because another one is durable.
-    fn give_up(&self, block: BlockId, place: Place) {
+    fn give_up(&self, block: BlockId, place: Location) {
         if let Ok(Some(segment)) = self.segment_if_there(place.segment) {
             self.mark_erased(&segment, block, place);
             // Its room is freed with its segment, because it may be read at the moment.
@@ -532,7 +532,7 @@ impl OpenSegments {
 }
 
 /// The place of a block, and its segment if that still exists.
-type Lying = (Place, Option<Arc<Segment>>);
+type Lying = (Location, Option<Arc<Segment>>);
 
 /// Lets only one thread write or erase a block.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use eggs_blockd_core::index::BLOCKS_PER_DISK_MAX;
 use eggs_blockd_core::journal::{self, ENTRY_BYTES, End, Entry};
 use eggs_blockd_core::record::{Kind, Record, SEGMENT_BYTES_MAX};
 use eggs_blockd_core::recovery::{self, Recovery, ToErase, Walk, walk};
-use eggs_blockd_core::{Index, Place};
+use eggs_blockd_core::{Index, Location};
 use eggs_proto::{BlockError, BlockId, ClusterId};
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self as rfs, Dir, Mode, OFlags};
@@ -257,7 +257,7 @@ impl Looking<'_> {
     }
 }
 
-fn is_whole(store: &Store, block: BlockId, place: Place) -> Result<bool, StoreError> {
+fn is_whole(store: &Store, block: BlockId, place: Location) -> Result<bool, StoreError> {
     store.options.progress.answered();
     let Some(segment) = store.segment_if_there(place.segment)? else { return Ok(false) };
     let read = |at, into: &mut [u8]| segment.file.read_exact(into, u64::from(at));
@@ -281,7 +281,7 @@ impl Store {
         let erased = walk.records.into_iter().filter(|(_, record)| record.kind == Kind::Erased);
         let entry = |(offset, Record { block, size, crc, .. }): (u32, Record)| Entry::Erased {
             block,
-            place: Place { segment: segment.number, offset, size, crc },
+            place: Location { segment: segment.number, offset, size, crc },
         };
         Ok(erased.map(entry).collect())
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_blockd_core::Place;
+use eggs_blockd_core::Location;
 use eggs_blockd_core::record::{Kind, PAGE_BYTES, RECORD_HEADER_BYTES, Record, pages_match, pages_of};
 use eggs_blockd_core::recovery::VERIFY_BYTES;
 use eggs_proto::{BlockError, BlockId};
@@ -18,7 +18,7 @@ pub struct StoredBlock<'a> {
     store: &'a Store,
     segment: Arc<Segment>,
     block: BlockId,
-    place: Place,
+    place: Location,
 }
 
 impl Store {
@@ -53,7 +53,7 @@ impl StoredBlock<'_> {
         self.place.crc
     }
 
-    pub fn place(&self) -> Place {
+    pub fn place(&self) -> Location {
         self.place
     }
 
@@ -161,7 +161,7 @@ impl StoredBlock<'_> {
     }
 
     fn corrupt(&self, what: &str) -> StoreError {
-        let Place { segment, offset, .. } = self.place;
+        let Location { segment, offset, .. } = self.place;
         StoreError::Corrupt(format!("block {} (segment {segment:08x} at {offset}): {what}", self.block))
     }
 }

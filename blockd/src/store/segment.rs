@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use eggs_blockd_core::record::{ALIGNED_BYTES_MIN, SEGMENT_BYTES_MAX, record_bytes_max};
-use eggs_blockd_core::{Extent, Place, Record, WriteAdmission};
+use eggs_blockd_core::{Extent, Location, Record, WriteAdmission};
 use parking_lot::{Condvar, Mutex};
 
 use super::files::DiskFile;
@@ -172,7 +172,7 @@ impl Lane {
     ///
     /// # Errors
     /// Those of the disk; none of the blocks is stored then.
-    pub fn append(&self, store: &Arc<Store>, blocks: &[Whole]) -> Result<(Hold, Vec<Place>), StoreError> {
+    pub fn append(&self, store: &Arc<Store>, blocks: &[Whole]) -> Result<(Hold, Vec<Location>), StoreError> {
         let room = blocks.iter().map(|block| record_bytes_max(block.admission.size)).sum();
         let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, room)?;
@@ -189,7 +189,7 @@ impl Lane {
             bytes.resize(relative(extent.data_at), 0);
             pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
             bytes.resize(relative(extent.end), 0);
-            places.push(Place {
+            places.push(Location {
                 segment: segment.number,
                 offset: extent.offset,
                 size: admission.size,
@@ -214,7 +214,7 @@ impl Lane {
     ///
     /// # Errors
     /// Those of the disk.
-    pub fn reserve(&self, store: &Arc<Store>, record: Record) -> Result<(Hold, Place), StoreError> {
+    pub fn reserve(&self, store: &Arc<Store>, record: Record) -> Result<(Hold, Location), StoreError> {
         let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, record_bytes_max(record.size))?;
         let (segment, offset) = (Arc::clone(&open.segment), open.end);
@@ -225,7 +225,7 @@ impl Lane {
         open.end = extent.end;
         store.grow(segment.number, extent.bytes() as i64);
         drop(slot);
-        Ok((hold, Place { segment: segment.number, offset, size: record.size, crc: record.crc }))
+        Ok((hold, Location { segment: segment.number, offset, size: record.size, crc: record.crc }))
     }
 
     /// The open segment, or a new one if that has no room.

@@ -15,7 +15,7 @@ use crate::request::{Answer, Caller, New, Wanted};
 const PAGE: usize = 512;
 
 /// A directory, and a name in it.
-type Place<'a> = (FileId, &'a OsStr);
+type NameIn<'a> = (FileId, &'a OsStr);
 
 impl Filesystem {
     /// The attributes in the answer are the backing's. No program sees them, because the kernel asks again for each `stat`.
@@ -108,7 +108,7 @@ impl Filesystem {
         &mut self,
         call: &Call<'_>,
         name: &OsStr,
-        to: Place<'_>,
+        to: NameIn<'_>,
         flags: RenameFlags,
     ) -> Result<()> {
         let from = (call.file, name);
@@ -128,8 +128,8 @@ impl Filesystem {
     fn move_name(
         &mut self,
         call: &Call<'_>,
-        from: Place<'_>,
-        to: Place<'_>,
+        from: NameIn<'_>,
+        to: NameIn<'_>,
         flags: RenameFlags,
     ) -> Result<()> {
         self.change_names(call, &[from, to], None, |backing| {
@@ -138,7 +138,7 @@ impl Filesystem {
     }
 
     /// Moves a file that is about to lose its name aside, if the client has it open and NFS would keep it. Returns that file.
-    fn rename_silly(&mut self, call: &Call<'_>, place: Place<'_>) -> Result<Option<FileId>> {
+    fn rename_silly(&mut self, call: &Call<'_>, place: NameIn<'_>) -> Result<Option<FileId>> {
         self.refuse_silly(call, place)?;
         let found =
             self.backing.find(place.0, place.1)?.filter(|(entry, _)| self.has_open(call.client, entry.file));
@@ -149,7 +149,7 @@ impl Filesystem {
         Ok(Some(file))
     }
 
-    fn refuse_silly(&mut self, call: &Call<'_>, place: Place<'_>) -> Result<()> {
+    fn refuse_silly(&mut self, call: &Call<'_>, place: NameIn<'_>) -> Result<()> {
         if self
             .sillies
             .iter()
@@ -181,7 +181,7 @@ impl Filesystem {
     fn change_names<T>(
         &mut self,
         call: &Call<'_>,
-        places: &[Place<'_>],
+        places: &[NameIn<'_>],
         linked: Option<FileId>,
         change: impl FnOnce(&mut Backing) -> Result<T>,
     ) -> Result<T> {

@@ -38,7 +38,7 @@ pub struct Places {
 }
 
 /// A directory on the way up, and until when the way counts.
-type Step = (InodeId, Time);
+type Ancestor = (InodeId, Time);
 
 /// Until when a directory that left a place at a time goes on to have what that place keeps.
 fn kept_after(keep: u64, left: Time) -> Time {
@@ -75,7 +75,7 @@ impl Places {
 
     /// Calls `look` for a directory and each one above it, with the time until which it was above. Returns false if
     /// there are too many.
-    fn climb(&self, from: Step, look: &mut dyn FnMut(Step, Option<&DirectoryPlaces>)) -> bool {
+    fn climb(&self, from: Ancestor, look: &mut dyn FnMut(Ancestor, Option<&DirectoryPlaces>)) -> bool {
         let (mut waiting, mut seen) = (vec![from], BTreeMap::<InodeId, Time>::new());
         for _ in 0..STEPS_MAX {
             let Some((directory, until)) = waiting.pop() else { return true };
@@ -99,7 +99,7 @@ impl Places {
     }
 
     /// The same for a directory that was in `from` until a time.
-    fn said_from(&self, from: Step, word: Word, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
+    fn said_from(&self, from: Ancestor, word: Word, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
         let (mut all, mut waiting) = (Vec::new(), vec![(from.0, from.1, Time::MAX)]);
         let mut seen = BTreeMap::<InodeId, Vec<(Time, Time)>>::new();
         for _ in 0..STEPS_MAX {
@@ -276,7 +276,7 @@ fn inherits(place: &DirectoryPlaces, word: Word, now: Time) -> bool {
 }
 
 /// Where a directory is and was.
-fn above(place: &DirectoryPlaces, until: Time) -> impl Iterator<Item = Step> {
+fn above(place: &DirectoryPlaces, until: Time) -> impl Iterator<Item = Ancestor> {
     let now = Some((InodeId(place.owner), until)).filter(|(owner, _)| !owner.is_null());
     let before = place.was_in.iter().map(move |was| (InodeId(was.directory), until.min(Time(was.until))));
     now.into_iter().chain(before)

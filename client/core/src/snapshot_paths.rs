@@ -19,7 +19,7 @@ use eggs_proto::pb::{DirectoryPlaces, Entry, FormerParent, Pin};
 const STEPS_MAX: usize = 1 << 20;
 
 /// A directory, and the instant of a snapshot.
-type Step = (InodeId, u64);
+type DirectoryAt = (InodeId, u64);
 
 /// The directories through which snapshots are reached.
 #[derive(Debug, Clone, Default)]
@@ -27,9 +27,9 @@ pub struct Ways {
     /// One snapshot of each directory that has some.
     tops: BTreeMap<InodeId, Arc<Pin>>,
     /// One of the snapshots whose ways take a step. `InodeId::NULL` stands for a part of a way that is unknown.
-    steps: BTreeMap<Step, Arc<Pin>>,
+    steps: BTreeMap<DirectoryAt, Arc<Pin>>,
     /// The steps whose parents are not known yet.
-    waiting: Vec<(Step, Arc<Pin>)>,
+    waiting: Vec<(DirectoryAt, Arc<Pin>)>,
 }
 
 impl Ways {

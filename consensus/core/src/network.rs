@@ -12,7 +12,7 @@ use crate::peers::Heard;
 use crate::replica::Replica;
 use crate::replicas::{ELECTION_TICKS, GroupError, Replicas};
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
-use crate::wanted::{Member, Step, next_step};
+use crate::wanted::{LeaderAction, Member, next_step};
 
 /// A store counts as silent after this many ticks without a message. By then more than two of its heartbeats
 /// are missing, and every lease is over.
@@ -276,11 +276,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 lost: replica.is_lost(store),
             };
             match next_step(self.options.store, replica.membership(), wanted, member) {
-                Step::Done => {
+                LeaderAction::Done => {
                     self.unsettled.remove(&id);
                 }
-                Step::Wait => {}
-                Step::Transfer(store) => {
+                LeaderAction::Wait => {}
+                LeaderAction::Transfer(store) => {
                     if replica.node.raft.lead_transferee.is_none()
                         && self.ticks.is_multiple_of(TRANSFER_TICKS / 2)
                     {
@@ -290,7 +290,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                         self.dirty.insert(id);
                     }
                 }
-                Step::Change(change) => {
+                LeaderAction::Change(change) => {
                     replica.propose_change(change);
                     self.dirty.insert(id);
                 }

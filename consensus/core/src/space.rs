@@ -70,7 +70,7 @@ pub struct Needs {
 
 /// One way to free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum Remedy {
     /// [`Replicas::renew_snapshots`](crate::Replicas::renew_snapshots)
     RenewSnapshots,
     /// [`Replicas::retry_snapshots`](crate::Replicas::retry_snapshots)
@@ -109,7 +109,7 @@ impl Freeing {
 
     /// The next step, once the log is not being rewritten. `log` and `state` are the bytes of their files. Snapshots make the log
     /// unneeded, and both show how much of the state is needed.
-    pub fn next(&mut self, disk: Disk, needs: Needs, log: u64, state: u64) -> Option<Step> {
+    pub fn next(&mut self, disk: Disk, needs: Needs, log: u64, state: u64) -> Option<Remedy> {
         if needs.is_taking_snapshots {
             return None;
         }
@@ -122,19 +122,19 @@ impl Freeing {
         let fits = disk.has_room(COPY_FACTOR * rows, false);
         if disk.free - least > least / 4 + disk.last_bytes() {
             self.least_free = None;
-            Some(Step::RetrySnapshots)
+            Some(Remedy::RetrySnapshots)
         } else if !self.goes_on() {
             None
         } else if is_long && fits && std::mem::replace(&mut self.copied_at, now) != now {
             // This comes first, because the next two steps are due again and again while anything is written.
-            Some(Step::CopyState)
+            Some(Remedy::CopyState)
         } else if log > 2 * needs.log_bytes + disk.last_bytes()
             && disk.free > held + needs.log_bytes + disk.last_bytes() / 8
             && std::mem::replace(&mut self.rewritten_at, now) != now
         {
-            Some(Step::RewriteLog)
+            Some(Remedy::RewriteLog)
         } else if needs.has_shrunk {
-            Some(Step::RenewSnapshots)
+            Some(Remedy::RenewSnapshots)
         } else if is_long
             && !fits
             && disk.free < disk.ballast() + disk.spare() * 3 / 2
@@ -142,7 +142,7 @@ impl Freeing {
         {
             // With so little, this store refuses, or a small one on the same disk does.
             self.rebuilt_with = Some(rows);
-            Some(Step::RebuildState)
+            Some(Remedy::RebuildState)
         } else {
             None
         }

@@ -42,7 +42,7 @@ impl Change {
 
 /// The next step of a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum LeaderAction {
     Change(Change),
     Transfer(StoreId),
     /// Something else has to happen first.
@@ -73,9 +73,9 @@ pub(crate) fn next_step(
     membership: &Membership,
     wanted: &Wanted,
     member: impl Fn(StoreId) -> Member,
-) -> Step {
+) -> LeaderAction {
     if wanted.voters.is_empty() {
-        return Step::Done;
+        return LeaderAction::Done;
     }
     let fit = |store: StoreId| store == me || (member(store).alive && member(store).caught_up);
     let missing = wanted.voters.iter().copied().filter(|store| !membership.voters.contains(store));
@@ -86,19 +86,19 @@ pub(crate) fn next_step(
                 waits = true;
                 continue;
             }
-            return Step::Change(Change::AddLearner(store));
+            return LeaderAction::Change(Change::AddLearner(store));
         }
         if member(store).lost {
-            return Step::Change(Change::Remove(store));
+            return LeaderAction::Change(Change::Remove(store));
         }
         let fit_voters = membership.voters.iter().filter(|&&voter| fit(voter)).count() + 1;
         if fit(store) && fit_voters > membership.voters.len().div_ceil(2) {
-            return Step::Change(Change::Promote(store));
+            return LeaderAction::Change(Change::Promote(store));
         }
         waits = true;
     }
     if waits {
-        return Step::Wait;
+        return LeaderAction::Wait;
     }
     let lead = |&store: &StoreId| {
         store != me && membership.voters.contains(&store) && fit(store) && member(store).on_time
@@ -107,7 +107,7 @@ pub(crate) fn next_step(
     if !wanted.voters.contains(&me) {
         // A leader does not remove itself.
         let other = preferred.or_else(|| wanted.voters.iter().copied().find(lead));
-        return other.map_or(Step::Wait, Step::Transfer);
+        return other.map_or(LeaderAction::Wait, LeaderAction::Transfer);
     }
     // The dead go first: they are no help any more.
     let mut surplus: Vec<StoreId> =
@@ -117,18 +117,18 @@ pub(crate) fn next_step(
         let left = membership.voters.iter().filter(|&&voter| voter != store);
         let (count, fit_count) = (left.clone().count(), left.filter(|&&voter| fit(voter)).count());
         if fit_count > count / 2 {
-            return Step::Change(Change::Remove(store));
+            return LeaderAction::Change(Change::Remove(store));
         }
     }
     if !surplus.is_empty() {
-        return Step::Wait;
+        return LeaderAction::Wait;
     }
     if let Some(&learner) = membership.learners.iter().find(|learner| !wanted.voters.contains(learner)) {
-        return Step::Change(Change::Remove(learner));
+        return LeaderAction::Change(Change::Remove(learner));
     }
     match preferred {
-        Some(store) => Step::Transfer(store),
-        None => Step::Done,
+        Some(store) => LeaderAction::Transfer(store),
+        None => LeaderAction::Done,
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
         Membership { voters: stores(voters), learners: stores(learners), index: 9 }
     }
 
-    fn step(now: &Membership, wanted: &[u64], preferred: u64, dead: &[u64], behind: &[u64]) -> Step {
+    fn step(now: &Membership, wanted: &[u64], preferred: u64, dead: &[u64], behind: &[u64]) -> LeaderAction {
         let preferred = (preferred != 0).then_some(StoreId(preferred));
         let wanted = Wanted { voters: stores(wanted), preferred, known: Membership::default() };
         next_step(ME, now, &wanted, |store| Member {
@@ -163,50 +163,56 @@ mod tests {
     #[test]
     fn it_grows_before_it_shrinks() {
         let three = membership(&[1, 2, 3], &[]);
-        assert_eq!(step(&three, &[1, 2, 4], 0, &[3], &[]), Step::Change(Change::AddLearner(StoreId(4))));
+        assert_eq!(
+            step(&three, &[1, 2, 4], 0, &[3], &[]),
+            LeaderAction::Change(Change::AddLearner(StoreId(4)))
+        );
         let learning = membership(&[1, 2, 3], &[4]);
-        assert_eq!(step(&learning, &[1, 2, 4], 0, &[3], &[4]), Step::Wait);
-        assert_eq!(step(&learning, &[1, 2, 4], 0, &[3], &[]), Step::Change(Change::Promote(StoreId(4))));
+        assert_eq!(step(&learning, &[1, 2, 4], 0, &[3], &[4]), LeaderAction::Wait);
+        assert_eq!(
+            step(&learning, &[1, 2, 4], 0, &[3], &[]),
+            LeaderAction::Change(Change::Promote(StoreId(4)))
+        );
         let four = membership(&[1, 2, 3, 4], &[]);
-        assert_eq!(step(&four, &[1, 2, 4], 0, &[3], &[]), Step::Change(Change::Remove(StoreId(3))));
-        assert_eq!(step(&membership(&[1, 2, 4], &[]), &[1, 2, 4], 1, &[], &[]), Step::Done);
+        assert_eq!(step(&four, &[1, 2, 4], 0, &[3], &[]), LeaderAction::Change(Change::Remove(StoreId(3))));
+        assert_eq!(step(&membership(&[1, 2, 4], &[]), &[1, 2, 4], 1, &[], &[]), LeaderAction::Done);
     }
 
     #[test]
     fn a_learner_that_is_lost_is_added_anew() {
         let learning = membership(&[1, 2, 3], &[99]);
-        assert_eq!(step(&learning, &[1, 2, 99], 0, &[], &[99]), Step::Change(Change::Remove(LOST)));
+        assert_eq!(step(&learning, &[1, 2, 99], 0, &[], &[99]), LeaderAction::Change(Change::Remove(LOST)));
         let three = membership(&[1, 2, 3], &[]);
-        assert_eq!(step(&three, &[1, 2, 99], 0, &[], &[]), Step::Change(Change::AddLearner(LOST)));
+        assert_eq!(step(&three, &[1, 2, 99], 0, &[], &[]), LeaderAction::Change(Change::AddLearner(LOST)));
     }
 
     #[test]
     fn a_live_quorum_is_never_given_up() {
         // Two of three are dead: adding 4 would make it two of four.
-        assert_eq!(step(&membership(&[1, 2, 3], &[4]), &[1, 2, 4], 0, &[2, 3], &[]), Step::Wait);
+        assert_eq!(step(&membership(&[1, 2, 3], &[4]), &[1, 2, 4], 0, &[2, 3], &[]), LeaderAction::Wait);
         // Removing 2 would leave 1 and the dead 3.
-        assert_eq!(step(&membership(&[1, 2, 3], &[]), &[1, 3], 0, &[3], &[]), Step::Wait);
+        assert_eq!(step(&membership(&[1, 2, 3], &[]), &[1, 3], 0, &[3], &[]), LeaderAction::Wait);
         // The dead one goes first, then the other can.
         assert_eq!(
             step(&membership(&[1, 2, 3], &[]), &[1], 0, &[3], &[]),
-            Step::Change(Change::Remove(StoreId(3)))
+            LeaderAction::Change(Change::Remove(StoreId(3)))
         );
         assert_eq!(
             step(&membership(&[1, 2], &[]), &[1], 0, &[], &[]),
-            Step::Change(Change::Remove(StoreId(2)))
+            LeaderAction::Change(Change::Remove(StoreId(2)))
         );
     }
 
     #[test]
     fn who_leads_hands_over_before_it_goes() {
         let four = membership(&[1, 2, 3, 4], &[]);
-        assert_eq!(step(&four, &[2, 3, 4], 3, &[], &[]), Step::Transfer(StoreId(3)));
-        assert_eq!(step(&four, &[2, 3, 4], 3, &[3], &[]), Step::Transfer(StoreId(2)));
+        assert_eq!(step(&four, &[2, 3, 4], 3, &[], &[]), LeaderAction::Transfer(StoreId(3)));
+        assert_eq!(step(&four, &[2, 3, 4], 3, &[3], &[]), LeaderAction::Transfer(StoreId(2)));
         let three = membership(&[1, 2, 3], &[]);
-        assert_eq!(step(&three, &[1, 2, 3], 2, &[], &[]), Step::Transfer(StoreId(2)));
-        assert_eq!(step(&three, &[1, 2, 3], 2, &[2], &[]), Step::Done);
-        assert_eq!(step(&three, &[1, 2, 3], 2, &[], &[2]), Step::Done);
-        assert_eq!(step(&three, &[], 2, &[], &[]), Step::Done);
+        assert_eq!(step(&three, &[1, 2, 3], 2, &[], &[]), LeaderAction::Transfer(StoreId(2)));
+        assert_eq!(step(&three, &[1, 2, 3], 2, &[2], &[]), LeaderAction::Done);
+        assert_eq!(step(&three, &[1, 2, 3], 2, &[], &[2]), LeaderAction::Done);
+        assert_eq!(step(&three, &[], 2, &[], &[]), LeaderAction::Done);
     }
 
     /// From every membership to every wanted set of live stores, with every set of dead ones that leaves a
@@ -241,19 +247,19 @@ mod tests {
             let member =
                 |store| Member { alive: alive(store), caught_up: alive(store), on_time: true, lost: false };
             match next_step(leader, &now, &wanted, member) {
-                Step::Done => {
+                LeaderAction::Done => {
                     assert_eq!((now.voters, now.learners), (wanted.voters, vec![]));
                     return;
                 }
-                Step::Wait => panic!("{from:?} to {to:?} without {dead:?} waits at {now:?}"),
-                Step::Transfer(store) => leader = store,
-                Step::Change(Change::AddLearner(store)) => now.learners.push(store),
-                Step::Change(Change::Promote(store)) => {
+                LeaderAction::Wait => panic!("{from:?} to {to:?} without {dead:?} waits at {now:?}"),
+                LeaderAction::Transfer(store) => leader = store,
+                LeaderAction::Change(Change::AddLearner(store)) => now.learners.push(store),
+                LeaderAction::Change(Change::Promote(store)) => {
                     now.learners.retain(|&learner| learner != store);
                     now.voters.push(store);
                     now.voters.sort_unstable();
                 }
-                Step::Change(Change::Remove(store)) => {
+                LeaderAction::Change(Change::Remove(store)) => {
                     assert_ne!(store, leader);
                     now.voters.retain(|&voter| voter != store);
                     now.learners.retain(|&learner| learner != store);

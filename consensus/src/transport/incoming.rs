@@ -22,7 +22,7 @@ use super::DECODED_BYTES_MAX;
 use super::farewell::{Refusal, STOPPED, refused, say_farewell};
 use super::frames::{self, Frames};
 use super::stream::{Intake, ROOM_UNITS};
-use crate::places::Shared;
+use crate::shared::Shared;
 
 /// A stream must greet within this time.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);

@@ -20,7 +20,7 @@ use tokio_util::either::Either;
 use super::farewell::hear_farewell;
 use super::frames;
 use super::link::{self, Link};
-use crate::places::{Joined, Shared};
+use crate::shared::{Joined, Shared};
 
 /// Connecting within a cluster takes a round trip. If it takes longer than this, packets were lost, and a
 /// fresh attempt succeeds sooner than the kernel's ever slower repetitions.
@@ -99,8 +99,8 @@ impl Sender {
             }
             self.link.clear();
             let to = self.to;
-            self.shared.inbox.tell(|news| {
-                news.unreachable.insert(to);
+            self.shared.inbox.tell(|notices| {
+                notices.unreachable.insert(to);
             });
             if started.elapsed() > GOOD_STREAM {
                 backoff = BACKOFF_MIN;

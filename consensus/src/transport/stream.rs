@@ -19,7 +19,7 @@ use super::frames::Frames;
 use super::{label, snapshot_bytes};
 use crate::inbox::Mail;
 use crate::peer_codec;
-use crate::places::Shared;
+use crate::shared::Shared;
 
 /// Bytes that are read from a peer at once.
 const READ_BYTES: usize = 64 << 10;
@@ -128,6 +128,6 @@ impl Intake {
 /// Waits until the port should close, has the groups led here handed over, and gives that some time.
 async fn parting(stop: &CancellationToken, shared: &Shared) {
     stop.cancelled().await;
-    shared.inbox.tell(|news| news.hand_over = true);
+    shared.inbox.tell(|notices| notices.hand_over = true);
     tokio::time::sleep(PARTING).await;
 }

@@ -98,7 +98,7 @@ mod state;
 pub use scenario::{
     DeathId, Directory, EdgeId, EdgeName, Op, ROOT, Removal, Scenario, TRANSACTIONS_MAX, Transaction,
 };
-pub use search::{Found, Model, search};
+pub use search::{Model, SearchResult, search};
 pub use state::{Proposal, Reply, State, Step};
 
 use state::{Driver, Phase, STEPS, Set, Stage, bit, has};

@@ -26,7 +26,7 @@ pub trait Model {
 
 /// The result of a search.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct SearchResult {
     pub states: usize,
     /// The length of the longest of all shortest traces.
     pub depth: usize,
@@ -42,7 +42,7 @@ pub struct Found {
 ///
 /// # Panics
 /// If there are more than `states_max` states.
-pub fn search<M: Model>(model: &M, states_max: usize) -> Found {
+pub fn search<M: Model>(model: &M, states_max: usize) -> SearchResult {
     let first = model.first();
     let mut search = Search { parents: vec![None], edges: Vec::new(), ends: 0 };
     let mut known = HashMap::from([(first.clone(), 0usize)]);
@@ -89,8 +89,8 @@ struct Search<A> {
 }
 
 impl<A> Search<A> {
-    fn found(&self, depth: usize, counterexample: Option<String>) -> Found {
-        Found { states: self.parents.len(), depth, ends: self.ends, counterexample }
+    fn found(&self, depth: usize, counterexample: Option<String>) -> SearchResult {
+        SearchResult { states: self.parents.len(), depth, ends: self.ends, counterexample }
     }
 
     /// Finds a state on a circle, or behind one. It removes states to which no edge leads until none is left to remove;

@@ -74,7 +74,7 @@ struct Exposed;
 
 /// Goes with a stranger's request until it is answered.
 #[derive(Clone)]
-struct Place {
+struct StrangerPermit {
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -97,7 +97,7 @@ pub(super) struct Connection {
     origin: Origin,
     guest: Arc<Guest>,
     /// For requests of a stranger.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Is there if another host has asked in plain text.
     plain: OnceLock<Arc<()>>,
     /// Who has the other end, once a request without a pass has asked for it and the kernel has answered.
@@ -134,7 +134,7 @@ impl hyper::service::Service<Request<Incoming>> for Connection {
         if let Some(refusal) = self.refuse(&mut request) {
             return Box::pin(ready(Ok(refusal.map(|body| Answer { body, guest: None }))));
         }
-        let is_stranger = request.extensions().get::<Place>().is_some();
+        let is_stranger = request.extensions().get::<StrangerPermit>().is_some();
         // Block services bound what they hold themselves (BL-9).
         let guest = (service_of(&request) != BLOCKS).then(|| Arc::clone(&self.guest));
         let request = request.map(Body::new);
@@ -151,9 +151,9 @@ impl Connection {
         origin: Origin,
         guest: Arc<Guest>,
     ) -> Connection {
-        let places = Arc::new(Semaphore::new(STRANGER_REQUESTS_MAX));
+        let permits = Arc::new(Semaphore::new(STRANGER_REQUESTS_MAX));
         let (plain, peer, shown) = (OnceLock::new(), OnceLock::new(), Mutex::default());
-        Connection { router, member, origin, guest, places, plain, peer, shown }
+        Connection { router, member, origin, guest, permits, plain, peer, shown }
     }
 
     /// Finds out who sends a request, for the service that gets it. The result is the answer to a request that gets no further: its
@@ -198,11 +198,11 @@ impl Connection {
             return Some(refusal(request, Status::unauthenticated(why), StatusCode::UNAUTHORIZED));
         }
         if is_stranger {
-            let Ok(permit) = Arc::clone(&self.places).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
                 let status = Status::resource_exhausted(TOO_MANY);
                 return Some(refusal(request, status, StatusCode::TOO_MANY_REQUESTS));
             };
-            request.extensions_mut().insert(Place { _permit: Arc::new(permit) });
+            request.extensions_mut().insert(StrangerPermit { _permit: Arc::new(permit) });
         } else {
             self.guest.let_in();
         }

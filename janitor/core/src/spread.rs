@@ -47,7 +47,7 @@ fn domain_of(disks: &Disks, disk: BlockServiceId) -> Option<&str> {
 
 /// One block that is to move, to any of these disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct BlockMove {
     pub need: Need,
     /// In the order of their ids; not empty.
     pub to: Vec<BlockServiceId>,
@@ -55,7 +55,7 @@ pub struct Step {
 
 /// What makes a span less under-spread. `None`: nothing does, or it has something to repair first, or blocks that cannot
 /// be had now. `bad`: blocks that are known, or said, to be missing or damaged although their disk is here.
-pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Option<Step> {
+pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Option<BlockMove> {
     let need = Need::of(span, disks, bad);
     if need.any() || !need.away.is_empty() {
         return None;
@@ -83,7 +83,7 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
     };
     let to: Vec<BlockServiceId> =
         disks.iter().filter(|&(id, disk)| takes(id, disk)).map(|(id, _)| id).collect();
-    (!to.is_empty()).then(|| Step { need: Need { copy: vec![index], ..need }, to })
+    (!to.is_empty()).then(|| BlockMove { need: Need { copy: vec![index], ..need }, to })
 }
 
 /// A disk that is down to its reserve keeps it for new blocks, unless the source is as full. Spreading must not stop short of the
@@ -197,7 +197,7 @@ mod tests {
     }
 
     fn steps(span: &pb::Span, disks: &Disks) -> Option<(u32, Vec<u64>)> {
-        let Step { need, to } = step(span, disks, &BTreeSet::new())?;
+        let BlockMove { need, to } = step(span, disks, &BTreeSet::new())?;
         assert_eq!((need.copy.len(), need.rebuild.len()), (1, 0));
         Some((need.copy[0], to.iter().map(|id| id.0).collect()))
     }
@@ -338,7 +338,7 @@ mod tests {
             let mut span = span(&on.iter().map(|n| (n % count) as u64 + 1).collect::<Vec<_>>());
             let mut before = pairs(&span, &disks);
             prop_assert_eq!(shape(&span, &disks).is_under_spread(), before != (0, 0));
-            while let Some(Step { need, to }) = step(&span, &disks, &BTreeSet::new()) {
+            while let Some(BlockMove { need, to }) = step(&span, &disks, &BTreeSet::new()) {
                 let to = to[(choices % to.len() as u64) as usize];
                 choices = choices.rotate_left(7) ^ 0x9e37;
                 span.blocks.as_mut().unwrap().blocks[need.copy[0] as usize].block_service = to.0;

@@ -77,7 +77,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         old: Option<&pb::EdgeRow>,
     ) -> Result<pb::write_result::Result, TableError> {
         if let Some(old) = old {
-            self.bury(directory, name, old, true, self.time, None)?;
+            self.add_dead_edge(directory, name, old, true, self.time, None)?;
         }
         let (inode, created_at) = (new.target, self.time.0);
         self.give(directory, name, &pb::EdgeRow { created_at, ..new })?;
@@ -128,13 +128,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         at: Time,
         other: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
-        self.bury(directory, name, old, false, at, other.clone())?;
+        self.add_dead_edge(directory, name, old, false, at, other.clone())?;
         let row = pb::EdgeRow { target: target.0, created_at: at.0, came_from: other, ..Default::default() };
         self.give(directory, name, &row)
     }
 
     /// Records the death of `old`. The caller removes or overwrites the living edge.
-    fn bury(
+    fn add_dead_edge(
         &mut self,
         directory: InodeId,
         name: &[u8],
@@ -170,7 +170,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         died_at: Time,
         went_to: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
-        self.bury(directory, name, old, owned, died_at, went_to)?;
+        self.add_dead_edge(directory, name, old, owned, died_at, went_to)?;
         self.tx.delete(schema::living_key(directory, name))
     }
 }
@@ -189,7 +189,7 @@ pub(crate) fn quoted(name: &[u8]) -> String {
 
 /// What a name led to at an instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum Lookup {
     Nothing,
     /// Nothing that is still there; old versions of the name were collected.
     Thinned,
@@ -218,12 +218,12 @@ pub(crate) fn resolve<T: Table + ?Sized>(
     directory: InodeId,
     name: &[u8],
     at: Time,
-) -> Result<Found, TableError> {
+) -> Result<Lookup, TableError> {
     let living: Option<pb::EdgeRow> = schema::get(table, &schema::living_key(directory, name))?;
-    let missing = |thinned: bool| if thinned { Found::Thinned } else { Found::Nothing };
+    let missing = |thinned: bool| if thinned { Lookup::Thinned } else { Lookup::Nothing };
     if at.is_unset() || living.as_ref().is_some_and(|edge| edge.created_at <= at.0) {
-        return Ok(living.map_or(Found::Nothing, |edge| {
-            Found::Edge(Seen {
+        return Ok(living.map_or(Lookup::Nothing, |edge| {
+            Lookup::Edge(Seen {
                 target: InodeId(edge.target),
                 created_at: edge.created_at,
                 died_at: Time::ZERO,
@@ -233,7 +233,7 @@ pub(crate) fn resolve<T: Table + ?Sized>(
         }));
     }
     if at == Time::MAX {
-        return Ok(Found::Nothing);
+        return Ok(Lookup::Nothing);
     }
     let from = schema::dead_key(directory, name, at.next());
     let to = schema::dead_name_end(directory, name);
@@ -246,5 +246,5 @@ pub(crate) fn resolve<T: Table + ?Sized>(
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
     let (target, created_at) = (InodeId(edge.target), edge.created_at);
     let seen = Seen { target, created_at, died_at, locked_by: 0, is_hidden: false };
-    Ok(if created_at <= at.0 { Found::Edge(seen) } else { missing(edge.thinned) })
+    Ok(if created_at <= at.0 { Lookup::Edge(seen) } else { missing(edge.thinned) })
 }

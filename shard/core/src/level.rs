@@ -43,7 +43,7 @@ pub(crate) fn known(level: u32) -> Result<(), TableError> {
 
 /// The operation as a group of `level` knows it; `None`: it does not.
 pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
-    let is_known = above(level).all(|take| matches!(take(&mut op), News::Parts(_)));
+    let is_known = above(level).all(|take| matches!(take(&mut op), Addition::Parts(_)));
     is_known.then_some(op)
 }
 
@@ -51,13 +51,13 @@ pub(crate) fn as_at(level: u32, mut op: Op) -> Option<Op> {
 pub(crate) fn missing(level: u32, op: &Op) -> Option<&'static str> {
     // A group that has today's level makes no copy.
     above(level).find_map(|take| match take(&mut op.clone()) {
-        News::Parts(what) => what,
-        News::All(what) => Some(what),
+        Addition::Parts(what) => what,
+        Addition::All(what) => Some(what),
     })
 }
 
 /// Takes out of an operation what came with one level.
-type Take = fn(&mut Op) -> News;
+type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
@@ -66,7 +66,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
 }
 
 /// What came with a level of an operation.
-enum News {
+enum Addition {
     /// Some fields, if any. It has a name if it must not be ignored.
     Parts(Option<&'static str>),
     /// The operation itself.
@@ -74,19 +74,19 @@ enum News {
 }
 
 /// Takes out of an operation the fields that 0.2.0 did not know.
-fn take_level_3(op: &mut Op) -> News {
+fn take_level_3(op: &mut Op) -> Addition {
     match op {
         Op::PutSmall(op) => op.placeholder = false,
-        Op::CountSpans(_) => return News::All("counting spans"),
-        Op::CertifyEarly(_) => return News::All("certifying early"),
+        Op::CountSpans(_) => return Addition::All("counting spans"),
+        Op::CertifyEarly(_) => return Addition::All("certifying early"),
         _ => {}
     }
-    News::Parts(None)
+    Addition::Parts(None)
 }
 
 /// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
-fn take_level_2(op: &mut Op) -> News {
-    News::Parts(match op {
+fn take_level_2(op: &mut Op) -> Addition {
+    Addition::Parts(match op {
         Op::StartEden(op) => take_xattrs(&mut op.more),
         Op::CreateDirectory(op) => take_xattrs(&mut op.more),
         Op::PutSmall(op) => {
@@ -111,12 +111,12 @@ fn take_level_2(op: &mut Op) -> News {
         Op::ExchangeEdge(op) => ignore(&mut op.other),
         Op::SettleEdge(op) => ignore(&mut op.other),
         Op::SetPolicy(op) => op.value.as_mut().and_then(|value| ignore(&mut value.retention)),
-        Op::TakeNumbers(_) => return News::All("taking numbers"),
-        Op::SetRetention(_) => return News::All("a policy on how long the past is kept"),
-        Op::HoldFiles(_) => return News::All("holding files"),
-        Op::Collect(_) | Op::Visited(_) => return News::All("collecting the past"),
+        Op::TakeNumbers(_) => return Addition::All("taking numbers"),
+        Op::SetRetention(_) => return Addition::All("a policy on how long the past is kept"),
+        Op::HoldFiles(_) => return Addition::All("holding files"),
+        Op::Collect(_) | Op::Visited(_) => return Addition::All("collecting the past"),
         Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_) => {
-            return News::All("changing two directories without the coordinator");
+            return Addition::All("changing two directories without the coordinator");
         }
         // They are as they were, or, as SetLevel, for groups of every level.
         Op::ExtendEden(_)

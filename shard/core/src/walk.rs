@@ -6,7 +6,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb, policy};
 
 use crate::cluster::Cluster;
 use crate::context::check_name;
-use crate::edges::{Found, Seen, quoted, resolve};
+use crate::edges::{Lookup, Seen, quoted, resolve};
 use crate::{list, past, read, removal, schema, trees};
 
 /// Resolves the components, and those of the second walk; `views` gives the state of the shards led here.
@@ -125,10 +125,10 @@ fn next<T: Table + ?Sized>(
         return Ok(Err(error));
     }
     let at = Time(walk.at);
-    let found = if row.is_some() { resolve(view, here, name, at)? } else { Found::Nothing };
+    let found = if row.is_some() { resolve(view, here, name, at)? } else { Lookup::Nothing };
     let mut edge = match found {
-        Found::Edge(seen) => Some(seen),
-        Found::Nothing | Found::Thinned => None,
+        Lookup::Edge(seen) => Some(seen),
+        Lookup::Nothing | Lookup::Thinned => None,
     };
     if let Some(seen) = &mut edge
         && seen.locked_by != 0
@@ -156,7 +156,7 @@ fn next<T: Table + ?Sized>(
     if let Err(collected) = list::whole(view, here, row, at)? {
         return Ok(Err(collected));
     }
-    if found == Found::Thinned && !removal::is_known(view, here, row, at)? {
+    if found == Lookup::Thinned && !removal::is_known(view, here, row, at)? {
         return Ok(Err(read::not_kept(quoted(name), Time(row.removed_until))));
     }
     Ok(Err(ShardError::NotFound.with(quoted(name))))

@@ -38,7 +38,7 @@ pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
     while *keeper.common.left.borrow() > 0 {
         round += 1;
         keeper.calls.refresh().await;
-        let is_upgraded = keeper.calls.places.borrow().level >= LEVEL_PAST;
+        let is_upgraded = keeper.calls.map.borrow().level >= LEVEL_PAST;
         if is_upgraded {
             if keeper.calls.port.chance(CLOSES) {
                 let _ = keeper.ask(Op::Close(pb::Close {})).await;

@@ -46,7 +46,7 @@ impl Calls {
         if self.port.cluster.bug == Some(Bug::EarlyCommands) {
             return true;
         }
-        let is_raised = self.places.borrow().level >= LEVEL_PAST;
+        let is_raised = self.map.borrow().level >= LEVEL_PAST;
         if !is_raised && self.port.chance(10) {
             self.refresh().await;
         }

@@ -73,7 +73,7 @@ const REGISTRY_REPEATED: u32 = 30;
 
 /// Where the disks are, and what else the registry last told. The port knows where the groups are.
 #[derive(Debug, Default)]
-pub(crate) struct Places {
+pub(crate) struct KnownMap {
     pub services: BTreeMap<BlockServiceId, (NodeId, u32)>,
     pub disks: Disks,
     /// How long everything stays after its death, once the past is collected.
@@ -104,7 +104,7 @@ impl Trail {
 #[derive(Clone)]
 pub(crate) struct Calls {
     pub port: Port,
-    pub places: Rc<RefCell<Places>>,
+    pub map: Rc<RefCell<KnownMap>>,
     /// Answers that are not the first ones, and requests that went the wrong way.
     pub complaints: Rc<RefCell<Vec<String>>>,
     pub(super) probes: Rc<RefCell<Probes>>,
@@ -122,7 +122,7 @@ impl Calls {
     pub fn new(port: Port) -> Calls {
         Calls {
             port,
-            places: Rc::default(),
+            map: Rc::default(),
             complaints: Rc::default(),
             probes: Rc::default(),
             waits: Rc::default(),
@@ -173,7 +173,7 @@ impl Calls {
                 self.renew_soon();
             }
         };
-        if self.port.now() > self.places.borrow().asked_at + MAP_AGE_MAX {
+        if self.port.now() > self.map.borrow().asked_at + MAP_AGE_MAX {
             renew();
         }
         let trail = &RefCell::new(Trail::default());
@@ -246,8 +246,8 @@ impl Calls {
         let Ok(RegistryAnswer::Map(map)) = self.registry(op, asked_at + RENEW_TIMEOUT).await else {
             return false;
         };
-        let mut places = self.places.borrow_mut();
-        if asked_at < places.asked_at {
+        let mut known = self.map.borrow_mut();
+        if asked_at < known.asked_at {
             // A later request was faster.
             return true;
         }
@@ -258,7 +258,7 @@ impl Calls {
         let service = |info: &pb::BlockServiceInfo| {
             Some((BlockServiceId(info.id), (node_at(&info.address)?, info.flags)))
         };
-        *places = Places {
+        *known = KnownMap {
             services: routes.block_services.iter().filter_map(service).collect(),
             disks: Disks::of(&map),
             grace_ns: (map.level >= LEVEL_PAST).then_some(map.grace_ns),
@@ -294,7 +294,7 @@ impl Calls {
 
     /// Whether the registry is known to give a repeated write its first answer.
     pub fn registry_remembers(&self) -> bool {
-        self.places.borrow().level >= LEVEL_PLACEHOLDERS
+        self.map.borrow().level >= LEVEL_PLACEHOLDERS
     }
 
     async fn registry_in(
@@ -339,7 +339,7 @@ impl Calls {
             let joined = {
                 let mut groups = ShardId::all().take(shards).map(GroupId::from).chain([GroupId::CROSSDIR]);
                 let is_known = |group| self.port.leaders(|leaders| !leaders.members(group).is_empty());
-                self.places.borrow().services.len() >= 6 && groups.all(is_known)
+                self.map.borrow().services.len() >= 6 && groups.all(is_known)
             };
             if joined {
                 return;
@@ -349,7 +349,7 @@ impl Calls {
     }
 
     pub fn readable(&self, service: BlockServiceId) -> bool {
-        self.places.borrow().services.get(&service).is_some_and(|(_, flags)| flags::readable(*flags))
+        self.map.borrow().services.get(&service).is_some_and(|(_, flags)| flags::readable(*flags))
     }
 
     /// Where a shard is replicated, as far as known.

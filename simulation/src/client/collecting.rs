@@ -98,7 +98,7 @@ impl Collector {
 
     /// Removes what is due. How much that was.
     pub async fn round(&self, thorough: bool, until: u64) -> Result<usize, GaveUp> {
-        let grace_ns = self.client.calls.places.borrow().grace_ns;
+        let grace_ns = self.client.calls.map.borrow().grace_ns;
         let Some(grace_ns) = grace_ns else { return Ok(0) };
         let all = self.client.common.look_at_all.replace(false) || thorough;
         let directories = self.directories(all, grace_ns, until).await?;
@@ -163,7 +163,7 @@ impl Collector {
             ways.learn(&self.places_of(&ways.missing(), until).await?);
         }
         let (level, effort) =
-            (calls.places.borrow().level, if calls.port.chance(50) { Effort::LEAST } else { Effort::MOST });
+            (calls.map.borrow().level, if calls.port.chance(50) { Effort::LEAST } else { Effort::MOST });
         Ok(Round { pins, ways, now, grace_ns, level, effort, until })
     }
 

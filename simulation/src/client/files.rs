@@ -107,7 +107,7 @@ impl Prepared {
                 if encoded.crc != crc {
                     return Err(FileError::Wrong("the encoder's CRC is not the span's".to_owned()));
                 }
-                let bad = calls.places.borrow();
+                let bad = calls.map.borrow();
                 let avoid =
                     bad.services.iter().filter(|(_, (_, flags))| !eggs_proto::flags::writable(*flags));
                 let mut blocks = encoded.new_blocks(storage_class, avoid.map(|(id, _)| id.0).collect());
@@ -326,7 +326,7 @@ impl Calls {
 
     /// Begins to write a block; `None`: where its service is is not known.
     pub(super) fn send_pieces(&self, block: &WriteBlock, pieces: Vec<Bytes>) -> Option<u64> {
-        let (host, _) = *self.places.borrow().services.get(&block.service)?;
+        let (host, _) = *self.map.borrow().services.get(&block.service)?;
         let start = pb::WriteStart {
             header: Some(request_header(&self.port.cluster, self.port.heard(), false)),
             block_service: block.service.0,
@@ -428,7 +428,7 @@ impl Calls {
     }
 
     fn fetch(&self, fetch: &Fetch) -> Option<u64> {
-        let (host, _) = *self.places.borrow().services.get(&fetch.service)?;
+        let (host, _) = *self.map.borrow().services.get(&fetch.service)?;
         let request = pb::FetchBlockRequest {
             header: Some(request_header(&self.port.cluster, self.port.heard(), false)),
             block_service: fetch.service.0,

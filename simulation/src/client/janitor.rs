@@ -43,7 +43,7 @@ const PATIENCE: u64 = 10 * SECOND;
 /// Every so many rounds look at all blocks.
 const SCRUB_EVERY: u64 = 5;
 
-type Place = (BlockServiceId, BlockId);
+type BlockOnDisk = (BlockServiceId, BlockId);
 
 pub(crate) struct Janitor {
     calls: Calls,
@@ -54,7 +54,7 @@ pub(crate) struct Janitor {
     does_the_rest: bool,
     watch: Watch,
     /// Blocks that were found not to be right; true: not to be there.
-    bad: BTreeMap<Place, bool>,
+    bad: BTreeMap<BlockOnDisk, bool>,
     rounds: u64,
     /// Every round looks at all blocks, …
     thorough: bool,
@@ -64,7 +64,7 @@ pub(crate) struct Janitor {
 
 /// What a round has found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct Findings {
     /// Spans that needed something, and how many of those were beyond help.
     pub needy: usize,
     pub lost: usize,
@@ -98,19 +98,19 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
 }
 
 /// Works until nothing is left to do; `Err`: what is left after so many rounds.
-pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Result<(), Found> {
+pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Result<(), Findings> {
     let mut janitor = Janitor::new(port, common).await;
     janitor.thorough = true;
     janitor.give_up_after = Duration::from_secs(3);
-    let mut last = Found::default();
+    let mut last = Findings::default();
     for _ in 0..rounds {
         last = janitor.round().await;
         // Of a disk that is away nothing was looked at; it is given up soon.
         let away = {
-            let places = janitor.calls.places.borrow();
+            let places = janitor.calls.map.borrow();
             places.disks.iter().any(|(_, disk)| disk.presence() == Presence::Away)
         };
-        if last == Found::default() && !away {
+        if last == Findings::default() && !away {
             return Ok(());
         }
         janitor.calls.port.sleep(SECOND).await;
@@ -140,8 +140,8 @@ impl Janitor {
         self.calls.port.now() + PATIENCE
     }
 
-    async fn round(&mut self) -> Found {
-        let mut found = Found::default();
+    async fn round(&mut self) -> Findings {
+        let mut found = Findings::default();
         self.calls.refresh().await;
         self.rounds += 1;
         if self.does_the_rest {
@@ -187,7 +187,7 @@ impl Janitor {
         let apart = Duration::MAX;
         let limits = Limits { after: Some(self.give_up_after), disks: u32::MAX, share_percent: 100, apart };
         let now = self.calls.port.time();
-        let verdict = self.watch.look(&self.calls.places.borrow().disks, &BTreeSet::new(), &limits, now);
+        let verdict = self.watch.look(&self.calls.map.borrow().disks, &BTreeSet::new(), &limits, now);
         if !verdict.give_up.is_empty() {
             let disks = verdict.give_up.iter().map(|disk| disk.0).collect();
             self.calls.set_flags(disks, flags::DECOMMISSIONED).await;
@@ -201,7 +201,7 @@ impl Janitor {
         &mut self,
         shard: ShardId,
         queue: &mut Queue,
-        living: &mut BTreeSet<Place>,
+        living: &mut BTreeSet<BlockOnDisk>,
     ) -> Result<usize, FileError> {
         let (mut after, mut silent) = (0, 0);
         loop {
@@ -219,8 +219,8 @@ impl Janitor {
                     self.calls.write(shard, vec![Op::RecordScrub(scrubbed)], self.until()).await?;
                 }
             }
-            let bad: BTreeSet<Place> = self.bad.keys().copied().collect();
-            let places = self.calls.places.borrow();
+            let bad: BTreeSet<BlockOnDisk> = self.bad.keys().copied().collect();
+            let places = self.calls.map.borrow();
             for (file, span) in
                 opened.iter().flat_map(|(file, spans)| spans.iter().map(move |span| (*file, span)))
             {
@@ -268,7 +268,7 @@ impl Janitor {
     /// anything of.
     async fn check(&mut self, opened: &[(u64, Vec<pb::Span>)]) -> (Vec<u64>, usize) {
         let mut by_host: BTreeMap<NodeId, Vec<pb::ExpectedBlock>> = BTreeMap::new();
-        let mut unseen: BTreeSet<Place> = BTreeSet::new();
+        let mut unseen: BTreeSet<BlockOnDisk> = BTreeSet::new();
         for span in opened.iter().flat_map(|(_, spans)| spans) {
             let Some(blocks) = &span.blocks else { continue };
             for block in &blocks.blocks {
@@ -316,7 +316,7 @@ impl Janitor {
     }
 
     fn host_of(&self, service: u64) -> Option<NodeId> {
-        self.calls.places.borrow().services.get(&BlockServiceId(service)).map(|(host, _)| *host)
+        self.calls.map.borrow().services.get(&BlockServiceId(service)).map(|(host, _)| *host)
     }
 
     /// Looks at the span again, and replaces what it must not keep.
@@ -328,13 +328,13 @@ impl Janitor {
             return Ok(());
         };
         let Some(span) = reply.spans.into_iter().find(|span| span.offset == offset) else { return Ok(()) };
-        let bad: BTreeSet<Place> = self.bad.keys().copied().collect();
-        let need = Need::of(&span, &self.calls.places.borrow().disks, &bad);
+        let bad: BTreeSet<BlockOnDisk> = self.bad.keys().copied().collect();
+        let need = Need::of(&span, &self.calls.map.borrow().disks, &bad);
         if !need.any() || need.lost() {
             return Ok(());
         }
         let indexes: Vec<u32> = need.replace().collect();
-        let missing: Vec<Place> = blocks_of(&span)
+        let missing: Vec<BlockOnDisk> = blocks_of(&span)
             .map(place)
             .filter(|place| self.bad.get(place).is_some_and(|missing| *missing))
             .collect();
@@ -378,7 +378,7 @@ impl Janitor {
     async fn erase(&self, garbage: Vec<pb::GarbageBlock>) -> Vec<pb::ErasedBlock> {
         let mut erased = Vec::new();
         let is_known = |block: &pb::GarbageBlock| {
-            self.calls.places.borrow().disks.knows(BlockServiceId(block.block_service))
+            self.calls.map.borrow().disks.knows(BlockServiceId(block.block_service))
         };
         // A disk that is not known may be gone, or new.
         if !garbage.iter().all(is_known) && !self.calls.refresh().await {
@@ -386,7 +386,7 @@ impl Janitor {
         }
         let mut by_host: BTreeMap<NodeId, Vec<pb::GarbageBlock>> = BTreeMap::new();
         for block in garbage {
-            let presence = self.calls.places.borrow().disks.presence(BlockServiceId(block.block_service));
+            let presence = self.calls.map.borrow().disks.presence(BlockServiceId(block.block_service));
             match (presence, self.host_of(block.block_service)) {
                 (Presence::Gone, _) => erased.push(forgotten(&block, Bytes::new())),
                 (_, Some(host)) => by_host.entry(host).or_default().push(block),
@@ -420,7 +420,7 @@ fn blocks_of(span: &pb::Span) -> impl Iterator<Item = &pb::Block> {
     span.blocks.iter().flat_map(|blocks| &blocks.blocks)
 }
 
-fn place(block: &pb::Block) -> Place {
+fn place(block: &pb::Block) -> BlockOnDisk {
     (BlockServiceId(block.block_service), BlockId(block.block))
 }
 

@@ -78,7 +78,7 @@ impl Calls {
     }
 
     fn unwritable(&self) -> Vec<u64> {
-        let places = self.places.borrow();
+        let places = self.map.borrow();
         places.disks.iter().filter(|(_, disk)| !disk.takes_blocks()).map(|(id, _)| id.0).collect()
     }
 

@@ -22,14 +22,14 @@ pub(crate) struct Probes {
 impl Calls {
     /// The disks of silent hosts; none if fewer than `needed` others take blocks.
     pub fn avoided(&self, needed: usize) -> Vec<u64> {
-        let places = self.places.borrow();
+        let places = self.map.borrow();
         let disks = places.services.iter().filter(|(_, (_, bits))| needed == 0 || flags::writable(*bits));
         self.probes().silences.avoided(disks.map(|(id, (host, _))| (id.0, *host)), needed)
     }
 
     /// Blocks have waited for these services since the last look.
     pub(super) fn probe(&self, awaited: impl Iterator<Item = BlockServiceId>) {
-        let (places, mut probes) = (self.places.borrow(), self.probes());
+        let (places, mut probes) = (self.map.borrow(), self.probes());
         let awaited: Vec<NodeId> = awaited.filter_map(|id| Some(places.services.get(&id)?.0)).collect();
         let all = places.services.values().map(|(host, _)| *host);
         for host in probes.silences.look(&awaited, all, Link::now(&self.port)) {

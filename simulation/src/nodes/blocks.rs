@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use eggs_blockd_core::admission::{Space, admit_erase, check_header, check_range};
-use eggs_blockd_core::{Identity, Place, Receiving, WriteAdmission};
+use eggs_blockd_core::{Identity, Location, Receiving, WriteAdmission};
 use eggs_proto::limits::{CLASS_FLASH, LEVEL};
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
 use rand::{Rng, RngCore};
@@ -44,7 +44,7 @@ struct Writing {
     tag: u64,
     disk: usize,
     admission: WriteAdmission,
-    place: Place,
+    place: Location,
 }
 
 impl BlockHost {

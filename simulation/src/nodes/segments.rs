@@ -7,7 +7,7 @@ use bytes::Bytes;
 use eggs_blockd_core::journal::{self, ENTRY_BYTES, End, Entry};
 use eggs_blockd_core::record::{PageSums, Seal, pages, pages_match};
 use eggs_blockd_core::recovery::{Recovery, ToErase, is_whole, walk};
-use eggs_blockd_core::{Identity, Index, Place, Record, WriteAdmission};
+use eggs_blockd_core::{Identity, Index, Location, Record, WriteAdmission};
 use eggs_proto::{BlockError, BlockId};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -62,7 +62,7 @@ impl Segments {
         self.index.blocks().map(|(block, _)| block)
     }
 
-    pub fn place(&self, block: BlockId) -> Option<Place> {
+    pub fn place(&self, block: BlockId) -> Option<Location> {
         self.index.get(block)
     }
 
@@ -78,16 +78,16 @@ impl Segments {
     }
 
     /// A block's place and bytes, when they are what was written.
-    pub fn read(&self, block: BlockId) -> Result<(Place, Bytes), BlockError> {
+    pub fn read(&self, block: BlockId) -> Result<(Location, Bytes), BlockError> {
         self.read_checked(block, true)
     }
 
     /// As [`Segments::read`], by a host whose memory is bad: what is not what was written it does not notice.
-    pub fn read_blindly(&self, block: BlockId) -> Result<(Place, Bytes), BlockError> {
+    pub fn read_blindly(&self, block: BlockId) -> Result<(Location, Bytes), BlockError> {
         self.read_checked(block, false)
     }
 
-    fn read_checked(&self, block: BlockId, check: bool) -> Result<(Place, Bytes), BlockError> {
+    fn read_checked(&self, block: BlockId, check: bool) -> Result<(Location, Bytes), BlockError> {
         let place = self.index.get(block).ok_or(BlockError::UnknownBlock)?;
         let extent = place.extent();
         let file = self.files.read(&path(place.segment)).ok_or(BlockError::Corrupt)?;
@@ -106,7 +106,7 @@ impl Segments {
         identity: &Identity,
         admission: &WriteAdmission,
         bytes: &[u8],
-    ) -> Result<Place, NoSpace> {
+    ) -> Result<Location, NoSpace> {
         if self.open.is_some_and(|(_, end)| end >= SEGMENT_BYTES) {
             self.seal(identity)?;
         }
@@ -130,15 +130,15 @@ impl Segments {
         self.files.write(&path(segment), offset, &whole)?;
         self.open = Some((segment, extent.end));
         self.arriving.insert((segment, offset));
-        Ok(Place { segment, offset, size: admission.size, crc: admission.crc })
+        Ok(Location { segment, offset, size: admission.size, crc: admission.crc })
     }
 
-    pub fn sync(&mut self, place: Place) {
+    pub fn sync(&mut self, place: Location) {
         self.files.sync(&path(place.segment));
     }
 
     /// The block is durable in its place: it is known from now on.
-    pub fn placed(&mut self, identity: &Identity, block: BlockId, place: Place) {
+    pub fn placed(&mut self, identity: &Identity, block: BlockId, place: Location) {
         self.arriving.remove(&(place.segment, place.offset));
         self.tell(identity, Entry::Put { block, place });
         if let Some(before) = self.index.put(block, place) {

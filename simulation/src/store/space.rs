@@ -1,6 +1,6 @@
 //! The space on the disk of a store, as `eggs-consensus` looks after it. The files are only numbers here.
 
-use eggs_consensus_core::space::{Disk, Freeing, Step};
+use eggs_consensus_core::space::{Disk, Freeing, Remedy};
 use eggs_machine::Machine;
 
 use super::Store;
@@ -77,11 +77,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let Some(step) = space.freeing.next(space.disk, needs, space.log, space.state) else { return Ok(()) };
         kernel.note(format_args!("{} frees space: {step:?}", me.id));
         match step {
-            Step::RenewSnapshots => _ = replicas.renew_snapshots(),
-            Step::RetrySnapshots => replicas.retry_snapshots(),
-            Step::RewriteLog => space.log = needs.log_bytes,
-            Step::CopyState => space.state = 0,
-            Step::RebuildState => {
+            Remedy::RenewSnapshots => _ = replicas.renew_snapshots(),
+            Remedy::RetrySnapshots => replicas.retry_snapshots(),
+            Remedy::RewriteLog => space.log = needs.log_bytes,
+            Remedy::CopyState => space.state = 0,
+            Remedy::RebuildState => {
                 space.state = 0;
                 return Err("no space left for a copy of the state".to_owned());
             }

@@ -57,7 +57,7 @@ impl Target {
 
 /// Where a group is.
 #[derive(Debug, Clone, Default)]
-struct Place {
+struct KnownGroup {
     leader: Option<Arc<str>>,
     /// All stores that have a vote, the leader too.
     members: Vec<Arc<str>>,
@@ -71,7 +71,7 @@ pub struct Leaders {
     /// The addresses in the map.
     stores: BTreeMap<u64, Arc<str>>,
     /// By group, from the map.
-    groups: Vec<Place>,
+    groups: Vec<KnownGroup>,
     /// The registry's live stores in the map, in its group or not.
     registries: Vec<Arc<str>>,
     /// When the map was fetched.
@@ -114,7 +114,7 @@ impl Leaders {
             }
             stores.insert(store.id, address);
         }
-        self.groups = vec![Place::default(); GROUPS];
+        self.groups = vec![KnownGroup::default(); GROUPS];
         for group in &map.groups {
             if let Some(slot) = self.groups.get_mut(group.group as usize) {
                 *slot = place(group, &stores);
@@ -264,7 +264,7 @@ fn remember(addresses: &mut BTreeMap<Arc<str>, Duration>, address: &Arc<str>, at
     }
 }
 
-fn place(group: &pb::GroupPlace, stores: &BTreeMap<u64, Arc<str>>) -> Place {
+fn place(group: &pb::GroupPlace, stores: &BTreeMap<u64, Arc<str>>) -> KnownGroup {
     let address = |store: &u64| stores.get(store).cloned();
     // Before its leader has said which stores are in it: those that should be.
     let lists = [&group.voters, &group.founding, &group.wanted];
@@ -277,7 +277,7 @@ fn place(group: &pb::GroupPlace, stores: &BTreeMap<u64, Arc<str>>) -> Place {
         members.swap(0, at);
     }
     // A store that is not heard of any more is as good a guess as any other.
-    Place { leader: address(&group.leader).filter(|_| group.alive), members }
+    KnownGroup { leader: address(&group.leader).filter(|_| group.alive), members }
 }
 
 #[cfg(test)]

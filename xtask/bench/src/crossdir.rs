@@ -15,7 +15,7 @@ use eggs_client::{CreateOptions, Directory, Replace};
 
 use super::Setup;
 use super::counted::Counted;
-use super::load::{Load, Operation, Place, Worker};
+use super::load::{Load, Operation, Worker, Workspace};
 use super::report::{Report, Sample};
 
 const CLIENTS: [u32; 3] = [1, 16, 64];
@@ -23,12 +23,12 @@ const CLIENTS: [u32; 3] = [1, 16, 64];
 const REMOVED_SHARE: f64 = 2.0;
 
 /// The names of an operation's rows in all places.
-fn rows(name: &str) -> [(String, Place); 4] {
+fn rows(name: &str) -> [(String, Workspace); 4] {
     let places = [
-        ("", Place::Own),
-        ("_spread", Place::OwnSpread),
-        ("_shared", Place::Shared),
-        ("_shared_spread", Place::SharedSpread),
+        ("", Workspace::Own),
+        ("_spread", Workspace::OwnSpread),
+        ("_shared", Workspace::Shared),
+        ("_shared_spread", Workspace::SharedSpread),
     ];
     places.map(|(suffix, place)| (format!("{name}{suffix}"), place))
 }
@@ -110,7 +110,7 @@ async fn measure(
     setup: &Setup,
     report: &mut Report,
     load: &Load<'_>,
-    (name, place): (String, Place),
+    (name, place): (String, Workspace),
     clients: u32,
     prepare: (u64, impl Operation),
     operation: (u64, impl Operation),

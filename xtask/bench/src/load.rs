@@ -47,22 +47,22 @@ where
 
 /// Where the clients of a row work.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum Workspace {
     /// Each in a directory of its own. All of these are on one shard.
     Own,
     /// Each in a directory of its own, on another shard than the others.
     Apart,
     /// All in one directory.
     Shared,
-    /// As [`Place::Own`], but what they make in these directories is spread over the shards.
+    /// As [`Workspace::Own`], but what they make in these directories is spread over the shards.
     OwnSpread,
     SharedSpread,
 }
 
-impl Place {
+impl Workspace {
     /// Whether what is made in the directory above the clients' own ones spreads.
     fn spreads_above(self) -> bool {
-        matches!(self, Place::Apart | Place::SharedSpread)
+        matches!(self, Workspace::Apart | Workspace::SharedSpread)
     }
 }
 
@@ -97,7 +97,7 @@ impl<'a> Load<'a> {
         &self,
         name: &str,
         clients: u32,
-        place: Place,
+        place: Workspace,
         operation: impl Operation,
     ) -> Result<Run> {
         let workers = self.workers(name, clients, place).await?;
@@ -165,16 +165,16 @@ impl<'a> Load<'a> {
     }
 
     /// Directories made below a new one of this name, connections open: what follows is the operation alone.
-    pub async fn workers(&self, name: &str, clients: u32, place: Place) -> Result<Vec<Arc<Worker>>> {
+    pub async fn workers(&self, name: &str, clients: u32, place: Workspace) -> Result<Vec<Arc<Worker>>> {
         let parent = &format!("{}/{name}", self.root);
         make(&self.clients[0], parent, place.spreads_above()).await?;
         let mut workers = Vec::new();
         for (number, client) in (0..clients).zip(&self.clients) {
             let path = match place {
-                Place::Shared | Place::SharedSpread => parent.to_owned(),
-                Place::Own | Place::Apart | Place::OwnSpread => {
+                Workspace::Shared | Workspace::SharedSpread => parent.to_owned(),
+                Workspace::Own | Workspace::Apart | Workspace::OwnSpread => {
                     let path = format!("{parent}/client-{number}");
-                    make(client, &path, place == Place::OwnSpread).await?;
+                    make(client, &path, place == Workspace::OwnSpread).await?;
                     path
                 }
             };

@@ -16,7 +16,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::Setup;
 use super::counted::Counted;
-use super::load::{Load, Operation, Place, Worker};
+use super::load::{Load, Operation, Worker, Workspace};
 use super::report::Report;
 
 /// Entries of the directory that is listed.
@@ -55,10 +55,10 @@ impl Bench<'_> {
             worker.directory.put_bytes(name, Bytes::new(), &CreateOptions::default()).await?;
             Ok(())
         };
-        self.rate(report, "create_empty", 1, Place::Own, create).await?;
-        self.rate(report, "create_empty", MANY, Place::Own, create).await?;
-        self.rate(report, "create_empty_apart", MANY, Place::Apart, create).await?;
-        self.rate(report, "create_empty_shared", MANY, Place::Shared, create).await
+        self.rate(report, "create_empty", 1, Workspace::Own, create).await?;
+        self.rate(report, "create_empty", MANY, Workspace::Own, create).await?;
+        self.rate(report, "create_empty_apart", MANY, Workspace::Apart, create).await?;
+        self.rate(report, "create_empty_shared", MANY, Workspace::Shared, create).await
     }
 
     async fn small(&self, report: &mut Report) -> Result<()> {
@@ -67,9 +67,9 @@ impl Bench<'_> {
             worker.directory.put_bytes(format!("small-{n}"), contents, &CreateOptions::default()).await?;
             Ok(())
         };
-        self.rate(report, "put_1kib", 1, Place::Own, put).await?;
-        self.rate(report, "put_1kib", MANY, Place::Own, put).await?;
-        self.rate(report, "put_1kib_apart", MANY, Place::Apart, put).await
+        self.rate(report, "put_1kib", 1, Workspace::Own, put).await?;
+        self.rate(report, "put_1kib", MANY, Workspace::Own, put).await?;
+        self.rate(report, "put_1kib_apart", MANY, Workspace::Apart, put).await
     }
 
     async fn mkdir(&self, report: &mut Report) -> Result<()> {
@@ -77,10 +77,10 @@ impl Bench<'_> {
             worker.directory.mkdir(format!("directory-{}-{n}", worker.number), None).await?;
             Ok(())
         };
-        self.counted(report, "mkdir", 1, Place::Own, mkdir).await?;
-        self.counted(report, "mkdir", MANY, Place::Own, mkdir).await?;
-        self.counted(report, "mkdir_apart", MANY, Place::Apart, mkdir).await?;
-        self.counted(report, "mkdir_shared", MANY, Place::Shared, mkdir).await
+        self.counted(report, "mkdir", 1, Workspace::Own, mkdir).await?;
+        self.counted(report, "mkdir", MANY, Workspace::Own, mkdir).await?;
+        self.counted(report, "mkdir_apart", MANY, Workspace::Apart, mkdir).await?;
+        self.counted(report, "mkdir_shared", MANY, Workspace::Shared, mkdir).await
     }
 
     /// As `rate`, with what the cluster did for each operation.
@@ -89,7 +89,7 @@ impl Bench<'_> {
         report: &mut Report,
         name: &'static str,
         clients: u32,
-        place: Place,
+        place: Workspace,
         operation: impl Operation,
     ) -> Result<()> {
         if !self.setup.wants(name) {
@@ -125,8 +125,8 @@ impl Bench<'_> {
             worker.directory.rmdir(&name).await?;
             Ok(())
         };
-        self.counted(report, "mkdir_rmdir", 1, Place::Own, brief).await?;
-        self.counted(report, "mkdir_rmdir", MANY, Place::Own, brief).await
+        self.counted(report, "mkdir_rmdir", 1, Workspace::Own, brief).await?;
+        self.counted(report, "mkdir_rmdir", MANY, Workspace::Own, brief).await
     }
 
     /// One file per client, given a new name again and again.
@@ -139,8 +139,8 @@ impl Bench<'_> {
             worker.directory.rename(from, to, Replace::Refuse).await?;
             Ok(())
         };
-        self.rate(report, "rename_same_dir", 1, Place::Own, rename).await?;
-        self.rate(report, "rename_same_dir", MANY, Place::Own, rename).await
+        self.rate(report, "rename_same_dir", 1, Workspace::Own, rename).await?;
+        self.rate(report, "rename_same_dir", MANY, Workspace::Own, rename).await
     }
 
     /// One file per client, moved to and fro between two directories.
@@ -160,8 +160,8 @@ impl Bench<'_> {
                 Ok(())
             }
         };
-        self.counted(report, "rename_across", 1, Place::Own, to_and_fro).await?;
-        self.counted(report, "rename_across", MANY, Place::Own, to_and_fro).await
+        self.counted(report, "rename_across", 1, Workspace::Own, to_and_fro).await?;
+        self.counted(report, "rename_across", MANY, Workspace::Own, to_and_fro).await
     }
 
     /// A file made and removed: two operations, counted as one.
@@ -172,7 +172,7 @@ impl Bench<'_> {
             worker.directory.unlink(&name).await?;
             Ok(())
         };
-        self.rate(report, "create_unlink", MANY, Place::Own, brief).await
+        self.rate(report, "create_unlink", MANY, Workspace::Own, brief).await
     }
 
     async fn read(&self, report: &mut Report) -> Result<()> {
@@ -188,8 +188,8 @@ impl Bench<'_> {
                 Ok(())
             }
         };
-        self.rate(report, "stat_by_id", 1, Place::Own, by_id.clone()).await?;
-        self.rate(report, "stat_by_id", MANY, Place::Own, by_id).await?;
+        self.rate(report, "stat_by_id", 1, Workspace::Own, by_id.clone()).await?;
+        self.rate(report, "stat_by_id", MANY, Workspace::Own, by_id).await?;
         let listed = path.clone();
         let by_path = move |worker: Arc<Worker>, n: u64| {
             let file = format!("{listed}/file-{}", n % u64::from(LISTED));
@@ -198,7 +198,7 @@ impl Bench<'_> {
                 Ok(())
             }
         };
-        self.rate(report, "stat_by_path", MANY, Place::Own, by_path).await?;
+        self.rate(report, "stat_by_path", MANY, Workspace::Own, by_path).await?;
         self.list(report, &path).await
     }
 
@@ -235,7 +235,7 @@ impl Bench<'_> {
         report: &mut Report,
         name: &'static str,
         clients: u32,
-        place: Place,
+        place: Workspace,
         operation: impl Operation,
     ) -> Result<()> {
         if !self.setup.wants(name) {

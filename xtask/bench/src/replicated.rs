@@ -18,7 +18,7 @@ use eggs_client::CreateOptions;
 
 use super::Setup;
 use super::cluster::Cluster;
-use super::load::{Load, Operation, Place, Worker};
+use super::load::{Load, Operation, Worker, Workspace};
 use super::report::{Report, Sample};
 use super::start::rest;
 
@@ -81,9 +81,12 @@ pub async fn one_tree(
 ) -> Result<()> {
     let [mut together, mut apart, mut ratios] = [const { Vec::<Sample>::new() }; 3];
     for run in 0..setup.runs {
-        let one = load.run(&format!("tree-{run}"), TREE_CLIENTS, Place::Own, operation.clone()).await?.sample;
-        let many =
-            load.run(&format!("trees-{run}"), TREE_CLIENTS, Place::Apart, operation.clone()).await?.sample;
+        let one =
+            load.run(&format!("tree-{run}"), TREE_CLIENTS, Workspace::Own, operation.clone()).await?.sample;
+        let many = load
+            .run(&format!("trees-{run}"), TREE_CLIENTS, Workspace::Apart, operation.clone())
+            .await?
+            .sample;
         ratios.push((one.value / many.value).into());
         together.push(one);
         apart.push(many);
@@ -109,7 +112,7 @@ async fn compare(
         for (n, (load, hosts)) in [(single, 1), (replicated, REPLICAS)].into_iter().enumerate() {
             let folder = format!("{name}_single-{clients}-{run}");
             let before = load.cluster.counter(FSYNCS)?;
-            let done = load.run(&folder, clients, Place::Apart, operation.clone()).await?;
+            let done = load.run(&folder, clients, Workspace::Apart, operation.clone()).await?;
             let synced = (load.cluster.counter(FSYNCS)? - before) / f64::from(hosts);
             rates[n].push(done.sample);
             fsyncs[n].push((synced / done.operations.max(1) as f64).into());

@@ -119,12 +119,12 @@ fn code<T>(result: Result<T, StoreError>) -> Option<BlockError> {
 }
 
 /// The segment a block lies in, to be damaged.
-fn segment_of(folder: &Path, place: Place) -> fs::File {
+fn segment_of(folder: &Path, place: Location) -> fs::File {
     let path = folder.join("segments").join(segment_name(place.segment));
     fs::File::options().read(true).write(true).open(path).unwrap()
 }
 
-fn place(store: &Store, id: BlockId) -> Place {
+fn place(store: &Store, id: BlockId) -> Location {
     store.books.lock().index.get(id).unwrap()
 }
 

@@ -28,7 +28,7 @@ fn journal(folder: &Path) -> Vec<u8> {
 
 /// A large block as a crash finds it after it was moved: marked where it lay, and the journal does not know of its
 /// copy. And where it lay.
-fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Place) {
+fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Location) {
     let (folder, store) = disk();
     drop(store);
     let store = open_small(folder.path());

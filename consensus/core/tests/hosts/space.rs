@@ -1,6 +1,6 @@
 //! Three stores and another program on one disk, as numbers (CO-13).
 
-use eggs_consensus_core::space::{Disk, Freeing, Needs, Step};
+use eggs_consensus_core::space::{Disk, Freeing, Needs, Remedy};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -53,7 +53,7 @@ struct Model {
     /// The state's file is this many times as long as the most rows it had.
     factor: u64,
     stores: [Store; 3],
-    taken: Vec<Step>,
+    taken: Vec<Remedy>,
     /// Whether a log has found no room.
     ran_out: bool,
 }
@@ -131,17 +131,17 @@ impl Model {
         };
         let Some(step) = store.freeing.next(disk, needs, store.log, store.state) else { return false };
         let (seed, new_state) = (self.seed, self.factor.min(4) * store.sum(|group| group.rows));
-        assert!(store.freeing.goes_on() || step == Step::RetrySnapshots, "seed {seed}: {step:?} with room");
+        assert!(store.freeing.goes_on() || step == Remedy::RetrySnapshots, "seed {seed}: {step:?} with room");
         match step {
-            Step::RenewSnapshots => self.snapshot(at, Group::may_have_shrunk),
-            Step::RetrySnapshots => self.snapshot(at, |group| group.failed_at.is_some()),
-            Step::RewriteLog => {
+            Remedy::RenewSnapshots => self.snapshot(at, Group::may_have_shrunk),
+            Remedy::RetrySnapshots => self.snapshot(at, |group| group.failed_at.is_some()),
+            Remedy::RewriteLog => {
                 assert!(needs.log_bytes < disk.free, "seed {seed}: no room for the entries that are moved");
                 store.log = needs.log_bytes;
             }
-            Step::CopyState | Step::RebuildState => {
+            Remedy::CopyState | Remedy::RebuildState => {
                 assert!(2 * new_state <= store.state, "seed {seed}: {step:?} frees little");
-                let may = if step == Step::CopyState {
+                let may = if step == Remedy::CopyState {
                     new_state < disk.free
                 } else {
                     !disk.has_room(4 * (needs.snapshot_bytes + needs.log_bytes), false)
@@ -220,10 +220,14 @@ fn a_full_disk_gets_room_again_when_all_is_purged() {
     let runs: Vec<Model> = (0..300).map(run).collect();
     let ran_out = runs.iter().filter(|run| run.ran_out).count();
     assert!(ran_out <= runs.len() / 100, "the ballast was too small in {ran_out} runs");
-    let taken: Vec<Step> = runs.into_iter().flat_map(|run| run.taken).collect();
-    for step in
-        [Step::RenewSnapshots, Step::RetrySnapshots, Step::RewriteLog, Step::CopyState, Step::RebuildState]
-    {
+    let taken: Vec<Remedy> = runs.into_iter().flat_map(|run| run.taken).collect();
+    for step in [
+        Remedy::RenewSnapshots,
+        Remedy::RetrySnapshots,
+        Remedy::RewriteLog,
+        Remedy::CopyState,
+        Remedy::RebuildState,
+    ] {
         assert!(taken.contains(&step), "no run needed {step:?}");
     }
 }
@@ -247,7 +251,7 @@ fn new_writes_do_not_put_off_the_copy_of_the_state() {
         model.write(0, group, MIB, MIB);
         model.step(0);
     }
-    assert!(model.taken.contains(&Step::CopyState), "{:?}", model.taken);
+    assert!(model.taken.contains(&Remedy::CopyState), "{:?}", model.taken);
 }
 
 #[test]

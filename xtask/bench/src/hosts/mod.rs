@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 use super::Setup;
 use super::cluster::Cluster;
 use super::data::random_bytes;
-use super::load::{Load, Place, Worker};
+use super::load::{Load, Worker, Workspace};
 use super::measure::median;
 use super::replicated::one_tree;
 use super::report::{Report, Sample};
@@ -151,7 +151,7 @@ async fn measure(setup: &Setup, report: &mut Report, network: &mut Network) -> R
                 let mut samples = Vec::new();
                 for run in 0..setup.runs {
                     let folder = format!("{name}-{clients}-{run}");
-                    let workers = load.workers(&folder, clients, Place::Apart).await?;
+                    let workers = load.workers(&folder, clients, Workspace::Apart).await?;
                     samples.push(measure_run(setup, &load, &workers, operation, &contents).await?);
                 }
                 report.row(name, clients, "ops/s", &samples);

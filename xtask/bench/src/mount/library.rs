@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
+use super::contestant::Files;
 use super::phases::{GIB, Operation, SMALL_BYTES};
-use super::place::Files;
 use crate::data::large;
 
 /// A directory of the cluster.

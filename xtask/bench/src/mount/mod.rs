@@ -5,12 +5,12 @@
 //! ratios are those of one round: what else the machine does meets all of them. Each round begins with another place, because what one
 //! leaves to be done in the background slows down the next.
 //!
-//! `posix` and `library` do the operations, `place` takes the turns, `mounted` has the mounts.
+//! `posix` and `library` do the operations, `contestant` takes the turns, `mounted` has the mounts.
 
+mod contestant;
 mod library;
 mod mounted;
 mod phases;
-mod place;
 mod posix;
 
 use std::os::unix::process::CommandExt as _;
@@ -24,10 +24,10 @@ use super::cluster::Cluster;
 use super::measure::median;
 use super::report::{Report, Sample};
 use super::{Setup, data};
+use contestant::{Contestant, drop_caches};
 use library::Library;
 use mounted::{Mounted, device};
 use phases::{Phase, Rival, TURNS};
-use place::{Place, drop_caches};
 use posix::{Contents, Posix};
 
 /// Rows that end with these words mean something else.
@@ -55,7 +55,7 @@ impl Beside {
     }
 
     /// Refuses a directory in which nothing is mounted: its figures would be those of the disk.
-    fn place(&self, scratch: &Path, contents: &Contents) -> Result<Place> {
+    fn place(&self, scratch: &Path, contents: &Contents) -> Result<Contestant> {
         let own = device(&self.directory)?;
         let is_mounted = own != device(scratch)? && own != device(Path::new("/"))?;
         ensure!(is_mounted, "nothing is mounted at {}", self.directory.display());
@@ -82,12 +82,12 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let mut mount = local("", &mountpoint, &contents)?;
     mount.mounted = Some(mount_cluster(setup, &cluster, &for_mount, &mountpoint)?);
     let files = Library::new(client.clone(), Handle::current(), contents.random.clone());
-    let mut library = Place::new("_library", for_library, files);
+    let mut library = Contestant::new("_library", for_library, files);
     library.rival = Some(Rival::Library);
     std::fs::create_dir(&ext4)?;
     let empty_mount = mount_empty(&empty)?;
     let files = Posix { contents: contents.clone(), keeps_contents: false };
-    let empty = Place::new("_empty_fuse", text(&empty)?, files);
+    let empty = Contestant::new("_empty_fuse", text(&empty)?, files);
     let mut places = vec![mount, library, local("_ext4", &ext4, &contents)?, empty];
     for beside in &setup.beside {
         places.push(beside.place(scratch, &contents)?);
@@ -108,9 +108,9 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
 }
 
 /// A directory of this host.
-fn local(suffix: &str, directory: &Path, contents: &Contents) -> Result<Place> {
+fn local(suffix: &str, directory: &Path, contents: &Contents) -> Result<Contestant> {
     let files = Posix { contents: contents.clone(), keeps_contents: true };
-    Ok(Place::new(suffix, text(directory)?, files))
+    Ok(Contestant::new(suffix, text(directory)?, files))
 }
 
 fn text(path: &Path) -> Result<String> {
@@ -134,7 +134,7 @@ fn mount_empty(mountpoint: &Path) -> Result<Mounted> {
     Mounted::start(command, mountpoint)
 }
 
-fn take_turns(setup: &Setup, places: &mut [Place]) -> Result<()> {
+fn take_turns(setup: &Setup, places: &mut [Contestant]) -> Result<()> {
     let count = places.len();
     for round in 0..setup.runs as usize {
         for turn in TURNS {
@@ -150,7 +150,7 @@ fn take_turns(setup: &Setup, places: &mut [Place]) -> Result<()> {
 }
 
 /// The figures of a phase in all places, and how the mount compares. The mount is the first place.
-fn rows(report: &mut Report, places: &[Place], phase: &Phase, threads: u32) {
+fn rows(report: &mut Report, places: &[Contestant], phase: &Phase, threads: u32) {
     for place in places {
         let samples = place.samples(phase.row, threads);
         if !samples.is_empty() {

@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
+use super::contestant::Files;
 use super::phases::{GIB, Operation, SMALL_BYTES, TREE, TREE_DIRECTORIES, TREE_FILES};
-use super::place::Files;
 use crate::data::raw::chunks;
 
 /// What programs read at a time.

@@ -60,7 +60,7 @@ impl Model {
         Model { owners, removed, edges, dead: dead.collect() }
     }
 
-    fn bury(&mut self, directory: u64, name: &[u8], target: u64, owned: bool, died_at: Option<u64>) {
+    fn add_dead_edge(&mut self, directory: u64, name: &[u8], target: u64, owned: bool, died_at: Option<u64>) {
         self.dead.push(Dead { directory, name: name.to_vec(), target, owned, died_at });
     }
 
@@ -157,7 +157,7 @@ impl Model {
                 self.owners.remove(&op.target);
                 self.removed.insert(op.target);
                 self.edges.remove(&(op.parent, op.name.to_vec()));
-                self.bury(op.parent, &op.name, op.target, true, Some(made));
+                self.add_dead_edge(op.parent, &op.name, op.target, true, Some(made));
             }
             Op::Move(op) => self.rename(op)?,
             Op::MkdirPath(op) => {
@@ -211,9 +211,9 @@ impl Model {
         self.alive(op.other_directory)?;
         self.expect(op.other_directory, &op.other_name, op.other_target)?;
         self.edges.insert((op.directory, op.name.to_vec()), op.other_target);
-        self.bury(op.directory, &op.name, op.target, false, None);
+        self.add_dead_edge(op.directory, &op.name, op.target, false, None);
         self.edges.insert((op.other_directory, op.other_name.to_vec()), op.target);
-        self.bury(op.other_directory, &op.other_name, op.other_target, false, None);
+        self.add_dead_edge(op.other_directory, &op.other_name, op.other_target, false, None);
         self.owners.extend(directories);
         Ok(())
     }
@@ -252,9 +252,9 @@ impl Model {
             _ => {}
         }
         self.edges.remove(&(op.old_directory, op.old_name.to_vec()));
-        self.bury(op.old_directory, &op.old_name, target, false, None);
+        self.add_dead_edge(op.old_directory, &op.old_name, target, false, None);
         if let Some(old) = self.edges.insert((op.new_directory, op.new_name.to_vec()), target) {
-            self.bury(op.new_directory, &op.new_name, old, true, None);
+            self.add_dead_edge(op.new_directory, &op.new_name, old, true, None);
         }
         if is_directory {
             self.owners.insert(target, op.new_directory);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use eggs_consensus_core::space::{Freeing, Step};
+use eggs_consensus_core::space::{Freeing, Remedy};
 use eggs_machine::Machine;
 
 use crate::open::FileReplicas;
@@ -88,11 +88,11 @@ impl LogSpace {
         if is_due && self.purging.is_none() {
             state_files::make_room(&self.space);
             match self.freeing.next(disk, replicas.needs(), log, replicas.state().db.size_on_disk()) {
-                Some(Step::RenewSnapshots) => _ = replicas.renew_snapshots(),
-                Some(Step::RetrySnapshots) => replicas.retry_snapshots(),
-                Some(Step::RewriteLog) => self.purge(replicas, name, true),
-                Some(Step::CopyState) => replicas.state_mut().copy_soon(),
-                Some(Step::RebuildState) => return true,
+                Some(Remedy::RenewSnapshots) => _ = replicas.renew_snapshots(),
+                Some(Remedy::RetrySnapshots) => replicas.retry_snapshots(),
+                Some(Remedy::RewriteLog) => self.purge(replicas, name, true),
+                Some(Remedy::CopyState) => replicas.state_mut().copy_soon(),
+                Some(Remedy::RebuildState) => return true,
                 None => {}
             }
         }

@@ -16,12 +16,12 @@ use eggs_proto::{SessionId, StoreId};
 
 use crate::handle::{Applied, Call, ConsensusError, Message, Prepare, Views, WriteAnswer};
 use crate::idle::IdleState;
-use crate::inbox::{Mail, News};
+use crate::inbox::{Mail, Notices};
 use crate::labels::TurnMetrics;
 use crate::open::{FileReplicas, Opened};
-use crate::places::Shared;
 use crate::reads::{READS_MAX, Reading};
 use crate::runner::Event;
+use crate::shared::Shared;
 use crate::space::Space;
 use crate::transport::{COMMAND_BYTES_MAX, Outbox};
 
@@ -83,7 +83,7 @@ impl<M: Machine> Readable<Box<dyn Reading>> for Groups<'_, M> {
 }
 
 /// What the consensus thread owns.
-pub(crate) struct Turner<M: Machine, F> {
+pub(crate) struct EventLoop<M: Machine, F> {
     name: &'static str,
     replicas: FileReplicas<M>,
     shared: Arc<Shared>,
@@ -108,7 +108,7 @@ pub(crate) struct Turner<M: Machine, F> {
     stop_at: Option<Instant>,
 }
 
-impl<M, F> Turner<M, F>
+impl<M, F> EventLoop<M, F>
 where
     M: Machine + Send + 'static,
     F: FnMut(Event<M::Effect>),
@@ -120,7 +120,7 @@ where
         runtime: tokio::runtime::Handle,
         on_event: F,
     ) -> Self {
-        Turner {
+        EventLoop {
             name: shared.name,
             replicas,
             outbox: Outbox::new(Arc::clone(&shared), runtime),
@@ -155,24 +155,24 @@ where
         mut self: Box<Self>,
         idle: &IdleState<M, F>,
         pulse: &Pulse,
-    ) -> Option<(Box<Self>, News)> {
+    ) -> Option<(Box<Self>, Notices)> {
         let (until, shared) = (self.wait_until(), Arc::clone(&self.shared));
         let mut requests = std::mem::take(&mut self.requests);
         idle.leave(self);
-        let news = pulse.waiting(|| shared.inbox.take(&mut requests, until));
-        let mut turner = idle.take()?;
-        turner.requests = requests;
-        Some((turner, news))
+        let notices = pulse.waiting(|| shared.inbox.take(&mut requests, until));
+        let mut event_loop = idle.take()?;
+        event_loop.requests = requests;
+        Some((event_loop, notices))
     }
 
     /// Does what there is to do.
-    pub(crate) fn work(&mut self, news: News) -> Result<Next, GroupError> {
-        let stop = news.stop;
+    pub(crate) fn work(&mut self, notices: Notices) -> Result<Next, GroupError> {
+        let stop = notices.stop;
         self.replicas.log().has_room().map_err(|error| GroupError { group: GroupId(0), error })?;
         let rebuild = self.space.look(&mut self.replicas, self.name);
-        let mut busy = !news.is_empty();
+        let mut busy = !notices.is_empty();
         self.pass_time();
-        self.take_news(news)?;
+        self.take_notices(notices)?;
         busy |= self.take_mail()?;
         busy |= self.tick()?;
         busy |= self.take_requests();
@@ -241,20 +241,20 @@ where
         Now { monotonic: self.started.elapsed(), wall: wall() }
     }
 
-    fn take_news(&mut self, news: News) -> Result<(), GroupError> {
-        self.mail.extend(news.mail);
-        for store in news.unreachable.into_iter().chain(std::mem::take(&mut self.unsent)) {
+    fn take_notices(&mut self, notices: Notices) -> Result<(), GroupError> {
+        self.mail.extend(notices.mail);
+        for store in notices.unreachable.into_iter().chain(std::mem::take(&mut self.unsent)) {
             self.replicas.unreachable(store);
         }
-        if !news.found.is_empty() {
+        if !notices.found.is_empty() {
             let here: BTreeSet<GroupId> = self.replicas.groups().collect();
-            let found: Vec<_> = news.found.into_iter().filter(|(id, _)| !here.contains(id)).collect();
+            let found: Vec<_> = notices.found.into_iter().filter(|(id, _)| !here.contains(id)).collect();
             self.replicas.found(&found)?;
         }
-        for (id, wanted) in news.want {
+        for (id, wanted) in notices.want {
             self.replicas.want(id, wanted)?;
         }
-        if news.hand_over {
+        if notices.hand_over {
             self.replicas.leave();
         }
         Ok(())

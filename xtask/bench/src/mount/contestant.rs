@@ -21,7 +21,7 @@ pub trait Files: Sync {
 }
 
 /// Somewhere that files can be, and how fast it has been.
-pub struct Place {
+pub struct Contestant {
     /// What the names of its rows end with. Those of the mount have nothing there.
     pub suffix: String,
     /// The directory of this host or, for the client library, of the cluster that everything is below.
@@ -43,10 +43,10 @@ struct Work {
     cpu: f64,
 }
 
-impl Place {
-    pub fn new(suffix: &str, root: String, files: impl Files + 'static) -> Place {
+impl Contestant {
+    pub fn new(suffix: &str, root: String, files: impl Files + 'static) -> Contestant {
         let (suffix, files) = (suffix.to_owned(), Box::new(files));
-        Place { suffix, root, files, rival: None, mounted: None, samples: BTreeMap::new() }
+        Contestant { suffix, root, files, rival: None, mounted: None, samples: BTreeMap::new() }
     }
 
     /// The figures of a phase, one for each round.

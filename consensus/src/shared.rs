@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::inbox::{Inbox, News};
+use crate::inbox::{Inbox, Notices};
 use crate::labels::Labels;
 
 /// An unchanged map is passed to the host again at most this often, because a replica may exist now that did
@@ -210,23 +210,23 @@ impl Shared {
         }
         let (mut found, mut want) = (BTreeMap::new(), BTreeMap::new());
         for (id, place) in known {
-            let news = said_of(place);
-            if (!repeat && followed.groups.get(&id) == Some(&news)) || !self.knows.lock()(id) {
+            let said = said_of(place);
+            if (!repeat && followed.groups.get(&id) == Some(&said)) || !self.knows.lock()(id) {
                 continue;
             }
-            if news.0.contains(&self.store) {
-                found.insert(id, news.0.clone());
+            if said.0.contains(&self.store) {
+                found.insert(id, said.0.clone());
             }
-            if !news.1.voters.is_empty() {
-                want.insert(id, news.1.clone());
+            if !said.1.voters.is_empty() {
+                want.insert(id, said.1.clone());
             }
-            followed.groups.insert(id, news);
+            followed.groups.insert(id, said);
         }
         drop(followed);
         if !found.is_empty() || !want.is_empty() {
-            self.inbox.tell(|news: &mut News| {
-                news.found.extend(found);
-                news.want.extend(want);
+            self.inbox.tell(|notices: &mut Notices| {
+                notices.found.extend(found);
+                notices.want.extend(want);
             });
         }
     }

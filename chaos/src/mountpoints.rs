@@ -1,4 +1,4 @@
-//! Places of this host: where a chaos mount may be, where those are that exist, and how they are removed.
+//! The mountpoints of this host: where a chaos mount may be, which ones exist, and how they are removed.
 //!
 //! The kernel's table says what is mounted. No function here looks into a chaos mount, whose process may be dead.
 
