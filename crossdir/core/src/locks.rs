@@ -37,6 +37,13 @@ impl LockSet {
         self
     }
 
+    /// Adds what a change of a name needs: its edge exclusive, and its directory shared.
+    #[must_use]
+    pub fn with_name(self, directory: InodeId, name: &Bytes) -> LockSet {
+        self.with(Resource::Edge(directory, name.clone()), Mode::Exclusive)
+            .with(Resource::Directory(directory), Mode::Shared)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&Resource, Mode)> {
         self.0.iter().map(|(resource, &mode)| (resource, mode))
     }

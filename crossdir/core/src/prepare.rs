@@ -134,14 +134,8 @@ fn check_exchange(op: &pb::ExchangeAcross) -> Result<(), pb::Error> {
     check_directory(op.other_directory, "other directory")?;
     check_name(&op.name)?;
     check_name(&op.other_name)?;
-    for target in [InodeId(op.target), InodeId(op.other_target)] {
-        if target.is_null() || target.kind().is_none() {
-            return Err(CrossdirError::Malformed.with(format_args!("target {target}")));
-        }
-        if target == InodeId::ROOT {
-            return Err(CrossdirError::IsRoot.bare());
-        }
-    }
+    check_target(op.target)?;
+    check_target(op.other_target)?;
     // The shard does that alone, faster.
     if op.directory == op.other_directory {
         return Err(CrossdirError::Malformed.with("both names are in one directory"));
@@ -180,19 +174,13 @@ fn check_move(op: &pb::Move) -> Result<(), pb::Error> {
     if pb::Replace::try_from(op.replace).is_err() {
         return Err(CrossdirError::Malformed.with("replace"));
     }
-    let target = InodeId(op.target);
-    if target.is_null() || target.kind().is_none() {
-        return Err(CrossdirError::Malformed.with(format_args!("target {target}")));
-    }
-    if target == InodeId::ROOT {
-        return Err(CrossdirError::IsRoot.bare());
-    }
+    check_target(op.target)?;
     // The shard does that alone, faster.
     if op.old_directory == op.new_directory {
         return Err(CrossdirError::Malformed.with("both names are in one directory"));
     }
     if op.target == op.new_directory {
-        return Err(CrossdirError::Loop.with(target));
+        return Err(CrossdirError::Loop.with(InodeId(op.target)));
     }
     if op.target == op.old_directory {
         return Err(CrossdirError::Malformed.with("a directory is not its own parent"));
@@ -233,13 +221,7 @@ fn check_purge(op: &pb::PurgeInode) -> Result<(), pb::Error> {
 fn check_dead(directory: u64, name: &Bytes, died_at: u64, target: u64) -> Result<(), pb::Error> {
     check_directory(directory, "directory")?;
     check_name(name)?;
-    let inode = InodeId(target);
-    if inode.is_null() || inode.kind().is_none() {
-        return Err(CrossdirError::Malformed.with(format_args!("target {inode}")));
-    }
-    if inode == InodeId::ROOT {
-        return Err(CrossdirError::IsRoot.bare());
-    }
+    check_target(target)?;
     if target == directory {
         return Err(CrossdirError::Malformed.with("a directory is not its own parent"));
     }
@@ -247,6 +229,16 @@ fn check_dead(directory: u64, name: &Bytes, died_at: u64, target: u64) -> Result
         return Err(CrossdirError::Malformed.with("no death"));
     }
     Ok(())
+}
+
+fn check_target(id: u64) -> Result<(), pb::Error> {
+    match InodeId(id) {
+        id if id.is_null() || id.kind().is_none() => {
+            Err(CrossdirError::Malformed.with(format_args!("target {id}")))
+        }
+        InodeId::ROOT => Err(CrossdirError::IsRoot.bare()),
+        _ => Ok(()),
+    }
 }
 
 fn check_directory(id: u64, what: &str) -> Result<(), pb::Error> {

@@ -26,7 +26,10 @@ use eggs_proto::limits::DEPTH_MAX;
 use eggs_proto::{CrossdirError, InodeId, ShardId, Time, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::{Moved, Next, Outcome, Request, Steps, impossible, other_name, refusal, refused, reply};
+use super::{
+    Moved, Next, Outcome, Request, Steps, impossible, lock_edge, other_name, refusal, refused, reply,
+    unlock_edge,
+};
 use crate::locks::{LockSet, Mode, Resource};
 use crate::moves::Claim;
 
@@ -132,22 +135,11 @@ impl Exchange {
     }
 
     fn lock(&self) -> Request {
-        let step = pb::LockEdge {
-            transaction: self.transaction.0,
-            directory: self.op.directory,
-            name: self.op.name.clone(),
-            target: self.op.target,
-        };
-        Request::Write(self.directory().shard(), Op::LockEdge(step))
+        lock_edge(self.transaction, self.directory(), &self.op.name, self.op.target)
     }
 
     fn unlock(&self) -> Request {
-        let step = pb::UnlockEdge {
-            transaction: self.transaction.0,
-            directory: self.op.directory,
-            name: self.op.name.clone(),
-        };
-        Request::Write(self.directory().shard(), Op::UnlockEdge(step))
+        unlock_edge(self.transaction, self.directory(), &self.op.name)
     }
 
     fn exchange(&self) -> Request {
@@ -211,10 +203,8 @@ impl Steps for Exchange {
 
     fn locks(&self) -> LockSet {
         let locks = LockSet::default()
-            .with(Resource::Edge(self.directory(), self.op.name.clone()), Mode::Exclusive)
-            .with(Resource::Edge(self.other_directory(), self.op.other_name.clone()), Mode::Exclusive)
-            .with(Resource::Directory(self.directory()), Mode::Shared)
-            .with(Resource::Directory(self.other_directory()), Mode::Shared);
+            .with_name(self.directory(), &self.op.name)
+            .with_name(self.other_directory(), &self.op.other_name);
         let shared = |locks: LockSet, directory| locks.with(Resource::Directory(directory), Mode::Shared);
         self.owned().into_iter().fold(locks, shared)
     }

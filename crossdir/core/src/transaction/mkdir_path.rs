@@ -18,7 +18,7 @@ use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
 use super::{Next, Outcome, Request, Steps, impossible, link_edge, no_parent, refused, reply};
-use crate::locks::{LockSet, Mode, Resource};
+use crate::locks::LockSet;
 
 #[derive(Debug)]
 pub(super) struct MkdirPath {
@@ -75,9 +75,7 @@ impl Steps for MkdirPath {
     }
 
     fn locks(&self) -> LockSet {
-        LockSet::default()
-            .with(Resource::Edge(self.parent(), self.name()), Mode::Exclusive)
-            .with(Resource::Directory(self.parent()), Mode::Shared)
+        LockSet::default().with_name(self.parent(), &self.name())
     }
 
     fn shards(&self) -> BTreeSet<ShardId> {

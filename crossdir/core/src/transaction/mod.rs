@@ -147,6 +147,18 @@ fn link_edge(
     Request::Write(directory.shard(), Op::LinkEdge(step))
 }
 
+/// The step that keeps a name leading to `target`, until the transaction changes or unlocks it.
+fn lock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes, target: u64) -> Request {
+    let step =
+        pb::LockEdge { transaction: transaction.0, directory: directory.0, name: name.clone(), target };
+    Request::Write(directory.shard(), Op::LockEdge(step))
+}
+
+fn unlock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes) -> Request {
+    let step = pb::UnlockEdge { transaction: transaction.0, directory: directory.0, name: name.clone() };
+    Request::Write(directory.shard(), Op::UnlockEdge(step))
+}
+
 fn reply(result: pb::crossdir_reply::Result) -> pb::CrossdirReply {
     pb::CrossdirReply { header: None, result: Some(result) }
 }

@@ -19,8 +19,11 @@ use std::collections::BTreeSet;
 use eggs_proto::{InodeId, ShardId, Time, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::{Moved, Next, Outcome, Request, Steps, impossible, link_edge, other_name, refused, reply};
-use crate::locks::{LockSet, Mode, Resource};
+use super::{
+    Moved, Next, Outcome, Request, Steps, impossible, link_edge, lock_edge, other_name, refused, reply,
+    unlock_edge,
+};
+use crate::locks::LockSet;
 
 #[derive(Debug)]
 pub(super) struct MoveFile {
@@ -129,10 +132,8 @@ impl Edges {
 
     pub(super) fn locks(&self) -> LockSet {
         LockSet::default()
-            .with(Resource::Edge(self.old_directory(), self.op.old_name.clone()), Mode::Exclusive)
-            .with(Resource::Edge(self.new_directory(), self.op.new_name.clone()), Mode::Exclusive)
-            .with(Resource::Directory(self.old_directory()), Mode::Shared)
-            .with(Resource::Directory(self.new_directory()), Mode::Shared)
+            .with_name(self.old_directory(), &self.op.old_name)
+            .with_name(self.new_directory(), &self.op.new_name)
     }
 
     pub(super) fn shards(&self) -> BTreeSet<ShardId> {
@@ -140,22 +141,11 @@ impl Edges {
     }
 
     pub(super) fn lock(&self) -> Request {
-        let step = pb::LockEdge {
-            transaction: self.transaction.0,
-            directory: self.op.old_directory,
-            name: self.op.old_name.clone(),
-            target: self.op.target,
-        };
-        Request::Write(self.old_directory().shard(), Op::LockEdge(step))
+        lock_edge(self.transaction, self.old_directory(), &self.op.old_name, self.op.target)
     }
 
     pub(super) fn unlock(&self) -> Request {
-        let step = pb::UnlockEdge {
-            transaction: self.transaction.0,
-            directory: self.op.old_directory,
-            name: self.op.old_name.clone(),
-        };
-        Request::Write(self.old_directory().shard(), Op::UnlockEdge(step))
+        unlock_edge(self.transaction, self.old_directory(), &self.op.old_name)
     }
 
     pub(super) fn link(&self) -> Request {

@@ -16,7 +16,7 @@ use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
 use super::{Next, Outcome, Request, Steps, impossible, refused, reply};
-use crate::locks::{LockSet, Mode, Resource};
+use crate::locks::LockSet;
 
 #[derive(Debug)]
 pub(super) struct PurgeFile {
@@ -95,9 +95,7 @@ impl Dead {
     }
 
     pub(super) fn locks(&self) -> LockSet {
-        LockSet::default()
-            .with(Resource::Edge(self.directory(), self.op.name.clone()), Mode::Exclusive)
-            .with(Resource::Directory(self.directory()), Mode::Shared)
+        LockSet::default().with_name(self.directory(), &self.op.name)
     }
 
     pub(super) fn shards(&self) -> BTreeSet<ShardId> {

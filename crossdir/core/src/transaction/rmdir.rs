@@ -81,8 +81,7 @@ impl Steps for Rmdir {
 
     fn locks(&self) -> LockSet {
         LockSet::default()
-            .with(Resource::Edge(self.parent(), self.op.name.clone()), Mode::Exclusive)
-            .with(Resource::Directory(self.parent()), Mode::Shared)
+            .with_name(self.parent(), &self.op.name)
             .with(Resource::Directory(self.target()), Mode::Exclusive)
     }
 

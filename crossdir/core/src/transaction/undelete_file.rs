@@ -18,7 +18,7 @@ use eggs_proto::{InodeId, ShardId, TransactionId, pb};
 use pb::write_op::Op;
 
 use super::{Next, Outcome, Request, Steps, impossible, link_edge, other_name, refused, reply};
-use crate::locks::{LockSet, Mode, Resource};
+use crate::locks::LockSet;
 
 #[derive(Debug)]
 pub(super) struct UndeleteFile {
@@ -113,10 +113,8 @@ impl DeadAndNew {
 
     pub(super) fn locks(&self) -> LockSet {
         LockSet::default()
-            .with(Resource::Edge(self.old_directory(), self.op.name.clone()), Mode::Exclusive)
-            .with(Resource::Edge(self.new_directory(), self.op.new_name.clone()), Mode::Exclusive)
-            .with(Resource::Directory(self.old_directory()), Mode::Shared)
-            .with(Resource::Directory(self.new_directory()), Mode::Shared)
+            .with_name(self.old_directory(), &self.op.name)
+            .with_name(self.new_directory(), &self.op.new_name)
     }
 
     pub(super) fn shards(&self) -> BTreeSet<ShardId> {
