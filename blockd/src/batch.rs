@@ -28,7 +28,7 @@ type Answers<T> = Vec<Option<Result<T, StoreError>>>;
 
 /// The kind of work on a disk. Each kind has its own places.
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum Work {
     Write,
     Read,
     Check,
@@ -50,7 +50,7 @@ impl Service {
                     let _held = &memory;
                     write_blocks(store, blocks)
                 };
-                (None, all(self.by_disk(blocks.collect(), Way::Write, work).await))
+                (None, all(self.by_disk(blocks.collect(), Work::Write, work).await))
             }
         };
         finish(Operation::WriteMany, begun, error.as_ref(), &results);
@@ -81,7 +81,7 @@ impl Service {
                     let _held = &memory;
                     read_ranges(store, ranges)
                 };
-                (None, all(self.by_disk(ranges.collect(), Way::Read, work).await))
+                (None, all(self.by_disk(ranges.collect(), Work::Read, work).await))
             }
         };
         finish(Operation::FetchMany, begun, error.as_ref(), &results);
@@ -111,7 +111,7 @@ impl Service {
             Ok(()) => {
                 let blocks = request.blocks.into_iter().map(|block| (block.block_service, block));
                 let work = |store: &Arc<Store>, blocks| erase_blocks(store, blocks);
-                (None, all(self.by_disk(blocks.collect(), Way::Write, work).await))
+                (None, all(self.by_disk(blocks.collect(), Work::Write, work).await))
             }
         };
         finish(Operation::Erase, begun, error.as_ref(), &results);
@@ -132,7 +132,7 @@ impl Service {
                 let blocks = request.blocks.into_iter().map(|block| (block.block_service, block));
                 let work =
                     move |store: &Arc<Store>, blocks| check_blocks(store, blocks, begun + CHECK_REQUEST_MAX);
-                let answers = self.by_disk(blocks.collect(), Way::Check, work).await;
+                let answers = self.by_disk(blocks.collect(), Work::Check, work).await;
                 (None, answers.into_iter().map_while(|answer| answer).collect())
             }
         };
@@ -162,16 +162,12 @@ impl Service {
     }
 
     /// Runs the work of each disk on a thread of its own. The answers have the order of the items.
-    async fn by_disk<I, T>(
+    async fn by_disk<I: Send + 'static, T: Send + 'static>(
         &self,
         items: Vec<(u64, I)>,
-        way: Way,
+        kind: Work,
         work: impl Fn(&Arc<Store>, Vec<I>) -> Answers<T> + Clone + Send + 'static,
-    ) -> Vec<Option<Answer<T>>>
-    where
-        I: Send + 'static,
-        T: Send + 'static,
-    {
+    ) -> Vec<Option<Answer<T>>> {
         let count = items.len();
         let mut groups: BTreeMap<u64, (Vec<usize>, Vec<I>)> = BTreeMap::new();
         for (number, (service, item)) in items.into_iter().enumerate() {
@@ -182,7 +178,7 @@ impl Service {
         let disks = groups.into_iter().map(|(service, (numbers, items))| {
             let work = work.clone();
             async move {
-                let answers = match self.on_disk(service, items, way, work).await {
+                let answers = match self.on_disk(service, items, kind, work).await {
                     Ok(answers) => answers,
                     Err(refusal) => numbers.iter().map(|_| Some(Err(refusal.clone()))).collect(),
                 };
@@ -198,26 +194,22 @@ impl Service {
         answers
     }
 
-    async fn on_disk<I, T>(
+    async fn on_disk<I: Send + 'static, T: Send + 'static>(
         &self,
         service: u64,
         items: Vec<I>,
-        way: Way,
+        kind: Work,
         work: impl Fn(&Arc<Store>, Vec<I>) -> Answers<T> + Send + 'static,
-    ) -> Result<Vec<Option<Answer<T>>>, Refusal>
-    where
-        I: Send + 'static,
-        T: Send + 'static,
-    {
+    ) -> Result<Vec<Option<Answer<T>>>, Refusal> {
         let disk = self.disk(service)?;
         let store = disk.store()?;
-        let checking = match way {
-            Way::Check => Some(check_place(&disk).await?),
-            Way::Read | Way::Write => None,
+        let checking = match kind {
+            Work::Check => Some(check_place(&disk).await?),
+            Work::Read | Work::Write => None,
         };
-        let place = match way {
-            Way::Write => self.write_place(&disk).await?,
-            Way::Read | Way::Check => self.read_place(&disk).await?,
+        let place = match kind {
+            Work::Write => self.write_place(&disk).await?,
+            Work::Read | Work::Check => self.read_place(&disk).await?,
         };
         let path = disk.path().display().to_string();
         let task = tokio::task::spawn_blocking(move || {

@@ -18,7 +18,8 @@ const STATE_BYTES_MAX: usize = 300;
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     tasks: Mutex<BTreeMap<(i32, u64), Entry>>,
-    outlooks: Mutex<Vec<pb::RepairOutlook>>,
+    /// When the repair of the disks that are down begins.
+    pub outlooks: Mutex<Vec<pb::RepairOutlook>>,
 }
 
 #[derive(Debug)]
@@ -74,15 +75,6 @@ impl Board {
         tasks.sort_by_key(|task| (task.kind, task.least_redundancy, task.about));
         tasks.truncate(TASKS_TOLD_MAX);
         tasks
-    }
-
-    /// When the repair of the disks that are away begins.
-    pub fn outlooks(&self) -> Vec<pb::RepairOutlook> {
-        self.outlooks.lock().clone()
-    }
-
-    pub fn set_outlooks(&self, outlooks: Vec<pb::RepairOutlook>) {
-        *self.outlooks.lock() = outlooks;
     }
 }
 

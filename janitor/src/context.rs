@@ -48,9 +48,9 @@ pub(crate) struct Context {
     pub bytes_moved: AtomicU64,
     pub headway: Mutex<Headway>,
     /// Disks that this janitor has found empty.
-    empty: Mutex<BTreeSet<BlockServiceId>>,
+    pub found_empty: Mutex<BTreeSet<BlockServiceId>>,
     /// Files without redundancy, while disks are missing.
-    at_risk: Mutex<pb::FilesAtRisk>,
+    pub at_risk: Mutex<pb::FilesAtRisk>,
     /// What only snapshots keep.
     pub pinned: Mutex<Pinned>,
     /// What the collector has still to remove.
@@ -78,7 +78,7 @@ impl Context {
             damage: Notify::new(),
             bytes_moved: AtomicU64::new(0),
             headway: Mutex::default(),
-            empty: Mutex::default(),
+            found_empty: Mutex::default(),
             at_risk: Mutex::default(),
             pinned: Mutex::default(),
             backlog: Mutex::default(),
@@ -153,7 +153,7 @@ impl Context {
 
     /// Disks that should be emptied and have no blocks left, as this janitor or another one has found.
     pub fn empty(&self) -> BTreeSet<BlockServiceId> {
-        let mut empty = self.empty.lock().clone();
+        let mut empty = self.found_empty.lock().clone();
         let map = self.map.get();
         let done = disk_repairs(&map).filter(|task| task.least_redundancy == NOTHING_AT_RISK);
         empty.extend(done.map(|task| BlockServiceId(task.about)));
@@ -165,18 +165,6 @@ impl Context {
         let (map, empty) = (self.map.get(), self.empty());
         let mut emptied = map.block_services.iter().filter(|info| info.flags & flags::DECOMMISSIONED != 0);
         emptied.any(|info| !empty.contains(&BlockServiceId(info.id)))
-    }
-
-    pub fn set_empty(&self, empty: BTreeSet<BlockServiceId>) {
-        *self.empty.lock() = empty;
-    }
-
-    pub fn at_risk(&self) -> pb::FilesAtRisk {
-        *self.at_risk.lock()
-    }
-
-    pub fn set_at_risk(&self, files: pb::FilesAtRisk) {
-        *self.at_risk.lock() = files;
     }
 
     /// The time between two rounds of the collector.
@@ -211,8 +199,8 @@ impl Context {
             address: address.to_owned(),
             tasks,
             jobs,
-            outlooks: if works { self.board.outlooks() } else { Vec::new() },
-            at_risk: works.then(|| self.at_risk()),
+            outlooks: if works { self.board.outlooks.lock().clone() } else { Vec::new() },
+            at_risk: works.then(|| *self.at_risk.lock()),
             share: Some(share.into()),
             stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),

@@ -26,7 +26,7 @@ pub(crate) async fn run(context: &Context) {
             if !verdict.give_up.is_empty() {
                 give_up(context, &map, &verdict.give_up).await;
             }
-            context.board.set_outlooks(verdict.outlooks);
+            *context.board.outlooks.lock() = verdict.outlooks;
             match verdict.too_many.len() {
                 0 => context.board.repair_on_the_whole(context.now(), |task| task.state.clear()),
                 many => {

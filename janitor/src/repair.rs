@@ -104,7 +104,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
             // Another janitor searches in its place, so what it knows would grow old.
             context.board.retain(Repair, |about| about == 0);
             empty.clear();
-            context.set_empty(BTreeSet::new());
+            context.found_empty.lock().clear();
         }
         let emptied =
             |id: &BlockServiceId| disks.get(*id).is_some_and(eggs_janitor_core::Disk::to_be_emptied);
@@ -137,7 +137,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         if let Err(error) = &found {
             tracing::warn!(%error, "not everything that needs repair could be found");
         }
-        context.set_empty(empty.keys().copied().collect());
+        *context.found_empty.lock() = empty.keys().copied().collect();
         let (done, failed) = round.counts();
         tallies = round.take_tallies();
         no_room = std::mem::take(&mut *round.no_room.lock());

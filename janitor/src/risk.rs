@@ -37,12 +37,12 @@ pub(crate) async fn run(context: &Context) {
         let spans = context.map.get().spans.as_ref().and_then(|spans| spans.counts.clone());
         let is_idle = spans.is_some() && spans == counted && !context.is_repairing();
         if seen.is_empty() {
-            context.set_at_risk(pb::FilesAtRisk::default());
+            *context.at_risk.lock() = pb::FilesAtRisk::default();
         } else if !is_idle && due.is_some_and(|due| due <= Instant::now()) {
             let began = Instant::now();
             let is_whole = count(context, &seen).await;
             counted = spans.filter(|_| is_whole && !context.is_repairing());
-            let again = !is_whole || context.at_risk().files > 0;
+            let again = !is_whole || context.at_risk.lock().files > 0;
             due = again.then(|| Instant::now() + AGAIN.max(began.elapsed()));
         }
     }
@@ -50,7 +50,7 @@ pub(crate) async fn run(context: &Context) {
 
 /// Returns whether all shards were counted.
 async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
-    let (before, mut found, mut is_whole) = (context.at_risk(), pb::FilesAtRisk::default(), true);
+    let (before, mut found, mut is_whole) = (*context.at_risk.lock(), pb::FilesAtRisk::default(), true);
     for shard in ShardId::all() {
         if missing(&context.disks(), &context.empty()) != *disks {
             return false;
@@ -60,13 +60,13 @@ async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
             is_whole = false;
         }
         // What was known before counts until everything is counted again.
-        context.set_at_risk(pb::FilesAtRisk {
+        *context.at_risk.lock() = pb::FilesAtRisk {
             files: found.files.max(before.files),
             unreadable: found.unreadable.max(before.unreadable),
-        });
+        };
     }
     if is_whole {
-        context.set_at_risk(found);
+        *context.at_risk.lock() = found;
     }
     is_whole
 }

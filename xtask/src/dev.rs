@@ -23,14 +23,13 @@ impl Dev {
         run(cargo(&["build", "--locked", "--package", "eggsctl"]))?;
         let own = std::env::current_exe().context("where this program lies")?;
         let eggsctl = own.with_file_name("eggsctl");
-        let scratch = match self.data {
-            Some(_) => None,
-            None => Some(tempfile::Builder::new().prefix("eggsfs-dev-").tempdir()?),
-        };
-        let data = match (&self.data, &scratch) {
-            (Some(data), _) => data.clone(),
-            (None, Some(scratch)) => scratch.path().join("cluster"),
-            (None, None) => bail!("no directory"),
+        let scratch;
+        let data = match &self.data {
+            Some(data) => data.clone(),
+            None => {
+                scratch = tempfile::Builder::new().prefix("eggsfs-dev-").tempdir()?;
+                scratch.path().join("cluster")
+            }
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let status = runtime.block_on(async {

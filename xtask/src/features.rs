@@ -34,12 +34,9 @@ pub fn check() -> Result<()> {
 
 fn features(of: &[&str]) -> Result<Features> {
     let format = ["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"];
-    let output = cargo(&[&format, of].concat()).output()?;
-    if !output.status.success() {
-        bail!("cargo tree: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
+    let output = crate::steps::output(&mut cargo(&[&format, of].concat()))?;
     let mut found = Features::new();
-    for line in String::from_utf8_lossy(&output.stdout).lines() {
+    for line in output.lines() {
         // What was listed before is marked.
         let line = line.strip_suffix(" (*)").unwrap_or(line);
         if let Some((package, features)) = line.split_once('|') {

@@ -177,11 +177,9 @@ struct Dependency {
 }
 
 pub fn check() -> Result<()> {
-    let output = cargo(&["metadata", "--locked", "--no-deps", "--format-version", "1"]).output()?;
-    if !output.status.success() {
-        bail!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    let metadata: Metadata = serde_json::from_slice(&output.stdout).context("cargo metadata")?;
+    let output =
+        crate::steps::output(&mut cargo(&["metadata", "--locked", "--no-deps", "--format-version", "1"]))?;
+    let metadata: Metadata = serde_json::from_str(&output).context("cargo metadata")?;
     let wrong = [wrong(&metadata.packages), crate::modules::wrong()?].concat();
     for line in &wrong {
         eprintln!("{line}");

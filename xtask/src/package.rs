@@ -45,11 +45,9 @@ struct Deb {
 }
 
 pub fn check() -> Result<()> {
-    let output = cargo(&["metadata", "--locked", "--no-deps", "--format-version", "1"]).output()?;
-    if !output.status.success() {
-        bail!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    let workspace: Workspace = serde_json::from_slice(&output.stdout).context("cargo metadata")?;
+    let output =
+        crate::steps::output(&mut cargo(&["metadata", "--locked", "--no-deps", "--format-version", "1"]))?;
+    let workspace: Workspace = serde_json::from_str(&output).context("cargo metadata")?;
     let missing = missing(&workspace)?;
     if !missing.is_empty() {
         bail!(

@@ -34,10 +34,15 @@ pub fn cargo(arguments: &[&str]) -> Command {
 
 /// What git says, without the line's end.
 pub fn git(arguments: &[&str]) -> Result<String> {
-    let mut git = Command::new("git");
-    let output = git.args(arguments).current_dir(root()).output().context("cannot run git")?;
+    output(Command::new("git").args(arguments).current_dir(root()))
+}
+
+/// What a program prints, without the line's end. A failure is an error with its complaint.
+pub fn output(command: &mut Command) -> Result<String> {
+    let shown = shown(command);
+    let output = command.output().with_context(|| format!("cannot run {shown}"))?;
     if !output.status.success() {
-        bail!("git {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+        bail!("{shown}: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

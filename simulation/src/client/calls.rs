@@ -20,6 +20,7 @@ use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
+use eggs_proto::time::ClientClock;
 use eggs_proto::{
     BlockServiceId, CrossdirError, GroupId, Retry, ServiceError, SessionId, ShardError, ShardId, Time, flags,
     pb,
@@ -198,6 +199,20 @@ impl Calls {
         answer.await.map_err(|_| GaveUp)
     }
 
+    /// Sends a request once. `judge` says what its reply means.
+    async fn attempt<R: Message + Default, T>(
+        &self,
+        node: NodeId,
+        rpc: Rpc,
+        request: Vec<Bytes>,
+        timeout: u64,
+        judge: fn(R, &mut ClientClock, Duration) -> Option<Outcome<T>>,
+    ) -> Outcome<T> {
+        let reply = self.port.call(node, rpc, request, timeout).await.and_then(|parts| decode(&parts));
+        let outcome = reply.and_then(|reply| self.port.clock(|clock, at| judge(reply, clock, at)));
+        outcome.unwrap_or_else(|| Outcome::Gone("no answer".to_owned()))
+    }
+
     /// Notes where a replica has sent the request. [`Bug::LostHint`]: what it has said gets lost after that.
     fn watched<T>(
         &self,
@@ -319,11 +334,7 @@ impl Calls {
         (header.session, header.sequence) = (session.0, sequence);
         header.pass_on = pass_on;
         let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
-        let parts = self.port.call(node, Rpc::Registry, self.parts(&request), CALL_TIMEOUT).await;
-        let reply = parts.and_then(|parts| decode::<pb::RegistryReply>(&parts));
-        let outcome =
-            reply.and_then(|reply| self.port.clock(|clock, at| replies::of_registry(reply, clock, at)));
-        outcome.unwrap_or_else(no_answer)
+        self.attempt(node, Rpc::Registry, self.parts(&request), CALL_TIMEOUT, replies::of_registry).await
     }
 
     /// Tells the registry; whether it was heard the next map shows.
@@ -440,11 +451,7 @@ impl Calls {
             (header.session, header.sequence) = (session.0, sequence);
         }
         let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
-        let parts = self.port.call(node, Rpc::Shard, self.parts(&request), CALL_TIMEOUT).await;
-        let reply = parts.and_then(|parts| decode::<pb::ShardReply>(&parts));
-        let outcome =
-            reply.and_then(|reply| self.port.clock(|clock, at| replies::of_shard(reply, clock, at)));
-        outcome.unwrap_or_else(no_answer)
+        self.attempt(node, Rpc::Shard, self.parts(&request), CALL_TIMEOUT, replies::of_shard).await
     }
 
     /// Writes until there is an answer for each operation; `Locked` and the like are asked again, anew.
@@ -671,16 +678,9 @@ impl Calls {
         (header.session, header.sequence, header.pass_on) = (session.0, sequence, pass_on);
         let placing = self.placing().into();
         let request = pb::CrossdirRequest { header: Some(header), op: Some(op), placing };
-        let parts = self.port.call(node, Rpc::Crossdir, self.parts(&request), TRANSACTION_TIMEOUT).await;
-        let reply = parts.and_then(|parts| decode::<pb::CrossdirReply>(&parts));
-        let outcome =
-            reply.and_then(|reply| self.port.clock(|clock, at| replies::of_crossdir(reply, clock, at)));
-        outcome.unwrap_or_else(no_answer)
+        self.attempt(node, Rpc::Crossdir, self.parts(&request), TRANSACTION_TIMEOUT, replies::of_crossdir)
+            .await
     }
-}
-
-fn no_answer<T>() -> Outcome<T> {
-    Outcome::Gone("no answer".to_owned())
 }
 
 /// Results without what the leader adds to them.

@@ -58,6 +58,22 @@ impl Workload {
         self.end(id, Outcome::Acknowledged, claims);
     }
 
+    /// Writes for the operation `id`. `None`: there is no result, and the operation was ended.
+    pub(super) async fn write_one(
+        &self,
+        id: u32,
+        directory: InodeId,
+        op: Op,
+        until: u64,
+    ) -> Option<pb::WriteResult> {
+        match self.calls.write(directory.shard(), vec![op], until).await.map(one_of) {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(_)) => self.fail(id, "not one answer"),
+            Err(GaveUp) => self.gave_up(id),
+        }
+        None
+    }
+
     pub(super) async fn put_small(&self) {
         self.put_small_at(self.edge(), self.replace()).await;
     }
@@ -150,13 +166,8 @@ impl Workload {
     pub(super) async fn unlink_edge(&self, edge: &Edge, expected: Option<InodeId>) {
         let id = self.begin_unlink(edge, expected);
         let (op, until) = (unlink_of(edge, expected), self.calls.patience());
-        let Ok(result) = self.calls.write(edge.directory.shard(), vec![op], until).await.map(one_of) else {
-            return self.gave_up(id);
-        };
-        match result {
-            Ok(result) => self.end_unlink(id, edge, expected, result),
-            Err(_) => self.fail(id, "not one answer"),
-        }
+        let Some(result) = self.write_one(id, edge.directory, op, until).await else { return };
+        self.end_unlink(id, edge, expected, result);
     }
 
     pub(super) fn begin_unlink(&self, edge: &Edge, expected: Option<InodeId>) -> u32 {
@@ -208,10 +219,7 @@ impl Workload {
             replace: replace.into(),
         });
         let until = self.calls.patience();
-        let Ok(result) = self.calls.write(old.directory.shard(), vec![op], until).await.map(one_of) else {
-            return self.gave_up(id);
-        };
-        let Ok(result) = result else { return self.fail(id, "not one answer") };
+        let Some(result) = self.write_one(id, old.directory, op, until).await else { return };
         let at = Some(Time(result.time));
         match (refusal(&result), result.result) {
             (None, Some(WriteAnswer::Link(link))) => {
@@ -256,10 +264,7 @@ impl Workload {
             ..pb::Exchange::default()
         });
         let until = self.calls.patience();
-        let Ok(result) = self.calls.write(directory.shard(), vec![op], until).await.map(one_of) else {
-            return self.gave_up(id);
-        };
-        let Ok(result) = result else { return self.fail(id, "not one answer") };
+        let Some(result) = self.write_one(id, directory, op, until).await else { return };
         let at = Some(Time(result.time));
         let absent = |edge: &Edge| Claim::Saw { edge: edge.clone(), expect: Expect::Absent, at };
         match (refusal(&result), result.result) {

@@ -8,7 +8,6 @@ use eggs_proto::pb::write_result::Result as WriteAnswer;
 use eggs_proto::{CrossdirError, InodeId, ShardError, Time, pb};
 
 use super::calls::{GaveUp, refusal};
-use super::files::one;
 use super::workload::{SHARED_NAMES, Workload};
 use crate::history::{Claim, Death, Edge, Expect, Outcome};
 
@@ -82,10 +81,7 @@ impl Workload {
                 target: target.0,
                 new_name: new.name.clone(),
             });
-            let Ok(result) = self.calls.write(directory.shard(), vec![op], until).await.map(one) else {
-                return self.gave_up(id);
-            };
-            let Ok(result) = result else { return self.fail(id, "not one answer") };
+            let Some(result) = self.write_one(id, directory, op, until).await else { return };
             let time = Time(result.time);
             match (refusal(&result), result.result) {
                 (None, Some(WriteAnswer::Link(link))) => (Ok(Time(link.created_at)), Some(time)),
@@ -160,10 +156,7 @@ impl Workload {
                 removal: None,
             };
             let op = Op::Purge(purge);
-            let Ok(result) = self.calls.write(directory.shard(), vec![op], until).await.map(one) else {
-                return self.gave_up(id);
-            };
-            let Ok(result) = result else { return self.fail(id, "not one answer") };
+            let Some(result) = self.write_one(id, directory, op, until).await else { return };
             match (refusal(&result), result.result) {
                 (None, Some(WriteAnswer::Done(_))) => Ok(()),
                 (Some(ShardError::Locked), _) => return self.end(id, Outcome::Refused, Vec::new()),
