@@ -52,7 +52,7 @@ pub struct DisksArgs {
     #[arg(long, value_name = "NAME", value_parser = domain)]
     pub failure_domain: Option<String>,
 
-    /// The id of a disk that is gone for good, so that a new one can take its place at once. Can be repeated, and can
+    /// The id of a disk that is lost for good, so that a new one can take its place at once. Can be repeated, and can
     /// stay in the settings, since it has no effect on the new disk. `eggsctl disk forget` does the same for a disk
     /// that was repaired
     #[arg(long, value_name = "ID")]
@@ -93,9 +93,9 @@ pub fn storage_class(text: &str) -> Result<u8, String> {
     }
     match text.parse() {
         Ok(class) if class > CLASS_INLINE => Ok(class),
-        _ => {
-            Err(format!("'{text}' is not a storage class: HDD, FLASH or a number from 2 to 255 is expected"))
-        }
+        _ => Err(format!(
+            "'{text}' is not a valid storage class: HDD, FLASH or a number from 2 to 255 is expected"
+        )),
     }
 }
 

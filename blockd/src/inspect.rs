@@ -130,13 +130,12 @@ pub fn run(paths: &[PathBuf]) -> ExitCode {
             }
         }
     }
+    let blocks_are = |count| if count == 1 { "1 block is".to_owned() } else { format!("{count} blocks are") };
     if damaged > 0 {
-        eprintln!("error: {damaged} blocks are damaged");
+        eprintln!("error: {} damaged", blocks_are(damaged));
     }
     if missing > 0 {
-        eprintln!(
-            "error: {missing} blocks are missing: the journal knows them, the segments do not hold them"
-        );
+        eprintln!("error: {} missing: in the journal, but not in the segments", blocks_are(missing));
     }
     if unusable || damaged > 0 || missing > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -65,7 +65,7 @@ pub(crate) fn last_words(mut said: File) -> Error {
     let mut bytes = Vec::new();
     let _ = said.rewind().and_then(|()| said.take(1 << 20).read_to_end(&mut bytes));
     let text = String::from_utf8_lossy(&bytes);
-    let line = text.lines().last().unwrap_or("a process in the background has ended without a word");
+    let line = text.lines().last().unwrap_or("a process in the background has ended without a message");
     let reason = line
         .strip_prefix("eggsctl: ")
         .and_then(|rest| rest.split_once(": "))

@@ -79,7 +79,7 @@ pub(crate) fn over(path: &Path) -> Result<Option<Mounted>> {
 pub(crate) fn at(mountpoint: &Path) -> Result<Option<Mounted>> {
     match Mounted::at(mountpoint).at(TABLE)? {
         Some(mounted) if !mounted.is_fuse(SUBTYPE) => {
-            Err(Error::at(mountpoint, "what is mounted there is no chaos mount"))
+            Err(Error::at(mountpoint, "what is mounted there is not a chaos mount"))
         }
         mounted => Ok(mounted),
     }

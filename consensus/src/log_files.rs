@@ -303,7 +303,7 @@ fn decode_floor(bytes: &[u8]) -> Result<(u64, u64), StorageError> {
 fn decode_founding(bytes: &[u8]) -> Result<Vec<StoreId>, StorageError> {
     let (ids, rest) = bytes.as_chunks::<8>();
     if !rest.is_empty() {
-        return Err(StorageError::new("log: the founding voters are not ids"));
+        return Err(StorageError::new("log: the initial voters are not valid ids"));
     }
     Ok(ids.iter().map(|&id| StoreId(u64::from_le_bytes(id))).collect())
 }

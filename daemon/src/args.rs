@@ -68,7 +68,7 @@ impl CommonArgs {
 /// Daemons that keep data in a directory of their own.
 #[derive(Debug, Clone, Args)]
 pub struct DataArgs {
-    /// Directory for the data; made when absent
+    /// Directory for the data; created if missing
     #[arg(long, value_name = "DIR", value_parser = PathBufValueParser::new().try_map(folder))]
     pub data: PathBuf,
 }
@@ -81,7 +81,7 @@ pub struct ClusterArgs {
     #[arg(long, value_name = "HOST:PORT,…", default_value = "127.0.0.1:5000", value_parser = advertised_address, value_delimiter = ',')]
     pub shuckle: Vec<String>,
 
-    /// File with the cluster secret, which shuckle makes
+    /// File with the cluster secret, which shuckle creates
     #[arg(long, value_name = "FILE")]
     pub secret_file: PathBuf,
 }
@@ -162,7 +162,7 @@ pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     if path.try_exists().unwrap_or(true) {
         return Ok(path);
     }
-    Err(format!("there is no folder '{text}', and {advice}. If that is its name, make it first"))
+    Err(format!("there is no folder '{text}', and {advice}. If that is its name, create it first"))
 }
 
 fn log_filter(text: &str) -> Result<String, String> {

@@ -423,7 +423,7 @@ impl fmt::Display for DirectoryError {
             ),
             Problem::OlderFormat { version } => write!(
                 f,
-                "data directory {path} has format {version}, made by a build before replication: \
+                "data directory {path} has format {version}, created by a build before replication: \
                  this build reads formats from {FORMAT_VERSION_MIN} on; choose another directory"
             ),
             Problem::AnotherKind { own, wanted } => {

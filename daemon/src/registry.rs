@@ -59,10 +59,10 @@ impl Registry {
             let greet = || replicas.ask(&header, &hello, Manner::Once, Duration::MAX);
             let (address, answer) = replicas.wait_for(greet, stop).await?;
             let Answer::Hello(hello) = answer else {
-                return Err(nonsense(&address, "it answered something else than hello").into());
+                return Err(nonsense(&address, "its reply is not a greeting").into());
             };
             let theirs = ClusterId::from_bytes(&hello.cluster_id)
-                .ok_or_else(|| nonsense(&address, "its cluster id is not one"))?;
+                .ok_or_else(|| nonsense(&address, "its cluster id is not valid"))?;
             if let Some(ours) = expected.filter(|&ours| ours != theirs) {
                 return Err(JoinError::AnotherCluster { address, theirs, ours });
             }
@@ -146,7 +146,7 @@ impl Registry {
                 }
                 Ok(map)
             }
-            _ => Err(nonsense(&self.addresses(), "it answered something else than a map")),
+            _ => Err(nonsense(&self.addresses(), "its reply is not a map")),
         }
     }
 }

@@ -288,7 +288,7 @@ impl fmt::Display for SecretError {
                 )
             }
             Problem::Malformed => {
-                write!(f, "secret file {path} is not one: {} hexadecimal digits are expected", 2 * LENGTH)
+                write!(f, "secret file {path} is not valid: {} hexadecimal digits are expected", 2 * LENGTH)
             }
             Problem::Directory => write!(f, "secret file {path} is a directory"),
             Problem::Exposed(mode) => {

@@ -10,7 +10,7 @@ use eggs_janitor_core::scrub::PERIOD_MIN;
 /// Repairs, checks, balances and cleans up an EggsFS cluster
 ///
 /// Run one on every host, all with the same settings. They share repair, scrub and balancing, and one of them does the
-/// rest. If a janitor falls silent, the others take over.
+/// rest. If a janitor goes down, the others take over.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "eggs-janitor", version)]
 #[command(mut_arg("listen", |arg| arg.required(false).default_value("127.0.0.1:5005")))]
@@ -52,13 +52,12 @@ pub struct Settings {
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub scrub_rate: u64,
 
-    /// A disk that was away for this long is given up, and its blocks are rebuilt on others; 0s: only people give up
-    /// disks
+    /// A disk that is down for this long is drained: its blocks are rebuilt on others; 0s: only operators drain disks
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = duration)]
     pub lost_after: Duration,
 
-    /// The most disks that the janitor gives up at the same time. A host that is away with all of its disks counts as
-    /// one. If more disks, several such hosts, or half of all disks are away, people must decide
+    /// The most disks that the janitor drains at the same time. A host that is down with all of its disks counts as
+    /// one. If more disks, several such hosts, or half of all disks are down, an operator must decide
     #[arg(long, value_name = "N", default_value_t = Limits::default().disks)]
     pub lost_max: u32,
 

@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &Context) {
             metrics::counter!("eggs_janitor_erased_blocks_total").increment(erased);
             context.board.update(Garbage, 0, context.now(), |task| {
                 task.spans_done += erased;
-                task.state = format!("{} blocks erased since it began", task.spans_done);
+                task.state = format!("blocks erased since the start: {}", task.spans_done);
             });
         }
     }

@@ -44,11 +44,7 @@ fn unasked(limits: &Limits, disks: &Disks) -> String {
     match (limits.allowed(disks.len()), limits.allowed_hosts(count_hosts(disks))) {
         (0, _) => "nothing".to_owned(),
         (disks, hosts) => {
-            format!(
-                "{} or, while most disks are there, {}",
-                plural(disks, "disk"),
-                plural(hosts, "whole host")
-            )
+            format!("{} or, while most disks are up, {}", plural(disks, "disk"), plural(hosts, "whole host"))
         }
     }
 }
@@ -62,16 +58,15 @@ fn plural(count: usize, what: &str) -> String {
 fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
     let disks =
         |count: usize, be: [&str; 2]| format!("{} {}", plural(count, "disk"), be[usize::from(count != 1)]);
-    let mut text = format!("{} away and may be gone for good", disks(away, ["is", "are"]));
+    let mut text = format!("{} down and may be lost", disks(away, ["is", "are"]));
     if given_up > 0 {
-        let before =
-            disks(given_up, ["was given up and is not repaired", "were given up and are not repaired"]);
-        text.push_str(&format!(", {before} yet: together"));
+        let before = disks(given_up, ["is still being drained", "are still being drained"]);
+        text.push_str(&format!(", {before}: together"));
     } else {
         text.push(',');
     }
     text.push_str(&format!(
-        " more than is given up unasked ({unasked}): bring them back, or `eggsctl disk decommission` those that are lost"
+        " more than the janitor drains by itself ({unasked}): bring them back, or `eggsctl disk decommission` those that are lost"
     ));
     text
 }
@@ -92,7 +87,7 @@ fn can_be_believed(map: &pb::ClusterMapReply, boot: u64) -> bool {
 async fn give_up(context: &Context, map: &pb::ClusterMapReply, disks: &[BlockServiceId]) {
     for id in disks {
         let path = map.block_services.iter().find(|info| info.id == id.0).map_or("", |info| &info.path);
-        tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "disk given up: its blocks are rebuilt on other disks");
+        tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "draining a lost disk: its blocks are rebuilt on other disks");
     }
     metrics::counter!("eggs_janitor_disks_given_up_total").increment(disks.len() as u64);
     let block_services = disks.iter().map(|id| id.0).collect();
@@ -102,7 +97,7 @@ async fn give_up(context: &Context, map: &pb::ClusterMapReply, disks: &[BlockSer
             context.map.refresh();
             context.damage.notify_one();
         }
-        Err(error) => tracing::warn!(%error, "disks that are lost could not be given up yet"),
+        Err(error) => tracing::warn!(%error, "cannot begin to drain the lost disks yet"),
     }
 }
 
@@ -114,21 +109,21 @@ mod tests {
     fn what_was_given_up_before_is_said() {
         let some = Disks::default();
         let unasked = unasked(&Limits::default(), &some);
-        assert_eq!(unasked, "2 disks or, while most disks are there, 1 whole host");
+        assert_eq!(unasked, "2 disks or, while most disks are up, 1 whole host");
         let text = too_many(3, 0, &unasked);
         assert!(
-            text.starts_with("3 disks are away and may be gone for good, more than is given up unasked (2"),
+            text.starts_with("3 disks are down and may be lost, more than the janitor drains by itself (2"),
             "{text}"
         );
         let text = too_many(2, 4, &unasked);
         assert!(
             text.starts_with(
-                "2 disks are away and may be gone for good, 4 disks were given up and are not repaired yet: together \
-                 more than is given up unasked (2 disks"
+                "2 disks are down and may be lost, 4 disks are still being drained: together \
+                 more than the janitor drains by itself (2 disks"
             ),
             "{text}"
         );
-        assert!(too_many(1, 2, &unasked).starts_with("1 disk is away"));
+        assert!(too_many(1, 2, &unasked).starts_with("1 disk is down"));
     }
 
     #[test]

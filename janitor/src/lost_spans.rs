@@ -50,7 +50,7 @@ impl LostSpans {
             tracing::error!(
                 spans,
                 files,
-                "spans have lost more blocks than their parity; `eggsctl verify -r /` says which files that is"
+                "spans have lost more blocks than their parity; `eggsctl verify -r /` lists their files"
             );
         }
     }

@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &Context) {
         };
         context.board.retain(Rebalance, |about| about == plan.from.0);
         if let Err(error) = carry_out(context, &plan, share, cursors.entry(plan.from).or_default()).await {
-            tracing::debug!(%error, "balancing goes on later");
+            tracing::debug!(%error, "balancing continues later");
             context.board.say(Rebalance, plan.from.0, context.now(), error);
         }
     }

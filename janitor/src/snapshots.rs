@@ -57,7 +57,7 @@ pub(crate) async fn run(context: &Context) {
                     });
                 }
             }
-            Err(error) => tracing::debug!(%error, "not all snapshots of today are made yet"),
+            Err(error) => tracing::debug!(%error, "not all of today's snapshots are created yet"),
         }
     }
 }
@@ -122,7 +122,7 @@ async fn make(
         };
         let name = pin.name.clone();
         match context.upkeep.put_pin(pin).await {
-            Ok(_) => tracing::info!(directory = %InodeId(place.directory), name, "made a snapshot"),
+            Ok(_) => tracing::info!(directory = %InodeId(place.directory), name, "created a snapshot"),
             // There are too many snapshots.
             Err(error) if error.refusal().is_some() => {
                 tracing::warn!(directory = %InodeId(place.directory), name, %error, "no snapshot");

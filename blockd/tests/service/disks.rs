@@ -230,7 +230,7 @@ async fn inspecting_says_what_the_journal_knows_and_the_segments_lack() {
     let (code, blocks, said) = inspect(&[folder.path(), &path]);
     let bad = blocks.matches(" damaged").count() + blocks.matches(" missing").count();
     assert_eq!((code, blocks.matches(" good").count() + bad), (Some(1), 9), "{blocks}");
-    assert!(blocks.contains(" missing") && said.contains("blocks are missing"), "{blocks}{said}");
+    assert!(blocks.contains(" missing") && said.contains(" missing: in the journal"), "{blocks}{said}");
     assert!(said.contains("not a disk of EggsFS: no file 'identity'"), "{said}");
 
     // Reads of the missing blocks fail, but the disk is served.

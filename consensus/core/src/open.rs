@@ -49,7 +49,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// ago, and need no verification.
     pub(crate) fn open_group(&mut self, id: GroupId, is_restored: bool) -> Result<(), StorageError> {
         let Some(machine) = (self.machine_of)(id) else {
-            return Err(StorageError::new(format!("{id} is not one of this kind of store")));
+            return Err(StorageError::new(format!("{id} does not belong in this kind of store")));
         };
         let Some(log_state) = self.log.load(id)? else { return Ok(()) };
         self.state.add(id)?;

@@ -53,7 +53,7 @@ pub(crate) fn start(
     let aside = directory.put_aside()?;
     tracing::error!(
         why, %old, new = %directory.store(), folder = %aside.display(),
-        "the log is damaged: what was here is put aside, and this host begins again as a new store"
+        "the log is damaged: its files were moved aside, and this host starts as a new store"
     );
     spawn(directory).map_err(failed(path))
 }

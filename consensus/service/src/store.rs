@@ -273,7 +273,7 @@ impl Store {
                 result = heartbeat => result?,
                 () = self.follow(joined.map.clone()) => {}
                 why = self.handle.stopped() => {
-                    let why = why.unwrap_or_else(|| "told to".to_owned());
+                    let why = why.unwrap_or_else(|| "it was asked to".to_owned());
                     return Err(StartError::Failed { name: self.name, why });
                 }
             }

@@ -62,7 +62,7 @@ impl<M: Message + Default> Decoder for Frames<M> {
         if crc32fast::hash(&bytes) != crc {
             return Err(malformed("a frame with a wrong checksum"));
         }
-        M::decode(bytes).map(Some).map_err(|_| malformed("a frame that is no message"))
+        M::decode(bytes).map(Some).map_err(|_| malformed("a frame is not a valid message"))
     }
 }
 

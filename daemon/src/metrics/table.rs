@@ -122,7 +122,7 @@ sections! {
         Gauge "eggs_shuckle_spans" ["spread"] "spans":
             "Pieces of files that are spread well, crowded (several blocks in one failure domain, whose loss they survive) or exposed (they do not)";
         Gauge "eggs_shuckle_shards" ["state"] "shards":
-            "Shards that are alive, degraded (served, with fewer replicas or while replicas move), stale (without a leader) or missing (not founded)";
+            "Shards that are alive, degraded (served, with fewer replicas or while replicas move), stale (without a leader) or missing (not created)";
         Gauge "eggs_shuckle_crossdir_alive" [] "0 or 1":
             "1 while the coordinator has a leader";
         Gauge "eggs_shuckle_transactions" [] "transactions":
@@ -130,29 +130,29 @@ sections! {
         Gauge "eggs_shuckle_collection_late_seconds" [] "seconds":
             "How long the directory that has waited longest for the collection of its deleted files has been due; 0 during a pause";
         Gauge "eggs_shuckle_block_services" ["state"] "disks":
-            "Disks that are ok, restricted (read-only or with a flag set), failing (with errors), stale (silent) or lost";
+            "Disks that are ok, restricted (read-only or with a flag set), failing (with errors), stale (down) or lost";
         Gauge "eggs_shuckle_lost_spans" [] "spans":
             "Spans that have lost more blocks than their parity";
         Gauge "eggs_shuckle_files_without_redundancy" [] "files":
-            "Files that can lose no other block, because disks are away or lost";
+            "Files that can lose no other block, because disks are down or lost";
         Gauge "eggs_shuckle_unreadable_files" [] "files":
             "Those among them that cannot be read";
         Gauge "eggs_shuckle_reported_blocks" [] "blocks":
             "Blocks that were reported missing or corrupt, and are not repaired yet";
         Gauge "eggs_shuckle_repair_bytes" [] "bytes":
-            "Blocks of disks that were given up or are drained, and that are not on other disks yet";
+            "Blocks of disks that are being drained, and that are not on other disks yet";
         Gauge "eggs_shuckle_disks_awaiting_decision" [] "disks":
-            "Disks that are away, and that the janitor will not give up by itself";
+            "Disks that are down, and that the janitor will not drain by itself";
         Gauge "eggs_shuckle_janitor_alive" [] "0 or 1":
             "1 while a janitor works";
         Gauge "eggs_shuckle_mounts" ["state"] "mounts":
-            "Mounts on all hosts that are alive or away (silent)";
+            "Mounts on all hosts that are alive or away (unreachable)";
         Gauge "eggs_shuckle_capacity_bytes" ["class"] "bytes":
-            "Size of the disks of a storage class; of a disk that is away, only what it holds";
+            "Size of the disks of a storage class; of a disk that is down, only what it holds";
         Gauge "eggs_shuckle_available_bytes" ["class"] "bytes":
             "Space that new blocks can take";
         Gauge "eggs_shuckle_used_bytes" ["class"] "bytes":
-            "Space that blocks take, also on disks that are away";
+            "Space that blocks take, also on disks that are down";
         Gauge "eggs_shuckle_blocks" ["class"] "blocks":
             "Stored blocks";
     }
@@ -222,7 +222,7 @@ sections! {
         Gauge "eggs_janitor_lost_spans" [] "spans":
             "Pieces of files in the share of this janitor that have lost more blocks than their parity replaces";
         Counter "eggs_janitor_disks_given_up_total" [] "disks":
-            "Disks that the janitor gave up because they were away for too long";
+            "Disks that the janitor drained because they were down for too long";
         Counter "eggs_janitor_bad_blocks_total" [] "blocks":
             "Missing or corrupt blocks that the regular check has found";
         Counter "eggs_janitor_scrubbed_bytes_total" [] "bytes":

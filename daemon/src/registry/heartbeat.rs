@@ -60,7 +60,7 @@ impl Registry {
             };
             let result = match answer {
                 Ok(Answer::Registered(_)) => Ok(()),
-                Ok(_) => Err(nonsense(&self.addresses(), "it answered something else than a registration")),
+                Ok(_) => Err(nonsense(&self.addresses(), "its reply is not a registration")),
                 Err(error) => Err(error),
             };
             let again = match &result {

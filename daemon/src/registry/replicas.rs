@@ -247,7 +247,7 @@ pub fn greet(address: &str, channel: Channel) -> BoxFuture<'_, Result<pb::HelloR
         let client = RegistryServiceClient::new(channel);
         match answer_in(address, call(address, client, header, Op::Hello(pb::Hello {})).await?)? {
             Answer::Hello(hello) => Ok(hello),
-            _ => Err(nonsense(address, "it answered something else than hello")),
+            _ => Err(nonsense(address, "its reply is not a greeting")),
         }
     })
 }

@@ -173,9 +173,9 @@ impl Cluster {
         let Ok(Some(map)) = tokio::time::timeout(NOTE_MAX, map).await else { return };
         let manifest = Manifest::new(layout.hosts, layout.disks).with_free(layout.free(&map));
         if let Err(error) = manifest.write(&layout.data) {
-            tracing::warn!(%error, "which disks are gone for good is not remembered");
+            tracing::warn!(%error, "cannot record which disks were removed");
         } else if !manifest.free.is_empty() {
-            tracing::info!(places = ?manifest.free, "disks are gone for good: the next start makes new ones in their places");
+            tracing::info!(places = ?manifest.free, "disks were removed: the next start creates new ones in their places");
         }
     }
 

@@ -175,7 +175,7 @@ impl RunningHost {
             ended = tasks.join_next() => match ended {
                 Some(Ok(Err(error))) => error,
                 Some(Err(error)) => StartError::Ended(format!("{name}: {error}")),
-                Some(Ok(Ok(()))) | None => StartError::Ended(format!("{name}: without a word")),
+                Some(Ok(Ok(()))) | None => StartError::Ended(format!("{name}: no reason given")),
             },
             closed = served => {
                 self.served = None;

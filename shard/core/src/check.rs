@@ -257,7 +257,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
 
     fn name(&mut self, directory: InodeId, name: &[u8]) {
         if names::validate(name).is_err() {
-            self.find(1, format_args!("'{}' in {directory} is no name", name.escape_ascii()));
+            self.find(1, format_args!("'{}' in {directory} is not a valid name", name.escape_ascii()));
         }
     }
 

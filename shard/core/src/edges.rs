@@ -241,7 +241,7 @@ pub(crate) fn resolve<T: Table + ?Sized>(
         return Ok(missing(living.is_some_and(|edge| edge.thinned)));
     };
     let Some(Key::Dead(_, _, died_at)) = Key::parse(&key) else {
-        return Err(TableError("a key of the dead map is not one".to_owned()));
+        return Err(TableError("a key of the dead map is invalid".to_owned()));
     };
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
     let (target, created_at) = (InodeId(edge.target), edge.created_at);

@@ -33,7 +33,7 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGarbage) -> Result<
             return Ok(true);
         }
         let Some(Key::Eden(file)) = Key::parse(key) else {
-            return Err(TableError("a key of the eden table is not one".to_owned()));
+            return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
         reply.more = reply.blocks.len() >= limit || spans == 0;
         if reply.more {

@@ -306,7 +306,7 @@ fn dead_parts(key: &[u8]) -> Result<(&[u8], Time), TableError> {
 }
 
 fn not_a_key() -> TableError {
-    TableError("a key of the living or dead map is not one".to_owned())
+    TableError("a key of the living or dead map is invalid".to_owned())
 }
 
 /// Rows in order, read in pages whose length depends on how many of their rows the reader skips.

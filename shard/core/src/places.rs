@@ -54,7 +54,7 @@ pub(crate) fn list_policies<T: Table + ?Sized>(
         let (directory, row) = match Key::parse(key) {
             Some(Key::Directory(id)) => (id, schema::decode(value.clone())?),
             Some(Key::Policy(id)) => (id, schema::get(view, &schema::directory_key(id))?.unwrap_or_default()),
-            _ => return Err(TableError("a key of the directories is not one".to_owned())),
+            _ => return Err(TableError("a key of the directories is invalid".to_owned())),
         };
         let place = of(directory, row);
         let is_meant = match op.with_dead {

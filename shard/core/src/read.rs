@@ -311,7 +311,7 @@ fn list_eden<T: Table + ?Sized>(view: &T, op: &pb::ListEden) -> Result<pb::ListE
             return Ok(false);
         }
         let Some(Key::Eden(file)) = Key::parse(key) else {
-            return Err(TableError("a key of the eden table is not one".to_owned()));
+            return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
         let entry = pb::EdenFile {

@@ -110,5 +110,5 @@ fn being_written<T: Table + ?Sized>(
 }
 
 fn not_a_key() -> TableError {
-    TableError("a key of the files or their blocks is not one".to_owned())
+    TableError("a key of the files or their blocks is invalid".to_owned())
 }

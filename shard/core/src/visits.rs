@@ -71,7 +71,7 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
         let mut found = 0;
         scan(view, &from, &to, |key, _| {
             let Some(Key::Visit(at, directory)) = Key::parse(key) else {
-                return Err(TableError("a key of the visits is not one".to_owned()));
+                return Err(TableError("a key of the visits is invalid".to_owned()));
             };
             due.push((at, directory));
             found += 1;

@@ -100,7 +100,7 @@ fn put<T: Table + ?Sized>(
     let mut blocks = Vec::new();
     for (key, value) in rows {
         let Some(Key::Span(_, last)) = Key::parse(key) else {
-            return Err(TableError("a key of the table of spans is not one".to_owned()));
+            return Err(TableError("a key of the table of spans is invalid".to_owned()));
         };
         blocks.extend_from_slice(counts::blocks(&schema::decode(value.clone())?));
         context.tx.put(schema::span_key(file, last), value.clone())?;
