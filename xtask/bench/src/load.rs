@@ -191,6 +191,11 @@ impl<'a> Load<'a> {
     }
 }
 
+pub async fn new_directory(client: &Client, path: &str) -> Result<Directory> {
+    client.mkdir(path, None).await?;
+    Ok(client.directory(path).await?)
+}
+
 /// Makes a directory. `spreads`: what is made in it goes to all shards in turn.
 async fn make(client: &Client, path: &str, spreads: bool) -> Result<()> {
     client.mkdir(path, None).await?;

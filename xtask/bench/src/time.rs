@@ -16,7 +16,7 @@ use eggs_proto::{Time, pb};
 
 use super::Setup;
 use super::cluster::{Cluster, secret};
-use super::load::sample;
+use super::load::{new_directory, sample};
 use super::report::{Report, Sample};
 
 /// Files given to the library at once.
@@ -69,11 +69,6 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     cluster.stop()
 }
 
-async fn made(client: &Client, path: &str) -> Result<Directory> {
-    client.mkdir(path, None).await?;
-    Ok(client.directory(path).await?)
-}
-
 /// Writes the files `file-0`…; again, if they are there.
 async fn put(directory: &Directory, files: u32, contents: &Bytes) -> Result<()> {
     for first in (0..files).step_by(CALL as usize) {
@@ -93,7 +88,7 @@ async fn put(directory: &Directory, files: u32, contents: &Bytes) -> Result<()> 
 
 /// How many new files one client makes in a second, though their past is kept.
 async fn create(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
-    let directory = made(client, "/created").await?;
+    let directory = new_directory(client, "/created").await?;
     let mut rates = Vec::new();
     for run in 0..setup.runs {
         let began = Instant::now();
@@ -120,11 +115,12 @@ const STAT_ROWS: [&str; 3] = ["stat_now", "stat_at", "stat_at_ratio"];
 
 async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     if setup.wants_any(&LISTED_ROWS) {
-        let listed = made(client, "/listed").await?;
+        let listed = new_directory(client, "/listed").await?;
         put(&listed, LISTED, &Bytes::new()).await?;
         let then = now(client).await?;
         put(&listed, LISTED, &Bytes::new()).await?;
-        lists(setup, report, &listed, then, LISTED, LISTED_ROWS).await?;
+        now_and_then(setup, report, LISTED_ROWS, "entries/s", then, |at| list(setup, &listed, at, LISTED))
+            .await?;
     }
     if setup.wants_any(&ABOVE_ROWS) {
         above_million(setup, report, client).await?;
@@ -138,31 +134,20 @@ async fn read(setup: &Setup, report: &mut Report, client: &Client) -> Result<()>
 /// A thousand names have a thousand versions each, the first of which are asked for.
 async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
     let empty = Bytes::new();
-    let versions = made(client, "/versions").await?;
+    let versions = new_directory(client, "/versions").await?;
     put(&versions, CALL, &empty).await?;
     let first = now(client).await?;
     for _ in 0..1000 {
         put(&versions, CALL, &empty).await?;
     }
-    lists(setup, report, &versions, first, CALL, MILLION_ROWS).await?;
-
-    let [mut living, mut past, mut ratios]: [Vec<Sample>; 3] = Default::default();
-    for _ in 0..setup.runs {
-        let [at_now, at_first] =
-            [stats(setup, client, Time::ZERO).await?, stats(setup, client, first).await?];
-        living.push(at_now.into());
-        past.push(at_first.into());
-        ratios.push((at_first / at_now).into());
-    }
-    report.row(STAT_ROWS[0], 1, "ops/s", &living);
-    report.row(STAT_ROWS[1], 1, "ops/s", &past);
-    report.row(STAT_ROWS[2], 1, "of now", &ratios);
-    Ok(())
+    now_and_then(setup, report, MILLION_ROWS, "entries/s", first, |at| list(setup, &versions, at, CALL))
+        .await?;
+    now_and_then(setup, report, STAT_ROWS, "ops/s", first, |at| stats(setup, client, at)).await
 }
 
 /// One name among a thousand has a million versions that are older than the instant. All names have a later version, too.
 async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
-    let (directory, empty) = (made(client, "/above").await?, Bytes::new());
+    let (directory, empty) = (new_directory(client, "/above").await?, Bytes::new());
     let version = SmallFile { name: "file-7".into(), replace: Replace::File, ..SmallFile::default() };
     for _ in 0..1000 {
         for published in directory.put_many(vec![version.clone(); CALL as usize]).await {
@@ -172,28 +157,28 @@ async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> R
     put(&directory, CALL, &empty).await?;
     let then = now(client).await?;
     put(&directory, CALL, &empty).await?;
-    lists(setup, report, &directory, then, CALL, ABOVE_ROWS).await
+    now_and_then(setup, report, ABOVE_ROWS, "entries/s", then, |at| list(setup, &directory, at, CALL)).await
 }
 
-/// A directory listed as it is and as it was.
-async fn lists(
+/// The rate of a read at the present and at `then`, and their ratio.
+async fn now_and_then<Rate: Future<Output = Result<f64>>>(
     setup: &Setup,
     report: &mut Report,
-    directory: &Directory,
-    then: Time,
-    entries: u32,
     rows: [&'static str; 3],
+    unit: &'static str,
+    then: Time,
+    rate: impl Fn(Time) -> Rate,
 ) -> Result<()> {
     let [mut living, mut past, mut ratios]: [Vec<Sample>; 3] = Default::default();
     for _ in 0..setup.runs {
-        let at_now = list(setup, directory, Time::ZERO, entries).await?;
-        let at_then = list(setup, directory, then, entries).await?;
+        let at_now = rate(Time::ZERO).await?;
+        let at_then = rate(then).await?;
         living.push(at_now.into());
         past.push(at_then.into());
         ratios.push((at_then / at_now).into());
     }
-    report.row(rows[0], 1, "entries/s", &living);
-    report.row(rows[1], 1, "entries/s", &past);
+    report.row(rows[0], 1, unit, &living);
+    report.row(rows[1], 1, unit, &past);
     report.row(rows[2], 1, "of now", &ratios);
     Ok(())
 }
@@ -228,7 +213,8 @@ async fn stats(setup: &Setup, client: &Client, at: Time) -> Result<f64> {
 async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
     client.mkdir("/tree", None).await?;
     for n in 0..DIRECTORIES {
-        put(&made(client, &format!("/tree/{n}")).await?, FILES_IN_EACH, &Bytes::from_static(b"1")).await?;
+        put(&new_directory(client, &format!("/tree/{n}")).await?, FILES_IN_EACH, &Bytes::from_static(b"1"))
+            .await?;
     }
     let [mut snapshots, mut undeleted]: [Vec<Sample>; 2] = Default::default();
     for run in 0..setup.runs {
@@ -267,7 +253,7 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
         }
         let mut samples = Vec::new();
         for run in 0..setup.runs {
-            let directory = made(client, &format!("/{row}-{run}")).await?;
+            let directory = new_directory(client, &format!("/{row}-{run}")).await?;
             put(&directory, COLLECTED, &Bytes::from(vec![0xe9; bytes])).await?;
             remove(&directory).await?;
             tokio::time::sleep(GRACE).await;
@@ -323,7 +309,7 @@ async fn beside_creates(
     cluster: &Cluster,
     client: &Client,
 ) -> Result<()> {
-    let dead = made(client, "/dead").await?;
+    let dead = new_directory(client, "/dead").await?;
     // More than it takes while this is measured.
     for _ in 0..10 {
         put(&dead, COLLECTED, &Bytes::from_static(b"1")).await?;
@@ -333,7 +319,7 @@ async fn beside_creates(
     let nothing = KeptPast { time: Some(Duration::ZERO), ..KeptPast::default() };
     client.set_retention("/dead", nothing, &[], true).await?;
     Upkeep::new(client).put_collection(dead.inode(), "/dead").await?;
-    let new = made(client, "/new").await?;
+    let new = new_directory(client, "/new").await?;
     let [mut quiet, mut busy, mut ratios, mut rates]: [Vec<Sample>; 4] = Default::default();
     for run in 0..setup.runs {
         let mut took: [Vec<Duration>; 2] = Default::default();

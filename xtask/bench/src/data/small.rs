@@ -10,6 +10,7 @@ use eggs_proto::InodeId;
 
 use super::costed;
 use crate::Setup;
+use crate::load::new_directory;
 use crate::report::{Report, Sample};
 
 /// Files given to the library at once.
@@ -51,7 +52,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             let cost = costed(&cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {
-                    let directory = made(&client, &format!("/bench-put_{}-{run}-{files}", rows.size)).await?;
+                    let directory =
+                        new_directory(&client, &format!("/bench-put_{}-{run}-{files}", rows.size)).await?;
                     inodes = put(&directory, &rows, random).await?;
                     files += rows.files;
                 }
@@ -115,9 +117,4 @@ async fn get(client: &Client, rows: &Rows, random: &Bytes, inodes: &[InodeId]) -
     }
     ensure!(n == rows.files, "{n} files came");
     Ok(())
-}
-
-async fn made(client: &Client, path: &str) -> Result<Directory> {
-    client.mkdir(path, None).await?;
-    Ok(client.directory(path).await?)
 }
