@@ -21,7 +21,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{ClusterId, InodeId, ShardId, Time, pb};
 use eggs_wire::{Asker, entropy, reason};
-use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask, silent};
+use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask, silent};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies;
 use parking_lot::{Mutex, MutexGuard};
@@ -93,7 +93,7 @@ impl Shards {
         // The leaders are those of the latest map, or newer.
         drop(self.known());
         let until = self.asker.now() + STEP_TIMEOUT;
-        let question = Question { target: Target::Leader(shard.into()), manner: Manner::Once, until };
+        let question = Question { target: Target::Leader(shard.into()), strategy: Strategy::Once, until };
         let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
         match ask(&*self.asker, question, || {}, attempt).await {
             Ok(Ok(answer)) => Received::Answer(answer),

@@ -17,7 +17,7 @@ use eggs_proto::limits::{HEARTBEAT_INTERVAL, LEVEL_PAST, PROTOCOL_VERSION};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, pb};
-use eggs_wire_core::ask::Manner;
+use eggs_wire_core::ask::Strategy;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +30,7 @@ use crate::secret::Secret;
 
 /// How long one call is tried, and the pauses after all replicas were asked.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const CALL: Manner = Manner::OneByOne(Duration::from_millis(150), Duration::from_millis(600));
+const CALL: Strategy = Strategy::OneByOne(Duration::from_millis(150), Duration::from_millis(600));
 
 /// A client of the cluster's shuckle. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ impl Registry {
             let replicas = Arc::new(Replicas::new(addresses, secret, expected)?);
             let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
             let hello = Op::Hello(pb::Hello {});
-            let greet = || replicas.ask(&header, &hello, Manner::Once, Duration::MAX);
+            let greet = || replicas.ask(&header, &hello, Strategy::Once, Duration::MAX);
             let (address, answer) = replicas.wait_for(greet, stop).await?;
             let Answer::Hello(hello) = answer else {
                 return Err(nonsense(&address, "its reply is not a greeting").into());
@@ -124,7 +124,7 @@ impl Registry {
     /// Sends at most one request to each replica.
     fn round<'a>(&'a self, op: &'a Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
         Box::pin(
-            async move { Ok(self.replicas.ask(&self.header(), op, Manner::Once, Duration::MAX).await?.1) },
+            async move { Ok(self.replicas.ask(&self.header(), op, Strategy::Once, Duration::MAX).await?.1) },
         )
     }
 

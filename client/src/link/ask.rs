@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_proto::GroupId;
 use eggs_wire::{has_other_secret, reason};
-use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, Unanswered, ask, shortened, silent};
+use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, Unanswered, ask, shortened, silent};
 use eggs_wire_core::leaders::Target;
 use tonic::{Code, Status};
 
@@ -49,7 +49,7 @@ impl Patience {
 /// Asking this host again would not help.
 pub(crate) fn hopeless<T>(error: ClientError) -> Outcome<Result<T>> {
     let words = error.to_string();
-    Outcome::Hopeless(Err(error), words)
+    Outcome::RefusesAll(Err(error), words)
 }
 
 /// One try within `limit`. Everything but an answer is words.
@@ -155,8 +155,8 @@ impl Shared {
                 self.renew_soon(self.map_time());
             }
         };
-        let (manner, left) = (Manner::Hedged(self.options.another_after), patience.left());
-        let question = Question { target, manner, until: self.asker.now().saturating_add(left) };
+        let (strategy, left) = (Strategy::Hedged(self.options.another_after), patience.left());
+        let question = Question { target, strategy, until: self.asker.now().saturating_add(left) };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,
             Err(unanswered) => Err(unreachable(group, &unanswered, &self.map_at_hand(), patience.elapsed())),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use eggs_janitor_core::spread::{Place, shared};
+use eggs_janitor_core::spread::{SharedPart, shared};
 use eggs_proto::pb::{BlockServiceInfo, Blocks, ClusterMapReply, Span};
 use eggs_proto::{BlockServiceId, spread};
 
@@ -30,8 +30,8 @@ impl Disks {
         let domain = |id: BlockServiceId| self.get(id.0).map(|disk| &disk.failure_domain[..]);
         let (place, there) = shared(blocks, domain)?;
         let place = match place {
-            Place::Disk(id) => format!("disk {id}"),
-            Place::FailureDomain(name) => format!("failure domain {name}"),
+            SharedPart::Disk(id) => format!("disk {id}"),
+            SharedPart::FailureDomain(name) => format!("failure domain {name}"),
         };
         let there: Vec<String> = there.iter().map(usize::to_string).collect();
         Some(format!("blocks {} share the {place}", there.join(", ")))

@@ -10,7 +10,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, pb};
 use eggs_wire::{Asker, Channel, has_other_secret, reason};
-use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask};
+use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies::refused_by_registry;
 use futures_util::future::BoxFuture;
@@ -97,12 +97,12 @@ impl Replicas {
         &self,
         header: &pb::RequestHeader,
         op: &Op,
-        manner: Manner,
+        strategy: Strategy,
         timeout: Duration,
     ) -> Result<(String, Answer), RegistryCallError> {
         let failures = &Failures::default();
         let until = self.asker.now().saturating_add(timeout);
-        let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner, until };
+        let question = Question { target: Target::Leader(GroupId::SHUCKLE), strategy, until };
         let attempt = |address: Arc<str>, pass_on| {
             self.attempt(address, pb::RequestHeader { pass_on, ..header.clone() }, op.clone(), failures)
         };
@@ -142,7 +142,10 @@ impl Replicas {
         let header = reply.as_ref().ok().and_then(|reply| reply.header);
         let error = match reply.and_then(|reply| answer_in(&address, reply)) {
             Ok(answer) if self.is_foreign(&answer) => {
-                return Outcome::Hopeless(Ok((address.to_string(), answer)), "of another cluster".to_owned());
+                return Outcome::RefusesAll(
+                    Ok((address.to_string(), answer)),
+                    "of another cluster".to_owned(),
+                );
             }
             Ok(answer) => {
                 if let Some(secret) = &self.secret {
@@ -160,7 +163,7 @@ impl Replicas {
         failures.note(error.clone());
         let refusal = match &error {
             RegistryCallError::Unreachable { .. } => return Outcome::Gone(error.to_string()),
-            RegistryCallError::Nonsense { reason, .. } => Outcome::Hopeless((), reason.clone()),
+            RegistryCallError::Nonsense { reason, .. } => Outcome::RefusesAll((), reason.clone()),
             RegistryCallError::Refused { error, .. } => refused_by_registry(error.clone()).map(drop),
         };
         refusal.map(|()| Err(error)).by(header)

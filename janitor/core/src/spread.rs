@@ -18,7 +18,7 @@ use crate::rebalance::fullness;
 
 /// What blocks of a span share that should not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place<'a> {
+pub enum SharedPart<'a> {
     Disk(BlockServiceId),
     FailureDomain(&'a str),
 }
@@ -28,12 +28,12 @@ pub enum Place<'a> {
 pub fn shared<'a>(
     blocks: &pb::Blocks,
     domain_of: impl Fn(BlockServiceId) -> Option<&'a str>,
-) -> Option<(Place<'a>, Vec<usize>)> {
-    let mut places: BTreeMap<Place<'a>, Vec<usize>> = BTreeMap::new();
+) -> Option<(SharedPart<'a>, Vec<usize>)> {
+    let mut places: BTreeMap<SharedPart<'a>, Vec<usize>> = BTreeMap::new();
     for (index, block) in blocks.blocks.iter().enumerate() {
         let disk = BlockServiceId(block.block_service);
-        let domain = domain_of(disk).map(Place::FailureDomain);
-        for place in domain.into_iter().chain([Place::Disk(disk)]) {
+        let domain = domain_of(disk).map(SharedPart::FailureDomain);
+        for place in domain.into_iter().chain([SharedPart::Disk(disk)]) {
             places.entry(place).or_default().push(index);
         }
     }
@@ -211,8 +211,8 @@ mod tests {
         };
         assert_eq!(shared(&[1, 2]), None);
         assert_eq!(shared(&[1, 9, 8]), None, "where nobody knows");
-        assert_eq!(shared(&[1, 2, 3]), Some((Place::FailureDomain("b"), vec![1, 2])));
-        assert_eq!(shared(&[3, 1, 2, 1]), Some((Place::Disk(BlockServiceId(1)), vec![1, 3])));
+        assert_eq!(shared(&[1, 2, 3]), Some((SharedPart::FailureDomain("b"), vec![1, 2])));
+        assert_eq!(shared(&[3, 1, 2, 1]), Some((SharedPart::Disk(BlockServiceId(1)), vec![1, 3])));
     }
 
     #[test]

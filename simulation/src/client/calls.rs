@@ -25,7 +25,7 @@ use eggs_proto::{
     BlockServiceId, CrossdirError, GroupId, Retry, ServiceError, SessionId, ShardError, ShardId, Time, flags,
     pb,
 };
-use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask};
+use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask};
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
@@ -188,8 +188,8 @@ impl Calls {
                 }
             }
         };
-        let manner = Manner::Hedged(ANOTHER_AFTER);
-        let question = Question { target, manner, until: Duration::from_nanos(until) };
+        let strategy = Strategy::Hedged(ANOTHER_AFTER);
+        let question = Question { target, strategy, until: Duration::from_nanos(until) };
         let mut asking = pin!(ask(&self.port, question, renew, attempt));
         let answer = poll_fn(|context| {
             let answer = asking.as_mut().poll(context);

@@ -22,7 +22,7 @@ use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, SessionId, ShardId, Time, TransactionId, pb};
-use eggs_wire_core::ask::{Manner, Outcome, Question, ask};
+use eggs_wire_core::ask::{Outcome, Question, Strategy, ask};
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::replies;
 use prost::Message;
@@ -504,7 +504,7 @@ async fn step(
 ) -> (Received<ShardAnswer>, Time) {
     let (lost, time) = (Cell::new(is_lost), Cell::new(Time::ZERO));
     let until = Duration::from_nanos(port.now()) + STEP_TIMEOUT;
-    let question = Question { target: Target::Leader(shard.into()), manner: Manner::Once, until };
+    let question = Question { target: Target::Leader(shard.into()), strategy: Strategy::Once, until };
     let attempt = |address: Arc<str>, pass_on| {
         let node = node_at(&address).filter(|_| !lost.replace(false));
         let (request, time) = (wishing(&request, pass_on), &time);

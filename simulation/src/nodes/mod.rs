@@ -24,7 +24,7 @@ use eggs_proto::mac::Key;
 use eggs_proto::pass::Pass;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, Time, pass, pb};
-use eggs_wire_core::ask::{Link as _, Manner, Outcome, Question, ask};
+use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask};
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::relay::Request;
 use eggs_wire_core::replies::refused_by_registry;
@@ -317,7 +317,7 @@ pub(crate) const BEGUN: u64 = 0;
 /// Asks each replica of the registry at most once. `None`: no answer.
 async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time, RegistryAnswer)> {
     let until = Duration::from_nanos(port.now()) + ROUND_MAX;
-    let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner: Manner::Once, until };
+    let question = Question { target: Target::Leader(GroupId::SHUCKLE), strategy: Strategy::Once, until };
     let attempt = |address: Arc<str>, pass_on| {
         let (parts, node) = (vec![wishing(&request, pass_on)], node_at(&address));
         let asked = node.filter(|&node| node != REMOVED);

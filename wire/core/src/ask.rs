@@ -39,15 +39,15 @@ pub trait Link {
 #[derive(Debug, Clone, Copy)]
 pub struct Question {
     pub target: Target,
-    pub manner: Manner,
+    pub strategy: Strategy,
     /// Then the request is given up, by the clock of the [`Link`].
     pub until: Duration,
 }
 
-/// In which way the replicas are asked. Only the first way asks a replica while another one is silent: with the others, each
+/// How the replicas are asked. Only the first strategy asks a replica while another one is silent: with the others, each
 /// attempt needs a limit of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum Strategy {
     /// Until there is an answer. While a replica is silent for this long, another one is asked too.
     Hedged(Duration),
     /// Until there is an answer, with pauses when all replicas were asked: the first, and the longest.
@@ -67,7 +67,7 @@ pub enum Outcome<T> {
     Refused(T),
     /// This replica refuses all requests, for example because it belongs to another cluster by now. The others are asked, too. It is
     /// the answer if they all refuse like this.
-    Hopeless(T, String),
+    RefusesAll(T, String),
     /// It does not lead, and names the leader if it knows it.
     Elsewhere(Option<String>, String),
     /// It leads, but cannot answer now.
@@ -83,7 +83,7 @@ impl<T> Outcome<T> {
             Outcome::Done(answer) => Outcome::Done(change(answer)),
             Outcome::Passed(answer, leader) => Outcome::Passed(change(answer), leader),
             Outcome::Refused(answer) => Outcome::Refused(change(answer)),
-            Outcome::Hopeless(answer, words) => Outcome::Hopeless(change(answer), words),
+            Outcome::RefusesAll(answer, words) => Outcome::RefusesAll(change(answer), words),
             Outcome::Elsewhere(leader, words) => Outcome::Elsewhere(leader, words),
             Outcome::Later(words) => Outcome::Later(words),
             Outcome::Gone(words) => Outcome::Gone(words),
@@ -144,7 +144,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
 ) -> Result<T, Unanswered> {
     let mut asking = Asking::new(question);
     let mut attempts: Vec<(Arc<str>, Pin<Box<F>>)> = Vec::new();
-    // What the first hopeless replica of this round has said, and whether all others were hopeless, too.
+    // The answer of the first replica of this round that refuses all requests, and whether all others do so, too.
     let (mut refusal, mut all_refuse) = (None, true);
     loop {
         let now = link.now();
@@ -162,7 +162,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                     let is_over = std::mem::replace(&mut all_refuse, true) && attempts.is_empty();
                     match refusal.take() {
                         Some(refusal) if is_over => return Ok(refusal),
-                        _ if question.manner == Manner::Once => return Err(asking.unanswered(now)),
+                        _ if question.strategy == Strategy::Once => return Err(asking.unanswered(now)),
                         _ => {}
                     }
                 }
@@ -184,7 +184,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
         .await;
         let now = link.now();
         if let Some((address, outcome)) = ended {
-            all_refuse &= matches!(outcome, Outcome::Hopeless(..));
+            all_refuse &= matches!(outcome, Outcome::RefusesAll(..));
             let (said, words) = match outcome {
                 Outcome::Done(answer) => {
                     link.leaders(|leaders| leaders.answered(question.target, &address, now));
@@ -195,7 +195,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                     return Ok(answer);
                 }
                 Outcome::Refused(answer) => return Ok(answer),
-                Outcome::Hopeless(answer, words) => {
+                Outcome::RefusesAll(answer, words) => {
                     refusal = refusal.or(Some(answer));
                     (Said::Elsewhere(None), words)
                 }
@@ -227,10 +227,10 @@ struct Asking {
 
 impl Asking {
     fn new(question: Question) -> Asking {
-        let search = match question.manner {
-            Manner::Hedged(another_after) => Search::new(another_after, Backoff::default()),
-            Manner::OneByOne(first, longest) => Search::one_by_one(Backoff::between(first, longest)),
-            Manner::Once => Search::one_by_one(Backoff::default()),
+        let search = match question.strategy {
+            Strategy::Hedged(another_after) => Search::new(another_after, Backoff::default()),
+            Strategy::OneByOne(first, longest) => Search::one_by_one(Backoff::between(first, longest)),
+            Strategy::Once => Search::one_by_one(Backoff::default()),
         };
         Asking { question, search, passes_on: false, said: BTreeMap::new(), worst: None }
     }

@@ -31,7 +31,7 @@ pub fn of_shard(
         // This is about the shard, not about what was asked of it.
         Some(ShardError::NotLeader | ShardError::Busy) => refused::<ShardError>(error),
         Some(ShardError::ClockAhead) => disbelieved(&error, reply.header.as_ref(), clock, at),
-        Some(ShardError::WrongCluster | ShardError::UnsupportedVersion) => hopeless(error),
+        Some(ShardError::WrongCluster | ShardError::UnsupportedVersion) => refuses_all(error),
         _ => settled(error),
     };
     Some(refusal.map(Err).by(reply.header))
@@ -49,7 +49,7 @@ pub fn of_crossdir(
     };
     let refusal = match CrossdirError::from_code(error.code) {
         Some(CrossdirError::ClockAhead) => disbelieved(&error, reply.header.as_ref(), clock, at),
-        Some(CrossdirError::WrongCluster | CrossdirError::UnsupportedVersion) => hopeless(error),
+        Some(CrossdirError::WrongCluster | CrossdirError::UnsupportedVersion) => refuses_all(error),
         _ => refused::<CrossdirError>(error),
     };
     Some(refusal.map(Err).by(reply.header))
@@ -69,7 +69,7 @@ pub fn of_registry(
     let refusal = match RegistryError::from_code(error.code) {
         // It is starting: the others may not be.
         Some(RegistryError::Busy) => Outcome::Elsewhere(None, shortened(&error.message)),
-        Some(RegistryError::WrongCluster | RegistryError::UnsupportedVersion) => hopeless(error),
+        Some(RegistryError::WrongCluster | RegistryError::UnsupportedVersion) => refuses_all(error),
         _ => refused::<RegistryError>(error),
     };
     Some(refusal.map(Err).by(reply.header))
@@ -85,7 +85,7 @@ pub fn of_step(answer: shard_reply::Result) -> Outcome<Answer<shard_reply::Resul
     let refusal = match ShardError::from_code(error.code) {
         Some(ShardError::NotLeader) => refused::<ShardError>(error),
         Some(ShardError::WrongCluster | ShardError::UnsupportedVersion | ShardError::Unauthorized) => {
-            hopeless(error)
+            refuses_all(error)
         }
         _ => settled(error),
     };
@@ -103,7 +103,7 @@ pub fn refused_by_registry(error: pb::Error) -> Outcome<pb::Error> {
         // If the secret is wrong, all replicas refuse it. If only one does, its own secret is wrong.
         Some(
             RegistryError::WrongCluster | RegistryError::UnsupportedVersion | RegistryError::Unauthorized,
-        ) => hopeless(error),
+        ) => refuses_all(error),
         _ => settled(error),
     }
 }
@@ -118,9 +118,9 @@ fn settled(error: pb::Error) -> Outcome<pb::Error> {
 }
 
 /// The replica belongs to another cluster, or is of another version. The others may not be.
-fn hopeless(error: pb::Error) -> Outcome<pb::Error> {
+fn refuses_all(error: pb::Error) -> Outcome<pb::Error> {
     let words = shortened(&error.message);
-    Outcome::Hopeless(error, words)
+    Outcome::RefusesAll(error, words)
 }
 
 fn observe(header: Option<&pb::ReplyHeader>, clock: &mut ClientClock, at: Duration) {
@@ -169,7 +169,7 @@ mod tests {
         let mut clock = ClientClock::default();
         assert!(matches!(shard(ShardError::NotFound, 1, &mut clock), Outcome::Done(Err(_))));
         assert!(matches!(shard(ShardError::Unauthorized, 1, &mut clock), Outcome::Refused(Err(_))));
-        assert!(matches!(shard(ShardError::WrongCluster, 1, &mut clock), Outcome::Hopeless(Err(_), _)));
+        assert!(matches!(shard(ShardError::WrongCluster, 1, &mut clock), Outcome::RefusesAll(Err(_), _)));
         for code in 1..OF_THE_LEADER {
             let names = [
                 ShardError::from_code(code).map(|error| format!("{error:?}")),
@@ -185,7 +185,7 @@ mod tests {
     fn a_busy_shard_ends_a_step_and_a_foreign_one_does_not() {
         let step = |error: ShardError| of_step(shard_reply::Result::Error(error.bare()));
         assert!(matches!(step(ShardError::NotLeader), Outcome::Elsewhere(None, _)));
-        assert!(matches!(step(ShardError::WrongCluster), Outcome::Hopeless(Err(_), _)));
+        assert!(matches!(step(ShardError::WrongCluster), Outcome::RefusesAll(Err(_), _)));
         assert!(matches!(step(ShardError::Busy), Outcome::Refused(Err(_))));
         assert!(matches!(step(ShardError::NotFound), Outcome::Done(Err(_))));
     }
@@ -195,8 +195,8 @@ mod tests {
         let refused = |error: RegistryError| refused_by_registry(error.bare());
         assert!(matches!(refused(RegistryError::NotLeader), Outcome::Elsewhere(None, _)));
         assert!(matches!(refused(RegistryError::Busy), Outcome::Elsewhere(None, _)));
-        assert!(matches!(refused(RegistryError::WrongCluster), Outcome::Hopeless(..)));
-        assert!(matches!(refused(RegistryError::Unauthorized), Outcome::Hopeless(..)));
+        assert!(matches!(refused(RegistryError::WrongCluster), Outcome::RefusesAll(..)));
+        assert!(matches!(refused(RegistryError::Unauthorized), Outcome::RefusesAll(..)));
         // The leader has said it. Asking it again later helps.
         assert!(matches!(refused(RegistryError::MayStillRun), Outcome::Done(_)));
     }

@@ -129,19 +129,19 @@ async fn attempt(world: Rc<World>, address: Arc<str>, pass_on: bool) -> Outcome<
         Some(Reply::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
         Some(Reply::BackAt(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(Reply::Denies) => Outcome::Refused(1),
-        Some(Reply::Refuses) => Outcome::Hopeless(0, "nonsense".to_owned()),
+        Some(Reply::Refuses) => Outcome::RefusesAll(0, "nonsense".to_owned()),
         Some(Reply::BackAt(..)) | None => Outcome::Gone("unreachable".to_owned()),
     }
 }
 
 /// Asks for at most `patience`, as clients do.
 fn run(world: &Rc<World>, patience: Duration) -> Result<u32, Unanswered> {
-    run_in(world, Manner::Hedged(ANOTHER_AFTER), patience)
+    run_in(world, Strategy::Hedged(ANOTHER_AFTER), patience)
 }
 
-fn run_in(world: &Rc<World>, manner: Manner, patience: Duration) -> Result<u32, Unanswered> {
+fn run_in(world: &Rc<World>, strategy: Strategy, patience: Duration) -> Result<u32, Unanswered> {
     let target = Target::Leader(GroupId::SHUCKLE);
-    let question = Question { target, manner, until: world.now.get() + patience };
+    let question = Question { target, strategy, until: world.now.get() + patience };
     let renew = || world.renewals.set(world.renewals.get() + 1);
     let attempt = |address, pass_on| attempt(Rc::clone(world), address, pass_on);
     let mut asking = pin!(ask(world, question, renew, attempt));
@@ -229,7 +229,7 @@ fn without_an_answer_every_replica_is_named_with_its_words() {
 fn the_words_about_an_unreachable_replica_say_most() {
     let world =
         world(&[("a:1", Reply::Names(None)), ("b:1", Reply::Names(None)), ("c:1", Reply::Names(None))]);
-    let why = || run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err().why();
+    let why = || run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err().why();
     assert_eq!(why().as_deref(), Some("c:1: not me"));
     world.replies.borrow_mut().remove("b:1");
     assert_eq!(why().as_deref(), Some("b:1: unreachable"));
@@ -240,8 +240,10 @@ fn the_words_about_an_unreachable_replica_say_most() {
 #[test]
 fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
     let (refuses, answers) = (("a:1", Reply::Refuses), ("b:1", Reply::Answers(7)));
-    for manner in [Manner::Hedged(ANOTHER_AFTER), Manner::OneByOne(MILLISECOND, MILLISECOND), Manner::Once] {
-        let ask = |replies: &[(&'static str, Reply)]| run_in(&world(replies), manner, LONG_SILENCE);
+    for strategy in
+        [Strategy::Hedged(ANOTHER_AFTER), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once]
+    {
+        let ask = |replies: &[(&'static str, Reply)]| run_in(&world(replies), strategy, LONG_SILENCE);
         assert_eq!(ask(&[refuses]).unwrap(), 0);
         assert_eq!(ask(&[refuses, ("b:1", Reply::Refuses)]).unwrap(), 0);
         assert_eq!(ask(&[refuses, answers]).unwrap(), 7);
@@ -254,18 +256,18 @@ fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
 #[test]
 fn a_replica_of_another_cluster_is_not_taken_for_the_leader_during_an_election() {
     let world = world(&[("a:1", Reply::Names(None)), ("b:1", Reply::Names(None)), ("c:1", Reply::Refuses)]);
-    run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err();
+    run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world), ["a:1", "b:1", "c:1"]);
     assert_eq!(world.leaders.borrow().leader(GroupId::SHUCKLE), None);
     world.replies.borrow_mut().insert("b:1", Reply::Answers(7));
-    assert_eq!(run_in(&world, Manner::Once, LONG_SILENCE).unwrap(), 7);
+    assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1"]);
 }
 
 #[test]
 fn a_refusal_that_every_replica_gives_does_not_show_who_leads() {
     let world = world(&[("a:1", Reply::Denies), ("b:1", Reply::Answers(7))]);
-    assert_eq!(run_in(&world, Manner::Once, LONG_SILENCE).unwrap(), 1);
+    assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 1);
     assert_eq!(world.leaders.borrow().leader(GroupId::SHUCKLE), None);
 }
 
@@ -276,11 +278,11 @@ fn one_by_one_a_replica_that_was_elected_since_is_asked_again() {
         ("b:1", Reply::Names(Some("a:1"))),
         ("c:1", Reply::Names(Some("a:1"))),
     ]);
-    assert_eq!(run_in(&world, Manner::Once, LONG_SILENCE).unwrap(), 7);
+    assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap(), 7);
     assert_eq!(asked(&world), ["a:1", "b:1", "a:1"]);
     // One that cannot be reached is named until the others have elected.
     world.replies.borrow_mut().remove("a:1");
-    run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err();
+    run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world), ["a:1", "b:1", "c:1"]);
 }
 
@@ -291,11 +293,11 @@ fn replicas_that_name_each_other_are_asked_a_few_times_or_with_pauses() {
         ("b:1", Reply::Names(Some("a:1"))),
         ("c:1", Reply::Names(None)),
     ]);
-    assert_eq!(run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err().said.len(), 3);
+    assert_eq!(run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err().said.len(), 3);
     assert_eq!(asked(&world), ["a:1", "b:1", "a:1", "b:1", "a:1", "b:1", "c:1"]);
     assert_eq!((world.now.get(), world.renewals.get()), (7 * MILLISECOND, 1));
-    let manner = Manner::OneByOne(100 * MILLISECOND, 400 * MILLISECOND);
-    run_in(&world, manner, 2 * LONG_SILENCE).unwrap_err();
+    let strategy = Strategy::OneByOne(100 * MILLISECOND, 400 * MILLISECOND);
+    run_in(&world, strategy, 2 * LONG_SILENCE).unwrap_err();
     assert!((9..100).contains(&asked(&world).len()));
 }
 
@@ -303,11 +305,11 @@ fn replicas_that_name_each_other_are_asked_a_few_times_or_with_pauses() {
 fn one_by_one_a_replica_that_was_unreachable_just_now_is_waited_for() {
     let world = world(&[("a:1", Reply::Answers(7))]);
     world.replies.borrow_mut().clear();
-    for manner in [Manner::Once, Manner::OneByOne(MILLISECOND, MILLISECOND)] {
-        run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err();
+    for strategy in [Strategy::Once, Strategy::OneByOne(MILLISECOND, MILLISECOND)] {
+        run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
         assert!(!world.leaders.borrow().is_trusted("a:1"));
         world.replies.borrow_mut().insert("a:1", Reply::AnswersAfter(LONG_SILENCE, 7));
-        assert_eq!(run_in(&world, manner, 3 * LONG_SILENCE).unwrap(), 7);
+        assert_eq!(run_in(&world, strategy, 3 * LONG_SILENCE).unwrap(), 7);
         assert_eq!(asked(&world), ["a:1", "a:1"]);
         world.replies.borrow_mut().clear();
     }
@@ -319,7 +321,7 @@ fn hints_that_lie_lead_nowhere_for_long() {
     for (stranger, next) in [("s:1", "s:2"), ("s:2", "s:3"), ("s:3", "s:4"), ("s:4", "s:5")] {
         world.replies.borrow_mut().insert(stranger, Reply::Names(Some(next)));
     }
-    run_in(&world, Manner::Once, LONG_SILENCE).unwrap_err();
+    run_in(&world, Strategy::Once, LONG_SILENCE).unwrap_err();
     assert_eq!(asked(&world).len(), 1 + STRANGERS_MAX);
 }
 
@@ -330,44 +332,44 @@ fn hints_that_are_no_addresses_are_not_followed() {
     assert_eq!(asked(&world), ["a:1", "b:1"]);
 }
 
-const MANNERS: [Manner; 3] =
-    [Manner::Hedged(ANOTHER_AFTER), Manner::OneByOne(MILLISECOND, MILLISECOND), Manner::Once];
+const MANNERS: [Strategy; 3] =
+    [Strategy::Hedged(ANOTHER_AFTER), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once];
 
 /// CL-18. `b:1` is on the asker's host, and does not reach the leader either.
 #[test]
 fn requests_go_around_a_leader_that_is_out_of_reach_and_straight_to_it_afterwards() {
     let cut_off = ("a:1", Reply::BackAt(Duration::MAX, 0));
     let replicas = [cut_off, ("b:1", Reply::Names(None)), ("c:1", Reply::Relays("a:1", 7))];
-    for manner in MANNERS {
+    for strategy in MANNERS {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let world = world(&order.map(|at| replicas[at]));
             let stores = vec![pb::StoreInfo { id: 1, address: "a:1".to_owned(), ..Default::default() }];
             let map = pb::ClusterMapReply { stores, ..Default::default() };
             world.leaders.borrow_mut().follow(&map, Duration::ZERO);
-            assert_eq!(run_in(&world, manner, LONG_SILENCE).unwrap(), 7, "{manner:?} {order:?}");
+            assert_eq!(run_in(&world, strategy, LONG_SILENCE).unwrap(), 7, "{strategy:?} {order:?}");
             asked(&world);
             let later = || {
                 world.now.set(world.now.get() + PROBE_INTERVAL);
-                (run_in(&world, manner, LONG_SILENCE).unwrap(), asked(&world))
+                (run_in(&world, strategy, LONG_SILENCE).unwrap(), asked(&world))
             };
             for _ in 0..3 {
-                assert_eq!(later(), (7, vec!["c:1".to_owned()]), "{manner:?} {order:?}");
+                assert_eq!(later(), (7, vec!["c:1".to_owned()]), "{strategy:?} {order:?}");
             }
             world.replies.borrow_mut().insert("a:1", Reply::Answers(8));
             // A probe goes with this one.
             later();
-            assert_eq!(later(), (8, vec!["a:1".to_owned()]), "{manner:?} {order:?}");
+            assert_eq!(later(), (8, vec!["a:1".to_owned()]), "{strategy:?} {order:?}");
         }
     }
 }
 
 #[test]
 fn one_address_in_the_settings_is_enough_to_get_around_the_leader() {
-    for manner in MANNERS {
+    for strategy in MANNERS {
         let world = world(&[("c:1", Reply::Relays("a:1", 7))]);
-        assert_eq!(run_in(&world, manner, LONG_SILENCE).unwrap(), 7);
+        assert_eq!(run_in(&world, strategy, LONG_SILENCE).unwrap(), 7);
         assert_eq!(asked(&world), ["c:1", "a:1", "c:1"]);
-        assert_eq!(run_in(&world, manner, LONG_SILENCE).unwrap(), 7);
+        assert_eq!(run_in(&world, strategy, LONG_SILENCE).unwrap(), 7);
         assert_eq!(asked(&world), ["c:1", "c:1"]);
     }
 }
