@@ -30,12 +30,17 @@ const PATH_BYTES: usize = 3500;
 pub(crate) struct ShortPath<'a> {
     path: Cow<'a, Path>,
     /// The path leads through this open directory.
-    _directory: Option<OwnedFd>,
+    directory: Option<OwnedFd>,
 }
 
 impl ShortPath<'_> {
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Copies of the path are valid for as long as this stays open.
+    pub(crate) fn into_directory(self) -> Option<OwnedFd> {
+        self.directory
     }
 
     /// # Errors
@@ -59,7 +64,7 @@ impl ShortPath<'_> {
                 Cow::Owned(above.join(OsStr::from_bytes(rest)))
             }
         };
-        Ok(ShortPath { path, _directory: directory })
+        Ok(ShortPath { path, directory })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::ReadDir;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -260,7 +261,8 @@ pub(crate) struct PageReader {
 }
 
 enum Cursor {
-    Local(PathBuf, Option<ReadDir>),
+    /// In a deep tree, the paths of the files lead through the open directory ([`ShortPath`]).
+    Local(PathBuf, Option<ReadDir>, Option<OwnedFd>),
     Cluster(Box<Listing>, ClusterPath),
 }
 
@@ -274,7 +276,7 @@ pub(crate) struct Page {
 impl PageReader {
     pub(crate) fn new(view: &View, from: &ReadEnd, run: &Run) -> PageReader {
         let cursor = match from {
-            ReadEnd::Local(path) => Cursor::Local(path.clone(), None),
+            ReadEnd::Local(path) => Cursor::Local(path.clone(), None, None),
             ReadEnd::Cluster(inode, path) => {
                 let options = ListOptions { attributes: true, ..ListOptions::default() };
                 Cursor::Cluster(Box::new(view.list_inode(*inode, options)), path.clone())
@@ -313,10 +315,16 @@ impl PageReader {
                 }
                 Ok(Some(Page { items, broken, not_kept: NotKept::default() }))
             }
-            Cursor::Local(path, rest) => {
+            Cursor::Local(path, rest, open) => {
                 let (directory, taken) = (path.clone(), rest.take());
-                let read = blocking(move || read_some(ShortPath::to(&directory)?.path(), taken)).await?;
-                let page = read.map_err(|error| Error::io(path.display(), &error))?;
+                let read = blocking(move || {
+                    let short = ShortPath::to(&directory)?;
+                    read_some(short.path(), taken).map(|page| (page, short.into_directory()))
+                })
+                .await?;
+                let (page, opened) = read.map_err(|error| Error::io(path.display(), &error))?;
+                // The paths of all pages lead through that of the first one.
+                *open = open.take().or(opened);
                 let broken = !page.unreadable.is_empty();
                 page.unreadable.into_iter().try_for_each(|error| self.run.tolerate(error))?;
                 (self.ended, *rest) = (page.rest.is_none(), page.rest);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use eggs_client::Refusal;
 use eggs_trees::{CopyOptions, ErrorKind, Event, Hint, Input, Location, Progress, SyncChange, SyncOptions};
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags, mkdirat, openat};
 
 use crate::{World, path};
 
@@ -103,5 +104,20 @@ async fn a_sync_copies_and_removes_what_differs() {
     let failed = world.trees.sync(&Location::Local(empty), &destination, &options).await.unwrap_err();
     assert_eq!(failed.error().hint(), Some(&Hint::RemoveInstead));
     assert!(world.exists("/p/a").await);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sync_reads_local_files_whose_paths_are_too_long_for_the_kernel() {
+    let world = World::start().await;
+    let (photos, name) = (photos(&world), "n".repeat(200));
+    let deep = (0..25).fold(fs::File::open(&photos).unwrap(), |above, _| {
+        mkdirat(&above, &name, Mode::RWXU).unwrap();
+        openat(&above, &name, OFlags::DIRECTORY, Mode::empty()).unwrap().into()
+    });
+    openat(&deep, "file", OFlags::CREATE | OFlags::WRONLY, Mode::RWXU).unwrap();
+    let (source, destination) = (Location::Local(photos), Location::Cluster(path("/p")));
+    let synced = world.trees.sync(&source, &destination, &SyncOptions::new()).await.unwrap();
+    assert_eq!(synced.copied.files, 4);
     world.stop().await;
 }
