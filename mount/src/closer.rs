@@ -10,12 +10,13 @@
 //! mount's warnings say so.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
 use eggs_client::MountWarnings;
 use eggs_mount_core::file::handles::{Closer, Look};
+use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
@@ -59,10 +60,6 @@ pub(crate) struct Closers {
     /// /proc numbers processes as the kernel does in its requests. It does not if it was mounted for another pid namespace.
     is_proc_ours: bool,
     warnings: watch::Sender<MountWarnings>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Closers {
@@ -121,7 +118,7 @@ impl Closers {
     }
 
     fn looker(&self) -> Option<mpsc::Sender<Job>> {
-        if let Some(idle) = lock(&self.idle).pop() {
+        if let Some(idle) = self.idle.lock().pop() {
             return Some(idle);
         }
         let (sender, jobs) = mpsc::channel::<Job>();
@@ -130,7 +127,7 @@ impl Closers {
             while let Ok(Job { question, answer, again, thread }) = jobs.recv() {
                 let closer = see(Path::new(PROC), &question);
                 if let Some(idle) = idle.upgrade() {
-                    lock(&idle).push(again);
+                    idle.lock().push(again);
                 }
                 // Whoever gets this place finds the idle thread.
                 drop(thread);
@@ -316,6 +313,6 @@ mod tests {
             let living = Question { look: Look::Process, ..question };
             assert_eq!(Closers::new(watch::Sender::default()).look(living).await, Closer::DONE);
         }
-        assert_eq!(lock(&closers.idle).len(), 1);
+        assert_eq!(closers.idle.lock().len(), 1);
     }
 }

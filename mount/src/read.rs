@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -15,6 +15,7 @@ use eggs_mount_core::HandleId;
 use eggs_mount_core::ahead::Ahead;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,36 +60,32 @@ impl Default for Files {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Files {
     pub fn open(&self, handle: HandleId, reader: FileReader) {
         let pieces = Pieces { ahead: Ahead::default(), fetched: BTreeMap::new(), read_at: Instant::now() };
         let file = OpenFile { reader, pieces: Mutex::new(pieces), holes: OnceCell::new() };
-        lock(&self.files).insert(handle, Arc::new(file));
+        self.files.lock().insert(handle, Arc::new(file));
     }
 
     /// What was opened under a handle, which is for writing from now on.
     pub fn take(&self, handle: HandleId) -> Option<FileReader> {
-        let taken = lock(&self.files).remove(&handle)?;
+        let taken = self.files.lock().remove(&handle)?;
         Some(taken.reader.clone())
     }
 
     pub fn get(&self, handle: HandleId) -> Option<Arc<OpenFile>> {
-        lock(&self.files).get(&handle).cloned()
+        self.files.lock().get(&handle).cloned()
     }
 
     pub fn close(&self, handle: HandleId) {
-        let closed = lock(&self.files).remove(&handle);
+        let closed = self.files.lock().remove(&handle);
         // Its pieces are dropped without the lock.
         drop(closed);
     }
 
     /// Keeps all of them from being collected, however long programs read nothing.
     pub fn hold(&self) {
-        let files: Vec<Arc<OpenFile>> = lock(&self.files).values().cloned().collect();
+        let files: Vec<Arc<OpenFile>> = self.files.lock().values().cloned().collect();
         files.iter().for_each(|file| file.reader.hold());
     }
 
@@ -97,9 +94,9 @@ impl Files {
         if self.budget.available_permits() == PIECES_MAX {
             return false;
         }
-        let files: Vec<Arc<OpenFile>> = lock(&self.files).values().cloned().collect();
+        let files: Vec<Arc<OpenFile>> = self.files.lock().values().cloned().collect();
         for file in files {
-            let mut pieces = lock(&file.pieces);
+            let mut pieces = file.pieces.lock();
             if now.saturating_duration_since(pieces.read_at) > UNREAD_FOR {
                 let unread = std::mem::take(&mut pieces.fetched);
                 drop(pieces);
@@ -135,7 +132,7 @@ impl OpenFile {
 
     /// Fetches what will be asked for soon, and returns the pieces that the range is in, if all are there or on their way.
     fn pieces(&self, budget: &Arc<Semaphore>, range: Range<u64>) -> Option<Vec<(u64, Piece)>> {
-        let mut pieces = lock(&self.pieces);
+        let mut pieces = self.pieces.lock();
         pieces.read_at = Instant::now();
         let Some(ahead) = pieces.ahead.read(range.clone(), self.reader.size()) else {
             let unread = std::mem::take(&mut pieces.fetched);

@@ -11,10 +11,10 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use eggs_client::MountWarnings;
 use eggs_mount_point::Mounted;
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 
@@ -138,7 +138,7 @@ impl Record {
         let mut text = Vec::new();
         write!(text, "{pid}\n{version}\n{waiting}\n{errors}\n{last_error}\n{end}\n")?;
         text.extend_from_slice(self.mountpoint.as_os_str().as_bytes());
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         if *written != text {
             self.file.write_all_at(&text, 0)?;
             self.file.set_len(text.len() as u64)?;

@@ -10,8 +10,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use eggs_client::{Client, ClientError, Death, FileReader};
@@ -19,6 +19,7 @@ use eggs_mount_core::Errno;
 use eggs_mount_core::file::draft::{Origin, Part, StageId};
 use eggs_mount_core::file::plan::fetches;
 use eggs_proto::InodeId;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tokio_util::task::TaskTracker;
@@ -56,10 +57,6 @@ pub(crate) struct Stage {
 enum Kept {
     Memory { start: u64, bytes: Vec<u8> },
     File(Arc<File>),
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Adds to a counter, unless that goes beyond its limit.
@@ -136,7 +133,7 @@ impl Stage {
 
     /// Keeps bytes in memory, if they are next to those that are there, and there is room.
     fn keep(&self, at: u64, data: &[u8]) -> bool {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         let Kept::Memory { start, bytes } = &mut *kept else { return false };
         if bytes.is_empty() {
             *start = at;
@@ -161,13 +158,13 @@ impl Stage {
 
     /// The file of this stage. What was in memory goes there first.
     fn file(&self) -> io::Result<Arc<File>> {
-        let (start, bytes) = match &*lock(&self.kept) {
+        let (start, bytes) = match &*self.kept.lock() {
             Kept::File(file) => return Ok(Arc::clone(file)),
             Kept::Memory { start, bytes } => (*start, bytes.clone()),
         };
         let file = Arc::new(self.staging.file()?);
         self.write_to(&file, start, &bytes)?;
-        *lock(&self.kept) = Kept::File(Arc::clone(&file));
+        *self.kept.lock() = Kept::File(Arc::clone(&file));
         self.staging.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
         Ok(file)
     }
@@ -189,7 +186,7 @@ impl Stage {
 
     /// Bytes that were written. What lies between them may be anything.
     pub async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let file = match &*lock(&self.kept) {
+        let file = match &*self.kept.lock() {
             Kept::File(file) => Arc::clone(file),
             Kept::Memory { start, bytes } => return part(bytes, *start, &range),
         };
@@ -213,7 +210,7 @@ impl Drop for Stage {
     fn drop(&mut self) {
         self.staging.on_disk.fetch_sub(self.on_disk.load(Ordering::Relaxed), Ordering::Relaxed);
         let nothing = Kept::Memory { start: 0, bytes: Vec::new() };
-        match std::mem::replace(&mut *lock(&self.kept), nothing) {
+        match std::mem::replace(&mut *self.kept.lock(), nothing) {
             Kept::Memory { bytes, .. } => {
                 self.staging.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
             }

@@ -1,8 +1,9 @@
 //! What has gone wrong: one line in the log, however many programs it hits.
 
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Of more errors in this time, one is logged.
 const LOGGED_EACH: Duration = Duration::from_secs(1);
@@ -22,7 +23,7 @@ struct State {
 impl Trouble {
     /// `what` was asked about `path`, and did not work.
     pub fn note(&self, what: &str, path: &str, error: impl fmt::Display) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.errors += 1;
         state.last = Some(format!("{what} of {path}: {error}"));
         if state.logged_at.is_some_and(|logged| logged.elapsed() < LOGGED_EACH) {
@@ -37,7 +38,7 @@ impl Trouble {
 
     /// How many errors there were, and the last one.
     pub fn so_far(&self) -> (u64, Option<String>) {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         (state.errors, state.last.clone())
     }
 }

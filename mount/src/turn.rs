@@ -5,10 +5,11 @@
 //! requests never wait (MT-7). Requests about contents go another way (`contents`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use eggs_mount_core::{Call, Errno, Event, Names, NodeId, Output, Question, Reply, Request, RequestId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
@@ -72,7 +73,7 @@ impl Mount {
     }
 
     pub fn names(&self) -> MutexGuard<'_, Names> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     fn step(&self, event: Event) -> Vec<Output> {

@@ -1,10 +1,10 @@
 //! Requests of the kernel that wait for something. Whoever takes a request out of here answers it, so each is answered once (MT-9).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_mount_core::{NodeId, RequestId};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::kernel::Respond;
@@ -47,12 +47,8 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    fn waiters(&self) -> MutexGuard<'_, BTreeMap<RequestId, Waiter>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn add(&self, id: RequestId, waiter: Waiter) {
-        let mut waiters = self.waiters();
+        let mut waiters = self.waiters.lock();
         let was_empty = waiters.is_empty();
         waiters.insert(id, waiter);
         drop(waiters);
@@ -63,23 +59,23 @@ impl Waiting {
 
     /// A request waits for something else from now on.
     pub fn renew(&self, id: RequestId, patience: Duration) {
-        if let Some(waiter) = self.waiters().get_mut(&id) {
+        if let Some(waiter) = self.waiters.lock().get_mut(&id) {
             waiter.until = Instant::now() + patience;
         }
     }
 
     /// Takes a request, to answer it. `None`: it has an answer.
     pub fn take(&self, id: RequestId) -> Option<Waiter> {
-        self.waiters().remove(&id)
+        self.waiters.lock().remove(&id)
     }
 
     pub fn len(&self) -> usize {
-        self.waiters().len()
+        self.waiters.lock().len()
     }
 
     /// Takes the requests whose deadline has passed.
     pub fn overdue(&self, now: Instant) -> Vec<Waiter> {
-        let mut waiters = self.waiters();
+        let mut waiters = self.waiters.lock();
         let late: Vec<RequestId> =
             waiters.iter().filter(|(_, waiter)| waiter.until <= now).map(|(&id, _)| id).collect();
         late.iter().filter_map(|id| waiters.remove(id)).collect()
@@ -87,7 +83,7 @@ impl Waiting {
 
     /// Requests that have waited for longer than `patience`, and the threads that wait for them.
     pub fn for_long(&self, now: Instant, patience: Duration) -> Vec<(RequestId, u32)> {
-        let waiters = self.waiters();
+        let waiters = self.waiters.lock();
         let long =
             waiters.iter().take_while(|(_, waiter)| now.saturating_duration_since(waiter.since) > patience);
         long.filter(|(_, waiter)| waiter.caller != 0).map(|(&id, waiter)| (id, waiter.caller)).collect()

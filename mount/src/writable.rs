@@ -4,8 +4,8 @@
 //! core decides when that is. Names of such files are changed, and attributes too, together with that task.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use eggs_client::{AttributeChanges, MountWarnings, Policies};
 use eggs_mount_core::attributes::without_setid;
@@ -13,6 +13,7 @@ use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{Opening, Place, Renaming, Writable};
 use eggs_mount_core::{Errno, Event, Found, HandleId, NodeId};
 use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::errors::Failure;
@@ -35,21 +36,17 @@ impl WritableFiles {
         WritableFiles { writing, files: Mutex::default(), is_cut_off: AtomicBool::new(false) }
     }
 
-    fn files(&self) -> MutexGuard<'_, BTreeMap<NodeId, (HandleId, WritableFile)>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn get(&self, node: NodeId) -> Option<WritableFile> {
-        self.files().get(&node).map(|(_, file)| file.clone())
+        self.files.lock().get(&node).map(|(_, file)| file.clone())
     }
 
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.files().keys().copied().collect()
+        self.files.lock().keys().copied().collect()
     }
 
     /// Nobody has the file open any more. It may have been opened for writing again meanwhile.
     pub fn ended(&self, node: NodeId, first: HandleId) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         if files.get(&node).is_some_and(|(began, _)| *began == first) {
             files.remove(&node);
         }
@@ -99,7 +96,7 @@ impl WritableFiles {
         if let Some(writing) = &self.writing {
             writing.begin_end();
         }
-        let files: Vec<WritableFile> = self.files().values().map(|(_, file)| file.clone()).collect();
+        let files: Vec<WritableFile> = self.files.lock().values().map(|(_, file)| file.clone()).collect();
         for file in files {
             if let Err(errno) = file.cut_off().await {
                 tracing::debug!(errno = errno.0, "a file does not answer");
@@ -126,7 +123,7 @@ impl Mount {
     /// The task of a file, which begins if there is none. `handle`: under which it was opened.
     fn writable_file(self: &Arc<Self>, asked: &Writable, handle: HandleId) -> Result<WritableFile, Errno> {
         let reader = self.files.take(handle);
-        let mut files = self.writable.files();
+        let mut files = self.writable.files.lock();
         if let Some((first, file)) = files.get(&asked.node)
             && *first == asked.first
         {

@@ -1,7 +1,7 @@
 //! What all files have in common that are open for writing: where their bytes wait, and how much of them is in memory at a time.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use eggs_client::{Client, ClientError, Directory, MountWarnings, Policies, UserRole};
@@ -13,6 +13,7 @@ use eggs_proto::limits::UNFINISHED_MAX;
 use eggs_proto::names::mount_text;
 use eggs_proto::policy::Inherited;
 use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -80,10 +81,6 @@ impl Moved {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Writing {
     pub fn new(client: Client, staging: Arc<Staging>, options: WriteOptions) -> Arc<Writing> {
         let warnings = watch::Sender::default();
@@ -116,19 +113,19 @@ impl Writing {
 
     /// The kernel has let go of the mount. From now on, files that are lost are kept for [`Writing::lost`].
     pub fn begin_end(&self) {
-        lock(&self.lost).get_or_insert_default();
+        self.lost.lock().get_or_insert_default();
     }
 
     /// Changes of a file are lost, unless [`Writing::keep`] follows.
     pub fn lose(&self, file: &Place) {
-        if let Some(lost) = &mut *lock(&self.lost) {
+        if let Some(lost) = &mut *self.lost.lock() {
             lost.push(file.clone());
         }
     }
 
     /// Changes of a file can be undeleted at `path`.
     pub fn keep(&self, file: &Place, path: &str) {
-        if let Some(lost) = &mut *lock(&self.lost) {
+        if let Some(lost) = &mut *self.lost.lock() {
             lost.retain(|lost| lost != file);
         }
         self.warnings.send_modify(|warnings| {
@@ -141,7 +138,7 @@ impl Writing {
     }
 
     pub fn lost(&self) -> Vec<Place> {
-        lock(&self.lost).clone().unwrap_or_default()
+        self.lost.lock().clone().unwrap_or_default()
     }
 
     /// Waits until everything is published, once no file is open any more.
@@ -222,13 +219,13 @@ impl Writing {
     pub async fn directory(&self, inode: InodeId) -> Result<Directory, ClientError> {
         let (mut inherited, mut again) = (Inherited::by(inode), true);
         loop {
-            let missing = lock(&self.policies).add_to(&mut inherited, self.started.elapsed());
+            let missing = self.policies.lock().add_to(&mut inherited, self.started.elapsed());
             let Some(missing) = missing else { break };
             let metadata = match self.client.stat_inode(missing).await {
                 // A directory below it was moved, and this one purged, since that one was asked for.
                 Err(error) if error.is_not_found() && missing != inode && again => {
                     again = false;
-                    *lock(&self.policies) = KnownPolicies::default();
+                    *self.policies.lock() = KnownPolicies::default();
                     inherited = Inherited::by(inode);
                     continue;
                 }
@@ -243,6 +240,6 @@ impl Writing {
 
     /// Notes which policies are set on a directory.
     pub fn learn(&self, directory: InodeId, own: Policies, parent: InodeId) {
-        lock(&self.policies).learn(directory, own, parent, self.started.elapsed());
+        self.policies.lock().learn(directory, own, parent, self.started.elapsed());
     }
 }
