@@ -4,8 +4,9 @@
 
 mod connection;
 mod init;
+pub(crate) mod notices;
 mod reply;
-pub(crate) mod session;
+mod session;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -30,7 +31,7 @@ use fuser::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::turn::Mount;
+use crate::dispatch::Mount;
 
 pub(crate) use connection::Connection;
 pub(crate) use init::terms;

@@ -3,11 +3,14 @@
 //! [`serve`] mounts and answers the kernel. [`eggs_mount_core`] decides; this crate asks the cluster through the client library, and
 //! talks with the kernel through the crate `fuser`.
 //!
-//! Reading order: `serve` (the life of a mount), `kernel` (requests in, replies out), `turn` (what becomes of a request), `cluster`
-//! (calls to the cluster), `contents` and `read` (what files say), `writable` (which files are being written), `open_file` (one of them),
-//! `staging` and `writing` (where its bytes wait), `closer` (whether a writer is done), `waiting` and `watch` (deadlines), `record` and
-//! `heartbeat` (what others hear of the mount), [`life`](prepare) (mountpoints), `site`, `keeper`, `supervise` and `former` (how one
-//! process follows another).
+//! The modules, in reading order:
+//!
+//! - `process`: a mount process from start to exit, how others find it, and how one process replaces another.
+//! - `kernel`: FUSE requests in, replies out.
+//! - `dispatch`: takes each request to the part that answers it, and enforces its deadline.
+//! - `backend`: calls to the cluster, and the errors that programs get for them.
+//! - `read`: files that are open for reading, and their read-ahead.
+//! - `write`: files that are open for writing, from staging to publication.
 //!
 //! Invariants, cited where they are kept:
 //!
@@ -23,42 +26,20 @@
 //! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a request keeps a clone open.
 //!   So the death of a process ends every request that it has read.
 
-mod closer;
-mod cluster;
-mod contents;
-mod dead;
-mod errors;
-mod former;
-mod heartbeat;
-mod holes;
-mod keeper;
+mod backend;
+mod dispatch;
 mod kernel;
-mod life;
-mod notices;
-mod open_file;
 mod options;
-mod past;
+mod process;
 mod read;
-mod record;
-mod serve;
-mod site;
-mod space;
-mod staging;
-mod supervise;
-mod trouble;
-mod turn;
-mod user;
-mod waiting;
-mod watch;
-mod writable;
-mod writing;
+mod write;
 
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, unmount, users};
-pub use keeper::Keeper;
-pub use life::{outside_mounts, prepare};
 pub use options::{MoreOptions, Options, ReadTime, Stage};
-pub use record::{Progress, Running};
-pub use serve::{ServeError, serve, serve_at};
-pub use site::Site;
-pub use supervise::{LOST, keep_running, stay_alive, supervise, terminate};
-pub use user::{is_root_of, only_owner};
+pub use process::manager::Keeper;
+pub use process::mountpoint::{outside_mounts, prepare};
+pub use process::pending::Site;
+pub use process::record::{Progress, Running};
+pub use process::supervisor::{LOST, keep_running, stay_alive, supervise, terminate};
+pub use process::user::{is_root_of, only_owner};
+pub use process::{ServeError, serve, serve_at};

@@ -1,8 +1,10 @@
 //! Files that are open for reading, and what was fetched of them before it was asked for. Files that programs of this host write are
-//! read elsewhere (`open_file`).
+//! read elsewhere (`write`).
 //!
 //! A file that is read in order is fetched in pieces, ahead of the program ([`eggs_mount_core::ahead`]). All files together have one
 //! budget for that. When it is used up, reads fetch what they need themselves: none waits for memory that another one has (MT-12).
+
+pub(crate) mod holes;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::holes::Holes;
+use crate::read::holes::Holes;
 
 /// The longest read that the kernel sends; a read needs two pieces at most.
 const PIECE: u64 = 1 << 20;

@@ -14,18 +14,18 @@
 //! may be older than that change, and is believed for no time at all.
 
 mod attributes;
-mod expected;
-mod former;
+mod dot_eggs;
+mod inherited;
 mod listing;
 mod lookup;
+mod lookup_open;
 mod make;
 mod nearby;
 mod nodes;
 mod open;
 mod past;
+mod reachable;
 mod recent;
-mod special;
-mod ways;
 mod writing;
 mod xattrs;
 
@@ -39,15 +39,15 @@ use crate::request::{
     Answer, Call, Event, HandleId, Held, New, Output, Place, Question, Reply, Request, RequestId, Shown,
 };
 
-use expected::LookUp;
 use listing::Listing;
+use lookup_open::LookUp;
 use nearby::Nearby;
 use nodes::Nodes;
 use open::Refused;
 use past::Instants;
+pub use reachable::TRUSTED_FOR;
+use reachable::Ways;
 use recent::RecentNames;
-pub use ways::TRUSTED_FOR;
-use ways::Ways;
 
 /// The past does not change.
 const PAST_BELIEVED: Duration = Duration::from_secs(24 * 3600);

@@ -1,4 +1,4 @@
-//! The connection with the kernel, which outlives a mount process as long as its [keeper](crate::keeper) has the device open.
+//! The connection with the kernel, which outlives a mount process as long as its [keeper](crate::process::manager) has the device open.
 //!
 //! No process reads requests from that device: each reads from clones of it. When a process dies, the kernel ends the requests that it
 //! had read with ECONNABORTED, and the others wait for the next process (MT-18). None is sent again, since it may have been carried out.

@@ -16,8 +16,8 @@ use fuser::{BackgroundSession, INodeNo, MountOption, Notifier, SessionACL};
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, Kernel};
+use crate::dispatch::Mount;
 use crate::options::Options;
-use crate::turn::Mount;
 
 /// On hosts with up to two processors, one thread reads requests faster than two do.
 const ONE_THREAD_UP_TO: usize = 2;

@@ -1,6 +1,6 @@
 //! A file that is open for writing: what was changed in it, who has it open, and what is published when.
 //!
-//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell (`mount/src/open_file.rs`) owns it and drives it:
+//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell (`mount/src/write/task.rs`) owns it and drives it:
 //!
 //! 1. It *asks* before it acts: [`FileCore::place`] says where the bytes of a write go, [`FileCore::read`] where those of a range
 //!    are, and [`FileCore::look`] what must be known of a process that closes the file. These change nothing.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use eggs_proto::InodeType;
 
-use super::special::is_special;
+use super::dot_eggs::is_special;
 use super::{Names, Next, Step};
 use crate::attributes::{Changes, without_setid};
 use crate::errno::Errno;

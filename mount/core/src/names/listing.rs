@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
-use super::special::{SNAPSHOTS, is_special, top};
+use super::dot_eggs::{SNAPSHOTS, is_special, top};
 use super::{Names, Next, Step};
 use crate::attributes::View;
 use crate::errno::Errno;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use eggs_proto::Time;
 
-use super::special::top;
+use super::dot_eggs::top;
 use super::{Names, Next, Step};
 use crate::attributes::View;
 use crate::errno::Errno;

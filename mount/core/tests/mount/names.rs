@@ -3,8 +3,8 @@
 mod files;
 mod listings;
 mod nearby;
+mod reachable;
 mod schedules;
 mod special;
-mod ways;
 mod world;
 mod writers;

@@ -18,9 +18,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use crate::closer::Closers;
-use crate::errors::Failure;
-use crate::staging::Staging;
+use crate::backend::errors::Failure;
+use crate::write::closer::Closers;
+use crate::write::staging::Staging;
 
 /// Files that are sent to the cluster while they are written. Each has up to two spans with their parity in memory, 192 MiB by default.
 const STREAMS_MAX: usize = 2;

@@ -13,16 +13,13 @@
 //! Until versions can share spans, a version is written as a whole: a change in the middle of a long file copies it. The copy passes
 //! through memory in windows of 4 MiB.
 
-mod task;
-mod upload;
-
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client::{AttributeChanges, ClientError, FileReader, Refusal};
+use eggs_client::{AttributeChanges, FileReader};
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::Place;
@@ -31,8 +28,8 @@ use eggs_proto::InodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::errors::Failure;
-use crate::writing::{Moved, Writing};
+use crate::write::shared::{Moved, Writing};
+use crate::write::task::Task;
 
 /// Requests of one file that its task has not taken yet. Each may be a write of 1 MiB; who has more waits.
 const REQUESTS_MAX: usize = 8;
@@ -54,16 +51,16 @@ pub(crate) type PathOf = Box<dyn Fn(&Place) -> String + Send + Sync>;
 
 /// A change of the name that is over.
 #[derive(Debug)]
-enum NameChange {
+pub(super) enum NameChange {
     Renamed(Place),
     Removed,
 }
 
-type Answer<T> = oneshot::Sender<Result<T, Errno>>;
+pub(super) type Answer<T> = oneshot::Sender<Result<T, Errno>>;
 
 /// Each but `Delayed` is a method of [`WritableFile`].
 #[derive(Debug)]
-enum Request {
+pub(super) enum Request {
     /// [`WritableFile::open`]
     Opened { handle: HandleId, opener: Opener, by_name: bool, answer: Answer<()> },
     /// [`WritableFile::read`]
@@ -93,12 +90,12 @@ enum Request {
 }
 
 #[derive(Debug)]
-struct Write {
-    handle: HandleId,
-    offset: u64,
-    data: Bytes,
-    kind: WriteKind,
-    answer: Answer<()>,
+pub(super) struct Write {
+    pub handle: HandleId,
+    pub offset: u64,
+    pub data: Bytes,
+    pub kind: WriteKind,
+    pub answer: Answer<()>,
 }
 
 /// Changes of attributes, and which extended attributes the file must have and must not have before.
@@ -107,15 +104,6 @@ pub(crate) struct SetAttributes {
     pub changes: AttributeChanges,
     pub with: Vec<Bytes>,
     pub without: Vec<Bytes>,
-}
-
-fn errno(error: &ClientError) -> Errno {
-    Failure::Cluster(error.clone()).errno()
-}
-
-/// Whether it may work later, without a change of anything.
-fn is_passing(error: &ClientError) -> bool {
-    error.is_unreachable() || error.refusal() == Some(Refusal::Busy)
 }
 
 /// A file that is open for writing. Clones are the same file.
@@ -137,7 +125,7 @@ impl WritableFile {
     ) -> WritableFile {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let moved = writing.moved();
-        let task = task::Task::new(writing, (node, place), found, reader, (tell, path_of, moved.clone()));
+        let task = Task::new(writing, (node, place), found, reader, (tell, path_of, moved.clone()));
         writing.tasks.spawn(Box::pin(task.run(received)));
         WritableFile { requests, moved, grace: writing.options.grace }
     }

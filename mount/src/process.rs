@@ -1,5 +1,13 @@
 //! A mount from its beginning to its end.
 
+mod heartbeat;
+pub(crate) mod manager;
+pub(crate) mod mountpoint;
+pub(crate) mod pending;
+pub(crate) mod record;
+pub(crate) mod supervisor;
+pub(crate) mod user;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -16,18 +24,18 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::{Cluster, found, leads_nowhere};
-use crate::heartbeat::{first_report, heartbeat};
+use crate::backend::{Cluster, found, leads_nowhere};
+use crate::dispatch::Mount;
+use crate::dispatch::deadlines::{report_alive, watch};
 use crate::kernel::{Connection, Session};
-use crate::life::{is_left_behind, prepare_stage};
 use crate::options::{MoreOptions, Options};
-use crate::record::{STORED, STORING};
-use crate::site::Site;
-use crate::staging::Staging;
-use crate::turn::Mount;
-use crate::watch::{report_alive, watch};
-use crate::writable::WritableFiles;
-use crate::writing::{WriteOptions, Writing};
+use crate::process::heartbeat::{first_report, heartbeat};
+use crate::process::mountpoint::{is_left_behind, prepare_stage};
+use crate::process::pending::Site;
+use crate::process::record::{STORED, STORING};
+use crate::write::WritableFiles;
+use crate::write::shared::{WriteOptions, Writing};
+use crate::write::staging::{Staging, blocking};
 
 /// Longer files are sent to the cluster while they are written.
 const STREAM_AFTER: u64 = 16 << 20;
@@ -282,10 +290,6 @@ async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Dura
     if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_err() {
         tracing::warn!("programs still use the mount; they lose it now");
     }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 #[cfg(test)]

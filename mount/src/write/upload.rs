@@ -20,10 +20,10 @@ use eggs_proto::{InodeId, Time};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
-use super::{errno, is_passing};
-use crate::errors::Failure;
-use crate::staging::{Sources, Staging, local};
-use crate::writing::{Moved, Writing};
+use crate::backend::errors::{Failure, errno, is_passing};
+use crate::write::shared::{Moved, Writing};
+use crate::write::sources::Sources;
+use crate::write::staging::{Staging, local};
 
 /// Between tries to publish while the cluster is away. The client has tried for long before each.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);

@@ -7,7 +7,8 @@ use eggs_mount_core::attributes::Xattrs;
 use eggs_proto::limits::XATTR_BYTES_MAX;
 
 use super::{Task, now, reply};
-use crate::open_file::{Answer, Request, SetAttributes, errno};
+use crate::backend::errors::errno;
+use crate::write::file::{Answer, Request, SetAttributes};
 
 fn size_of_xattrs(xattrs: &[(Bytes, Bytes)]) -> usize {
     xattrs.iter().map(|(name, value)| name.len() + value.len()).sum()

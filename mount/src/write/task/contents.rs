@@ -16,8 +16,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Task, reply};
-use crate::open_file::{Request, Write, errno};
-use crate::staging::local;
+use crate::backend::errors::errno;
+use crate::write::file::{Request, Write};
+use crate::write::staging::local;
 
 /// What a program may do when it is run. A change of the file takes that away.
 const CAPABILITIES: &str = "security.capability";

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_mount_point::{Mounted, Unfit, check_directory, full, is_dead, unmount};
 
-use crate::record::Running;
+use crate::process::record::Running;
 
 /// The full path of a place to mount at: an empty directory, or a mount whose process has died. That one stays until the next is ready to
 /// take its place, so that programs get errors, and do not write to the directory below it.

@@ -12,8 +12,8 @@ use eggs_mount_core::Errno;
 use eggs_mount_core::request::Past;
 use eggs_proto::{InodeId, Time, names, pb};
 
-use crate::cluster::{Cluster, found};
-use crate::errors::Failure;
+use crate::backend::errors::Failure;
+use crate::backend::{Cluster, found};
 
 /// What a name in `.eggs/at` leads to. A name that can be read as a time is one.
 pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
@@ -135,7 +135,7 @@ impl Finder<'_> {
 /// `None`: it did not exist, or is not kept.
 fn if_there<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match answer {
-        Err(error) if crate::cluster::leads_nowhere(&error) || error.is_not_kept() => Ok(None),
+        Err(error) if crate::backend::leads_nowhere(&error) || error.is_not_kept() => Ok(None),
         answer => answer.map(Some),
     }
 }

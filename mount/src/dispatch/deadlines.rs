@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use eggs_mount_core::{Errno, HandleId, RequestId};
 
-use crate::keeper::{ALIVE, Keeper, REPORTS};
+use crate::dispatch::Mount;
 use crate::kernel::Connection;
-use crate::turn::Mount;
+use crate::process::manager::{ALIVE, Keeper, REPORTS};
 
 /// How often waiting requests are looked at, and how old they are before.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

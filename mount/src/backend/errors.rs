@@ -31,7 +31,12 @@ pub(crate) fn is_trouble(errno: Errno) -> bool {
     matches!(errno, Errno::IO | Errno::TIMEDOUT | Errno::NOSPC)
 }
 
-fn errno(error: &ClientError) -> Errno {
+/// Whether the same call may work later.
+pub(crate) fn is_passing(error: &ClientError) -> bool {
+    error.is_unreachable() || error.refusal() == Some(Refusal::Busy)
+}
+
+pub(crate) fn errno(error: &ClientError) -> Errno {
     match error {
         ClientError::Refused { kind, .. } => refusal(*kind),
         ClientError::Unreachable { .. } => Errno::TIMEDOUT,

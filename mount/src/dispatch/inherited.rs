@@ -11,10 +11,10 @@ use eggs_mount_core::request::Place;
 use eggs_mount_core::{Errno, Event, NodeId, Request, View};
 use eggs_proto::InodeId;
 
-use crate::cluster::{found, instant};
-use crate::errors::Failure;
+use crate::backend::errors::Failure;
+use crate::backend::{found, instant};
+use crate::dispatch::Mount;
 use crate::kernel::Respond;
-use crate::turn::Mount;
 
 /// How long a program waits for the names above its directory. Parents may have millions of entries, and it works without them.
 const SEARCHED_FOR: Duration = Duration::from_secs(3);

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::user::{is_root_of, outer_uid};
+use crate::process::user::{is_root_of, outer_uid};
 
 /// Longest record: a path, an error message, some names of files, and some numbers.
 const BYTES_MAX: u64 = 64 << 10;

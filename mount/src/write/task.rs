@@ -1,7 +1,7 @@
 //! The task that owns the core of a file: takes requests one after the other, and carries out what the core says.
 
 mod attributes;
-mod write;
+mod contents;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,12 +26,14 @@ use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::write::Blocked;
+use self::contents::Blocked;
+use super::file::{Answer, NameChange, PathOf, Request, State, Tell, Write};
 use super::upload::{Ended, Given, Stream, Upload};
-use super::{Answer, NameChange, PathOf, Request, State, Tell, Write, errno};
-use crate::closer::Question;
-use crate::staging::{Base, Settled, Sources, Stage};
-use crate::writing::{Moved, Writing};
+use crate::backend::errors::errno;
+use crate::write::closer::Question;
+use crate::write::shared::{Moved, Writing};
+use crate::write::sources::{Base, Settled, Sources};
+use crate::write::staging::Stage;
 
 /// More often, logs are not published.
 const LOGS_EVERY_MIN: Duration = Duration::from_millis(100);
@@ -375,7 +377,7 @@ impl Task {
         }
     }
 
-    /// Tells the core which requests were answered with an error while they waited here ([`super::WritableFile`]).
+    /// Tells the core which requests were answered with an error while they waited here ([`super::file::WritableFile`]).
     async fn note_gone(&mut self) {
         let gone = self.answers.iter().filter(|(_, answer)| answer.is_closed());
         let gone: Vec<RequestId> = gone.map(|(&request, _)| request).collect();

@@ -20,7 +20,7 @@ use std::time::Duration;
 use eggs_proto::InodeId;
 use eggs_proto::names::REPLACED;
 
-use super::special::{EGGS_NAME, is_special};
+use super::dot_eggs::{EGGS_NAME, is_special};
 use super::{Names, Next, Step};
 use crate::attributes::View;
 use crate::errno::Errno;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
-use crate::errors::is_trouble;
-use crate::holes::Holes;
+use crate::backend::errors::is_trouble;
+use crate::dispatch::{Mount, WRITE_PATIENCE};
 use crate::kernel::Respond;
-use crate::open_file::WritableFile;
-use crate::turn::{Mount, WRITE_PATIENCE};
+use crate::read::holes::Holes;
+use crate::write::file::WritableFile;
 
 impl Mount {
     /// Takes a request about the contents of a file that is open under a handle. `caller`: the thread that waits for the answer.

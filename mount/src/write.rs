@@ -2,6 +2,17 @@
 //!
 //! A file gets a task ([`WritableFile`]) when a program opens it for writing, and keeps it until nobody has it open any more. The names
 //! core decides when that is. Names of such files are changed, and attributes too, together with that task.
+//!
+//! A write passes `file` (the interface of one file), `task` (which owns the file's core), `staging` (where its bytes wait) and `upload`
+//! (which publishes them). `sources` reads them back, `closer` finds out whether a writer is done, and `shared` has the budgets.
+
+mod closer;
+pub(crate) mod file;
+pub(crate) mod shared;
+mod sources;
+pub(crate) mod staging;
+mod task;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +27,10 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::errors::Failure;
-use crate::open_file::{Pause, SetAttributes, State, WritableFile};
-use crate::turn::Mount;
-use crate::writing::Writing;
+use crate::backend::errors::Failure;
+use crate::dispatch::Mount;
+use crate::write::file::{Pause, SetAttributes, State, WritableFile};
+use crate::write::shared::Writing;
 
 /// The tasks of files that are open for writing.
 #[derive(Debug)]

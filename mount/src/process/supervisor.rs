@@ -16,8 +16,8 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::keeper::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
 use crate::kernel::Connection;
+use crate::process::manager::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
 
 /// The exit code of a mount process that has ended because it was unmounted, or asked to, and has lost something that programs had
 /// written. Another one could not store it either.

@@ -11,8 +11,8 @@ use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::names::mount_text;
 use tokio_util::sync::CancellationToken;
 
+use crate::dispatch::Mount;
 use crate::options::Options;
-use crate::turn::Mount;
 
 /// The report of a mount that has just begun.
 pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) -> MountReport {

@@ -1,5 +1,10 @@
 //! Calls to the cluster: what the names core asks for, in the words of the client library.
 
+mod dead;
+pub(crate) mod errors;
+mod past;
+pub(crate) mod space;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,11 +18,10 @@ use eggs_mount_core::request::{Listed, New, Owner, Page, Place, Renaming, When};
 use eggs_mount_core::{Answer, Attributes, Call, Errno, Found, Question, Request, View};
 use eggs_proto::{InodeId, Time};
 
-use crate::errors::Failure;
-use crate::open_file::SetAttributes;
+use crate::backend::errors::Failure;
+use crate::dispatch::Mount;
 use crate::options::ReadTime;
-use crate::turn::Mount;
-use crate::{dead, past};
+use crate::write::file::SetAttributes;
 
 /// Entries of the first page of a directory, so that small listings begin at once, and of the others.
 const FIRST_PAGE: u32 = 256;

@@ -9,8 +9,8 @@ use eggs_mount_core::request::{Listed, Page, Place};
 use eggs_mount_core::{Errno, Found};
 use eggs_proto::InodeId;
 
-use crate::cluster::{found, listed};
-use crate::errors::Failure;
+use crate::backend::errors::Failure;
+use crate::backend::{found, listed};
 
 /// What a name leads to.
 pub(crate) async fn lookup(client: &Client, place: &Place) -> Result<Found, Failure> {

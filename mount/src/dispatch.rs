@@ -4,6 +4,12 @@
 //! its own would cost each request more than the step itself. Nothing but a step happens under the lock, so threads that read
 //! requests never wait (MT-7). Requests about contents go another way (`contents`).
 
+mod contents;
+pub(crate) mod deadlines;
+mod error_log;
+mod inherited;
+mod waiting;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -13,15 +19,15 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::Cluster;
+use crate::backend::Cluster;
+use crate::backend::space::SpaceKnown;
+use crate::dispatch::error_log::Trouble;
+use crate::dispatch::waiting::{Waiter, Waiting};
 use crate::kernel::Respond;
-use crate::notices::Notices;
+use crate::kernel::notices::Notices;
+use crate::process::record::Record;
 use crate::read::Files;
-use crate::record::Record;
-use crate::space::SpaceKnown;
-use crate::trouble::Trouble;
-use crate::waiting::{Waiter, Waiting};
-use crate::writable::WritableFiles;
+use crate::write::WritableFiles;
 
 /// Contents may have to be put together from what is left of them.
 const DATA_PATIENCE: u32 = 2;

@@ -10,12 +10,12 @@ use eggs_mount_point::{Unfit, explained, full};
 use eggs_proto::ClusterId;
 use tokio_util::sync::CancellationToken;
 
-use crate::keeper::{KEEP, Keeper, LET_GO, STOPPING};
+use crate::dispatch::Mount;
 use crate::kernel::{Connection, Session, terms};
-use crate::life::{clear, is_left_behind, prepare, widen_read_ahead};
 use crate::options::Options;
-use crate::record::{Record, STORED};
-use crate::turn::Mount;
+use crate::process::manager::{KEEP, Keeper, LET_GO, STOPPING};
+use crate::process::mountpoint::{clear, is_left_behind, prepare, widen_read_ahead};
+use crate::process::record::{Record, STORED};
 
 /// How often a process that waits for the cluster looks whether its mount is still wanted.
 const LOOKED_EVERY: Duration = Duration::from_millis(200);
