@@ -14,8 +14,8 @@ use eggs_client::{
 };
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::names::TRUSTED_FOR;
-use eggs_mount_core::request::{Listed, New, Owner, Page, Place, Renaming, When};
-use eggs_mount_core::{Answer, Attributes, Call, Errno, Found, Question, Request, View};
+use eggs_mount_core::request::{Listed, NameInDir, New, Owner, Page, Renaming, When};
+use eggs_mount_core::{Answer, Attributes, Call, Errno, InodeInfo, Question, Request, View};
 use eggs_proto::{InodeId, Time};
 
 use crate::backend::errors::Failure;
@@ -47,7 +47,7 @@ pub(crate) fn instant(view: View) -> Time {
     }
 }
 
-pub(crate) fn found(metadata: Metadata) -> Found {
+pub(crate) fn found(metadata: Metadata) -> InodeInfo {
     // Older inodes, and directories of the past, lack times.
     let known = |time: Time| if time.is_unset() { metadata.created_at } else { time };
     let attributes = Attributes {
@@ -64,7 +64,7 @@ pub(crate) fn found(metadata: Metadata) -> Found {
         born_at: known(metadata.born_at),
         device: metadata.device,
     };
-    Found { attributes, xattrs: metadata.xattrs }
+    InodeInfo { attributes, xattrs: metadata.xattrs }
 }
 
 /// Whether an error says that a path cannot be followed to a directory.
@@ -85,7 +85,7 @@ impl Cluster {
         self.client.names_in(directory, "")
     }
 
-    async fn lookup(&self, view: View, place: &Place) -> Result<Found, Failure> {
+    async fn lookup(&self, view: View, place: &NameInDir) -> Result<InodeInfo, Failure> {
         if view == View::Dead {
             return dead::lookup(&self.client, place).await;
         }
@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     /// The directory that has the mounted path now.
-    async fn mounted(&self) -> Result<Found, ClientError> {
+    async fn mounted(&self) -> Result<InodeInfo, ClientError> {
         let there = self.client.stat(&self.root).await?;
         if there.is_directory() {
             return Ok(found(there));
@@ -115,7 +115,12 @@ impl Cluster {
         self.client.is_being_removed(directory).await
     }
 
-    async fn open(&self, view: View, place: Option<&Place>, inode: InodeId) -> Result<FileReader, Failure> {
+    async fn open(
+        &self,
+        view: View,
+        place: Option<&NameInDir>,
+        inode: InodeId,
+    ) -> Result<FileReader, Failure> {
         Ok(match place {
             Some(place) => self.directory(place.directory)?.open(&place.name).await?,
             None => self.client.at(instant(view)).open_inode(inode).await?,
@@ -150,7 +155,7 @@ impl Cluster {
     /// `is_written`: a file is made by an open for writing, so a version will follow.
     async fn make(
         &self,
-        place: &Place,
+        place: &NameInDir,
         what: &New,
         (mode, owner): (u32, Owner),
         is_written: bool,
@@ -177,7 +182,7 @@ impl Cluster {
     }
 
     /// Returns the instant at which the directory changed, if that is known.
-    pub async fn remove(&self, place: &Place, is_directory: bool) -> Result<Option<Time>, Failure> {
+    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
         let directory = self.directory(place.directory)?;
         Ok(match is_directory {
             // The coordinator may have changed the directory again since.
@@ -189,8 +194,8 @@ impl Cluster {
     /// Returns the instant at which the directories changed, if that is known. `known`: what has the old name, as far as the mount knows.
     pub async fn rename(
         &self,
-        (from, known): (&Place, Option<InodeId>),
-        to: &Place,
+        (from, known): (&NameInDir, Option<InodeId>),
+        to: &NameInDir,
         how: Renaming,
     ) -> Result<Option<Time>, Failure> {
         let (old, new) = (self.directory(from.directory)?, self.directory(to.directory)?);
@@ -231,12 +236,12 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
 
 impl Mount {
     /// The directory that has the mounted path now. If no directory has it, programs get ESTALE, and the log says why.
-    async fn mounted(&self) -> Result<Found, Failure> {
+    async fn mounted(&self) -> Result<InodeInfo, Failure> {
         self.cluster.mounted().await.map_err(|error| {
             if !leads_nowhere(&error) {
                 return error.into();
             }
-            self.trouble.note("look-up", "the mounted directory", error);
+            self.error_log.note("look-up", "the mounted directory", error);
             Failure::Refused(Errno::STALE)
         })
     }
@@ -267,7 +272,7 @@ impl Mount {
             }
             Call::Snapshots => return Ok(Answer::Snapshots(past::list(cluster, |_| true).await?)),
             Call::Mounted => return self.mounted().await.map(Answer::Found),
-            Call::Way { names, directory } => {
+            Call::CheckPath { names, directory } => {
                 if cluster.is_gone(names.as_deref(), *directory).await? {
                     return Ok(Answer::Gone(cluster.client.now()));
                 }

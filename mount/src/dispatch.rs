@@ -20,13 +20,13 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Cluster;
-use crate::backend::space::SpaceKnown;
-use crate::dispatch::error_log::Trouble;
+use crate::backend::space::SpaceCache;
+use crate::dispatch::error_log::ErrorLog;
 use crate::dispatch::waiting::{Waiter, Waiting};
-use crate::kernel::Respond;
+use crate::kernel::Responder;
 use crate::kernel::notices::Notices;
 use crate::process::record::Record;
-use crate::read::Files;
+use crate::read::ReadFiles;
 use crate::write::WritableFiles;
 
 /// Contents may have to be put together from what is left of them.
@@ -40,11 +40,11 @@ const LATER: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Mount {
     pub cluster: Cluster,
-    pub files: Files,
+    pub files: ReadFiles,
     pub writable: WritableFiles,
-    pub space: SpaceKnown,
+    pub space: SpaceCache,
     pub waiting: Arc<Waiting>,
-    pub trouble: Trouble,
+    pub error_log: ErrorLog,
     pub notices: Notices,
     names: Mutex<Names>,
     /// Set when the kernel is answered.
@@ -62,11 +62,11 @@ impl Mount {
     pub fn new(cluster: Cluster, names: Names, writable: WritableFiles, grace: Duration) -> Mount {
         Mount {
             cluster,
-            files: Files::default(),
+            files: ReadFiles::default(),
             writable,
-            space: SpaceKnown::default(),
+            space: SpaceCache::default(),
             waiting: Arc::default(),
-            trouble: Trouble::default(),
+            error_log: ErrorLog::default(),
             notices: Notices::default(),
             names: Mutex::new(names),
             record: OnceLock::new(),
@@ -108,10 +108,10 @@ impl Mount {
     }
 
     /// Takes a request about names. It is answered now, or by a task.
-    pub fn ask(self: &Arc<Self>, request: Request, respond: Respond, caller: u32) {
+    pub fn ask(self: &Arc<Self>, request: Request, responder: Responder, caller: u32) {
         let id = self.next_request();
         let outputs = self.step(Event::Asked { id, request });
-        self.perform(outputs, Some((respond, caller)));
+        self.perform(outputs, Some((responder, caller)));
     }
 
     /// The kernel has let go of look-ups.
@@ -120,13 +120,13 @@ impl Mount {
     }
 
     /// `asker`: of the request that these outputs are about, if it does not wait yet.
-    fn perform(self: &Arc<Self>, outputs: Vec<Output>, mut asker: Option<(Respond, u32)>) {
+    fn perform(self: &Arc<Self>, outputs: Vec<Output>, mut asker: Option<(Responder, u32)>) {
         for output in outputs {
             match output {
                 Output::Reply { id, reply } => {
-                    let waiting = || self.waiting.take(id).map(|waiter| waiter.respond);
-                    match (asker.take().map(|(respond, _)| respond).or_else(waiting), reply) {
-                        (Some(respond), reply) => respond.send(reply),
+                    let waiting = || self.waiting.take(id).map(|waiter| waiter.responder);
+                    match (asker.take().map(|(responder, _)| responder).or_else(waiting), reply) {
+                        (Some(responder), reply) => responder.send(reply),
                         // It has waited for too long. What the kernel does not get, it will not give back.
                         (None, Ok(reply)) => self.report(Event::Undelivered(reply)),
                         (None, Err(_)) => {}
@@ -135,10 +135,10 @@ impl Mount {
                 Output::Ask { id, question } => {
                     let patience = self.patience(&question);
                     match asker.take() {
-                        Some((respond, caller)) => {
+                        Some((responder, caller)) => {
                             let (what, about) = question.request.about();
                             let about = (what, about.map(|(node, _)| node));
-                            self.waiting.add(id, Waiter::new(respond, caller, about, patience));
+                            self.waiting.add(id, Waiter::new(responder, caller, about, patience));
                         }
                         None => self.waiting.renew(id, patience),
                     }
@@ -171,8 +171,8 @@ impl Mount {
         let mount = Arc::clone(self);
         self.spawn(async move {
             let answer = mount.answer(&question).await.map_err(|failure| {
-                if failure.is_trouble() {
-                    mount.trouble.note(
+                if failure.needs_logging() {
+                    mount.error_log.note(
                         question.request.about().0,
                         &mount.path_of(&question.request),
                         &failure,
@@ -198,13 +198,13 @@ impl Mount {
     /// Lets a request wait until it is taken from [`Mount::waiting`], or its deadline has passed.
     pub fn wait(
         &self,
-        respond: Respond,
+        responder: Responder,
         caller: u32,
         (what, node): (&'static str, NodeId),
         patience: Duration,
     ) -> RequestId {
         let id = self.next_request();
-        self.waiting.add(id, Waiter::new(respond, caller, (what, Some(node)), patience));
+        self.waiting.add(id, Waiter::new(responder, caller, (what, Some(node)), patience));
         id
     }
 
@@ -214,16 +214,16 @@ impl Mount {
 
     pub fn have_read(&self, id: RequestId, node: NodeId, read: eggs_client::Result<Reply>) {
         if let Err(error) = &read {
-            self.trouble.note("read", &self.path(node), error);
+            self.error_log.note("read", &self.path(node), error);
         }
         if let Some(waiter) = self.waiting.take(id) {
-            waiter.respond.send(read.map_err(|_| Errno::IO));
+            waiter.responder.send(read.map_err(|_| Errno::IO));
         }
     }
 
     /// How much room there is.
-    pub fn ask_space(self: &Arc<Self>, respond: Respond, caller: u32) {
-        let id = self.wait(respond, caller, ("statfs", NodeId::ROOT), self.data_patience());
+    pub fn ask_space(self: &Arc<Self>, responder: Responder, caller: u32) {
+        let id = self.wait(responder, caller, ("statfs", NodeId::ROOT), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             let space = mount.space.get(&mount.cluster.client).await;
@@ -243,7 +243,7 @@ impl Mount {
     /// Notes errors and waiting requests where `eggsctl mounts` looks. `end`: see [`Record::note`].
     pub fn note_state(&self, end: &str) {
         if let Some(record) = self.record.get() {
-            let (errors, last) = self.trouble.so_far();
+            let (errors, last) = self.error_log.so_far();
             record.note(self.waiting.len(), errors, last.as_deref(), end);
         }
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use eggs_client::file_time;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::file::WriteKind;
-use eggs_mount_core::numbers::Life;
+use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
 use eggs_mount_core::{Errno, FileRequest, HandleId, NodeId, Request};
 use eggs_proto::{Device, SpecialFile, Time};
@@ -35,8 +35,8 @@ use crate::dispatch::Mount;
 
 pub(crate) use connection::Connection;
 pub(crate) use init::terms;
-pub(crate) use reply::Respond;
-pub(crate) use session::{Session, Teller};
+pub(crate) use reply::Responder;
+pub(crate) use session::{Notifier, Session};
 
 const PERMISSIONS: u32 = 0o7777;
 const O_TRUNC: i32 = 0o1000;
@@ -52,7 +52,7 @@ pub(crate) struct Kernel {
     mount: Arc<Mount>,
     /// Cancelled when the kernel has let go of the mount.
     ended: CancellationToken,
-    life: Life,
+    incarnation: Incarnation,
     offer: Arc<OnceLock<init::Offer>>,
 }
 
@@ -92,10 +92,10 @@ fn opening(header: &fuser::Request, flags: i32) -> Opening {
 }
 
 impl Kernel {
-    fn ask(&self, header: &fuser::Request, request: Request, respond: Respond) {
-        match self.life {
-            Life(0) => self.mount.ask(request, respond, header.pid()),
-            _ => self.mount.ask_after_others(request, respond, header.pid()),
+    fn ask(&self, header: &fuser::Request, request: Request, responder: Responder) {
+        match self.incarnation {
+            Incarnation(0) => self.mount.ask(request, responder, header.pid()),
+            _ => self.mount.ask_after_others(request, responder, header.pid()),
         }
     }
 
@@ -104,20 +104,20 @@ impl Kernel {
         header: &fuser::Request,
         (ino, fh): (INodeNo, FileHandle),
         request: FileRequest,
-        respond: Respond,
+        responder: Responder,
     ) {
-        if self.life.is_after(handle(fh)) {
+        if self.incarnation.is_after(handle(fh)) {
             // What was written through it is lost, and the version that it read is not known.
-            return respond.send(Err(Errno::IO));
+            return responder.send(Err(Errno::IO));
         }
-        self.mount.ask_file((node(ino), handle(fh)), request, respond, header.pid());
+        self.mount.ask_file((node(ino), handle(fh)), request, responder, header.pid());
     }
 
-    fn list(&self, header: &fuser::Request, fh: FileHandle, wanted: Wanted, respond: Respond) {
-        if self.life.is_after(handle(fh)) {
-            return respond.send(Err(Errno::STALE));
+    fn list(&self, header: &fuser::Request, fh: FileHandle, wanted: Wanted, responder: Responder) {
+        if self.incarnation.is_after(handle(fh)) {
+            return responder.send(Err(Errno::STALE));
         }
-        self.ask(header, Request::List { handle: handle(fh), wanted }, respond);
+        self.ask(header, Request::List { handle: handle(fh), wanted }, responder);
     }
 }
 
@@ -137,7 +137,7 @@ impl Filesystem for Kernel {
 
     fn lookup(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let request = Request::Lookup { parent: node(parent), name: bytes(name), thread: header.pid() };
-        self.ask(header, request, Respond::Entry(reply));
+        self.ask(header, request, Responder::Entry(reply));
     }
 
     fn forget(&self, _: &fuser::Request, ino: INodeNo, count: u64) {
@@ -145,7 +145,7 @@ impl Filesystem for Kernel {
     }
 
     fn getattr(&self, header: &fuser::Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(header, Request::Attributes { node: node(ino) }, Respond::Attributes(reply));
+        self.ask(header, Request::Attributes { node: node(ino) }, Responder::Attributes(reply));
     }
 
     fn statx(
@@ -157,7 +157,7 @@ impl Filesystem for Kernel {
         _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.ask(header, Request::Attributes { node: node(ino) }, Respond::Statx(reply));
+        self.ask(header, Request::Attributes { node: node(ino) }, Responder::Statx(reply));
     }
 
     fn setattr(
@@ -185,23 +185,23 @@ impl Filesystem for Kernel {
         // Before fallocate(2), the kernel asks for no change at all, and means this one.
         let is_empty = size.is_none() && changes == Changes::default();
         let changes = Changes { removes_setid: removes_setid || is_empty, ..changes };
-        let (node, respond) = (node(ino), Respond::Attributes(reply));
+        let (node, responder) = (node(ino), Responder::Attributes(reply));
         let Some(size) = size else {
-            return self.ask(header, Request::SetAttributes { node, changes }, respond);
+            return self.ask(header, Request::SetAttributes { node, changes }, responder);
         };
         // To cut a file sets its time.
         let changes = Changes { mtime: None, ..changes };
         match fh {
-            Some(fh) => self.ask_file(header, (ino, fh), FileRequest::Resize { size, changes }, respond),
+            Some(fh) => self.ask_file(header, (ino, fh), FileRequest::Resize { size, changes }, responder),
             None => {
                 let thread = header.pid();
-                self.ask(header, Request::Truncate { node, size, changes, thread }, respond);
+                self.ask(header, Request::Truncate { node, size, changes, thread }, responder);
             }
         }
     }
 
     fn readlink(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyData) {
-        self.ask(header, Request::ReadLink { node: node(ino) }, Respond::Data(reply));
+        self.ask(header, Request::ReadLink { node: node(ino) }, Responder::Data(reply));
     }
 
     fn mknod(
@@ -220,7 +220,7 @@ impl Filesystem for Kernel {
         let what = special.map_or(New::File, |special| New::SpecialFile(special, Device(device)));
         let (parent, name, owner) = (node(parent), bytes(name), owner(of));
         let request = Request::Make { parent, name, what, mode: mode & PERMISSIONS, owner };
-        self.ask(header, request, Respond::Entry(reply));
+        self.ask(header, request, Responder::Entry(reply));
     }
 
     fn mkdir(
@@ -235,17 +235,17 @@ impl Filesystem for Kernel {
     ) {
         let (parent, name, what, owner) = (node(parent), bytes(name), New::Directory, owner(of));
         let request = Request::Make { parent, name, what, mode: mode & PERMISSIONS, owner };
-        self.ask(header, request, Respond::Entry(reply));
+        self.ask(header, request, Responder::Entry(reply));
     }
 
     fn unlink(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::Remove { parent: node(parent), name: bytes(name), is_directory: false };
-        self.ask(header, request, Respond::Done(reply));
+        self.ask(header, request, Responder::Done(reply));
     }
 
     fn rmdir(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::Remove { parent: node(parent), name: bytes(name), is_directory: true };
-        self.ask(header, request, Respond::Done(reply));
+        self.ask(header, request, Responder::Done(reply));
     }
 
     fn symlink(
@@ -260,7 +260,7 @@ impl Filesystem for Kernel {
         let what = New::Link(bytes(target.as_os_str()));
         let (parent, name, owner) = (node(parent), bytes(name), owner(of));
         let request = Request::Make { parent, name, what, mode: 0o777, owner };
-        self.ask(header, request, Respond::Entry(reply));
+        self.ask(header, request, Responder::Entry(reply));
     }
 
     fn rename(
@@ -274,7 +274,7 @@ impl Filesystem for Kernel {
         _: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let respond = Respond::Done(reply);
+        let responder = Responder::Done(reply);
         let known = [
             (RenameFlags::empty(), Renaming::Replace),
             (RenameFlags::RENAME_NOREPLACE, Renaming::Refuse),
@@ -282,15 +282,15 @@ impl Filesystem for Kernel {
         ];
         let Some((_, how)) = known.into_iter().find(|(known, _)| *known == flags) else {
             // A whiteout would be a device.
-            return respond.send(Err(Errno::INVAL));
+            return responder.send(Err(Errno::INVAL));
         };
         let (from, to) = ((node(parent), bytes(name)), (node(new_parent), bytes(new_name)));
-        self.ask(header, Request::Rename { from, to, how }, respond);
+        self.ask(header, Request::Rename { from, to, how }, responder);
     }
 
     /// A file has one name.
     fn link(&self, _: &fuser::Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
-        Respond::Entry(reply).send(Err(Errno::PERM));
+        Responder::Entry(reply).send(Err(Errno::PERM));
     }
 
     fn open(
@@ -302,7 +302,7 @@ impl Filesystem for Kernel {
         reply: ReplyOpen,
     ) {
         let how = Opening { removes_setid, ..opening(header, flags.0) };
-        self.ask(header, Request::Open { node: node(ino), how }, Respond::Open(reply));
+        self.ask(header, Request::Open { node: node(ino), how }, Responder::Open(reply));
     }
 
     fn read(
@@ -317,7 +317,7 @@ impl Filesystem for Kernel {
         reply: ReplyData,
     ) {
         let request = FileRequest::Read { offset, length: size };
-        self.ask_file(header, (ino, fh), request, Respond::Data(reply));
+        self.ask_file(header, (ino, fh), request, Responder::Data(reply));
     }
 
     fn write(
@@ -343,11 +343,11 @@ impl Filesystem for Kernel {
             kind,
             removes_setid: flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        self.ask_file(header, (ino, fh), request, Respond::Written(reply));
+        self.ask_file(header, (ino, fh), request, Responder::Written(reply));
     }
 
     fn flush(&self, header: &fuser::Request, ino: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        self.ask_file(header, (ino, fh), FileRequest::Flush, Respond::Done(reply));
+        self.ask_file(header, (ino, fh), FileRequest::Flush, Responder::Done(reply));
     }
 
     fn release(
@@ -360,15 +360,15 @@ impl Filesystem for Kernel {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, Request::Close { handle: handle(fh) }, Respond::Done(reply));
+        self.ask(header, Request::Close { handle: handle(fh) }, Responder::Done(reply));
     }
 
     fn fsync(&self, header: &fuser::Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.ask_file(header, (ino, fh), FileRequest::Sync, Respond::Done(reply));
+        self.ask_file(header, (ino, fh), FileRequest::Sync, Responder::Done(reply));
     }
 
     fn opendir(&self, header: &fuser::Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.ask(header, Request::OpenDirectory { node: node(ino) }, Respond::Open(reply));
+        self.ask(header, Request::OpenDirectory { node: node(ino) }, Responder::Open(reply));
     }
 
     fn readdir(
@@ -380,7 +380,7 @@ impl Filesystem for Kernel {
         reply: ReplyDirectory,
     ) {
         let wanted = Wanted { offset, room: room(reply.remaining_capacity()), plus: false };
-        self.list(header, fh, wanted, Respond::Names(reply));
+        self.list(header, fh, wanted, Responder::Names(reply));
     }
 
     fn readdirplus(
@@ -392,7 +392,7 @@ impl Filesystem for Kernel {
         reply: ReplyDirectoryPlus,
     ) {
         let wanted = Wanted { offset, room: room(reply.remaining_capacity()), plus: true };
-        self.list(header, fh, wanted, Respond::NamesPlus(reply));
+        self.list(header, fh, wanted, Responder::NamesPlus(reply));
     }
 
     fn releasedir(
@@ -403,7 +403,7 @@ impl Filesystem for Kernel {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, Request::Close { handle: handle(fh) }, Respond::Done(reply));
+        self.ask(header, Request::Close { handle: handle(fh) }, Responder::Done(reply));
     }
 
     /// Names are durable before their making is answered.
@@ -412,7 +412,7 @@ impl Filesystem for Kernel {
     }
 
     fn statfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyStatfs) {
-        self.mount.ask_space(Respond::Space(reply), header.pid());
+        self.mount.ask_space(Responder::Space(reply), header.pid());
     }
 
     fn setxattr(
@@ -431,21 +431,21 @@ impl Filesystem for Kernel {
             _ => When::Always,
         };
         let (node, name, value) = (node(ino), bytes(name), Bytes::copy_from_slice(value));
-        self.ask(header, Request::SetXattr { node, name, value, when }, Respond::Done(reply));
+        self.ask(header, Request::SetXattr { node, name, value, when }, Responder::Done(reply));
     }
 
     fn getxattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
-        self.ask(header, request, Respond::Xattr(reply));
+        self.ask(header, request, Responder::Xattr(reply));
     }
 
     fn listxattr(&self, header: &fuser::Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.ask(header, Request::Xattrs { node: node(ino), room: size }, Respond::Xattr(reply));
+        self.ask(header, Request::Xattrs { node: node(ino), room: size }, Responder::Xattr(reply));
     }
 
     fn removexattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::RemoveXattr { node: node(ino), name: bytes(name) };
-        self.ask(header, request, Respond::Done(reply));
+        self.ask(header, request, Responder::Done(reply));
     }
 
     /// The kernel checks permissions itself.
@@ -467,7 +467,7 @@ impl Filesystem for Kernel {
     ) {
         let (parent, name, owner, how) = (node(parent), bytes(name), owner(of), opening(header, flags));
         let request = Request::Create { parent, name, mode: mode & PERMISSIONS, owner, how };
-        self.ask(header, request, Respond::Create(reply));
+        self.ask(header, request, Responder::Create(reply));
     }
 
     /// No file is a terminal, nor has it any other control that is known here.
@@ -510,7 +510,7 @@ impl Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         let request = FileRequest::Allocate { offset, length, mode };
-        self.ask_file(header, (ino, fh), request, Respond::Done(reply));
+        self.ask_file(header, (ino, fh), request, Responder::Done(reply));
     }
 
     /// The kernel asks only for data and holes.
@@ -523,14 +523,14 @@ impl Filesystem for Kernel {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let respond = Respond::Offset(reply);
+        let responder = Responder::Offset(reply);
         match (u64::try_from(offset), whence) {
             (Ok(offset), SEEK_DATA | SEEK_HOLE) => {
                 let request = FileRequest::Seek { offset, to_data: whence == SEEK_DATA };
-                self.ask_file(header, (ino, fh), request, respond);
+                self.ask_file(header, (ino, fh), request, responder);
             }
-            (Err(_), SEEK_DATA | SEEK_HOLE) => respond.send(Err(Errno::NXIO)),
-            _ => respond.send(Err(Errno::INVAL)),
+            (Err(_), SEEK_DATA | SEEK_HOLE) => responder.send(Err(Errno::NXIO)),
+            _ => responder.send(Err(Errno::INVAL)),
         }
     }
 

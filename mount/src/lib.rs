@@ -36,9 +36,9 @@ mod write;
 
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, unmount, users};
 pub use options::{MoreOptions, Options, ReadTime, Stage};
-pub use process::manager::Keeper;
+pub use process::manager::ServiceManager;
 pub use process::mountpoint::{outside_mounts, prepare};
-pub use process::pending::Site;
+pub use process::pending::PendingMount;
 pub use process::record::{Progress, Running};
 pub use process::supervisor::{LOST, keep_running, stay_alive, supervise, terminate};
 pub use process::user::{is_root_of, only_owner};

@@ -26,15 +26,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::{Cluster, found, leads_nowhere};
 use crate::dispatch::Mount;
-use crate::dispatch::deadlines::{report_alive, watch};
+use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
 use crate::kernel::{Connection, Session};
 use crate::options::{MoreOptions, Options};
 use crate::process::heartbeat::{first_report, heartbeat};
 use crate::process::mountpoint::{is_left_behind, prepare_stage};
-use crate::process::pending::Site;
+use crate::process::pending::PendingMount;
 use crate::process::record::{STORED, STORING};
 use crate::write::WritableFiles;
-use crate::write::shared::{WriteOptions, Writing};
+use crate::write::shared::{Shared, WriteOptions};
 use crate::write::staging::{Staging, blocking};
 
 /// Longer files are sent to the cluster while they are written.
@@ -66,7 +66,7 @@ pub enum ServeError {
     Lost(String),
 }
 
-/// As [`serve_at`], at a place that was [prepared](crate::prepare), and without a [`Keeper`](crate::Keeper).
+/// As [`serve_at`], at a place that was [prepared](crate::prepare), and without a [`ServiceManager`](crate::ServiceManager).
 ///
 /// # Errors
 /// See [`ServeError`].
@@ -77,7 +77,7 @@ pub fn serve<'a>(
     stop: &'a CancellationToken,
     ready: &'a dyn Fn(),
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
-    serve_at(client, Site::without_keeper(mountpoint), (options, MoreOptions::default()), stop, ready)
+    serve_at(client, PendingMount::unmanaged(mountpoint), (options, MoreOptions::default()), stop, ready)
 }
 
 /// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and all its copies are
@@ -88,21 +88,21 @@ pub fn serve<'a>(
 /// See [`ServeError`]. After `ready` was called, only the last two come.
 pub fn serve_at<'a>(
     client: Client,
-    site: Site,
+    pending: PendingMount,
     (options, more): (&'a Options, MoreOptions),
     stop: &'a CancellationToken,
     ready: &'a dyn Fn(),
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
-        let (mountpoint, keeper) = (&site.mountpoint().to_owned(), Arc::clone(&site.keeper));
-        let mount = Arc::new(find(client, &site, options, more).await?);
+        let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
+        let mount = Arc::new(find(client, &pending, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
-        let session = blocking(move || site.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
+        let session = blocking(move || pending.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
         let Some(session) = session else { return Ok(()) };
         let connection = Arc::clone(&session.connection);
-        mount.notices.begin(session.teller());
-        let watching = AbortOnDropHandle::new(tokio::spawn(watch(Arc::downgrade(&mount))));
-        let reporting = report_alive(Arc::clone(&mount), Arc::clone(&connection), keeper);
+        mount.notices.begin(session.notifier());
+        let watching = AbortOnDropHandle::new(tokio::spawn(enforce_deadlines(Arc::downgrade(&mount))));
+        let reporting = report_alive(Arc::clone(&mount), Arc::clone(&connection), manager);
         let _reporting = AbortOnDropHandle::new(tokio::spawn(reporting));
         let (first, unmounted) = (first_report(&mount, mountpoint, options), CancellationToken::new());
         mount.spawn(heartbeat(Arc::clone(&mount), first, unmounted.clone()));
@@ -207,13 +207,13 @@ fn named(files: &[String]) -> String {
 /// Finds what is to be mounted. After a restart the directory may be missing: the process then still takes over the mount.
 async fn find(
     client: Client,
-    site: &Site,
+    pending: &PendingMount,
     options: &Options,
     more: MoreOptions,
 ) -> Result<Mount, ServeError> {
     let view = if options.at.is_unset() { View::Now } else { View::At(options.at) };
     let tree = client.at(options.at);
-    let can_lack_root = view == View::Now && site.is_awaited(client.cluster_id(), options);
+    let can_lack_root = view == View::Now && pending.is_awaited(client.cluster_id(), options);
     let inode = match tree.directory(&options.path).await {
         Err(error) if can_lack_root && leads_nowhere(&error) => None,
         directory => Some(directory?.inode()),
@@ -226,18 +226,18 @@ async fn find(
         gid: options.gid,
         believed: options.believed,
     };
-    let writing = match options.read_only || view != View::Now {
+    let shared = match options.read_only || view != View::Now {
         true => None,
-        false => {
-            Some(begin_writing(&client, site.mountpoint(), options, more).await.map_err(ServeError::Stage)?)
-        }
+        false => Some(
+            begin_writing(&client, pending.mountpoint(), options, more).await.map_err(ServeError::Stage)?,
+        ),
     };
     let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
     let mut names = Names::new(settings, root, Duration::ZERO);
     if inode.is_none() {
         names.begin_without_root();
     }
-    Ok(Mount::new(cluster, names, WritableFiles::new(writing), options.grace))
+    Ok(Mount::new(cluster, names, WritableFiles::new(shared), options.grace))
 }
 
 async fn begin_writing(
@@ -245,7 +245,7 @@ async fn begin_writing(
     mountpoint: &Path,
     options: &Options,
     more: MoreOptions,
-) -> io::Result<Arc<Writing>> {
+) -> io::Result<Arc<Shared>> {
     let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
     let limit = options.stage.limit;
     let staging = blocking(move || Staging::new(prepare_stage(&directory, &place)?, limit));
@@ -253,7 +253,7 @@ async fn begin_writing(
         tokio::time::timeout(options.grace, staging).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let rules = Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files };
     let options = WriteOptions { rules, grace: options.grace, logs_every: LOGS_EVERY };
-    Ok(Writing::new(client.clone(), staging, options))
+    Ok(Shared::new(client.clone(), staging, options))
 }
 
 /// Publishes what programs have written, as long as that makes progress. Returns the files of which something is lost.

@@ -32,7 +32,7 @@ const UNREAD_FOR: Duration = Duration::from_secs(5);
 
 /// Files by their handles.
 #[derive(Debug)]
-pub(crate) struct Files {
+pub(crate) struct ReadFiles {
     files: Mutex<BTreeMap<HandleId, Arc<OpenFile>>>,
     pub budget: Arc<Semaphore>,
 }
@@ -56,13 +56,13 @@ struct Pieces {
 /// A piece that is there or on its way. It is given up when nobody has it any more.
 type Piece = Shared<BoxFuture<'static, Result<Bytes>>>;
 
-impl Default for Files {
-    fn default() -> Files {
-        Files { files: Mutex::default(), budget: Arc::new(Semaphore::new(PIECES_MAX)) }
+impl Default for ReadFiles {
+    fn default() -> ReadFiles {
+        ReadFiles { files: Mutex::default(), budget: Arc::new(Semaphore::new(PIECES_MAX)) }
     }
 }
 
-impl Files {
+impl ReadFiles {
     pub fn open(&self, handle: HandleId, reader: FileReader) {
         let pieces = Pieces { ahead: Ahead::default(), fetched: BTreeMap::new(), read_at: Instant::now() };
         let file = OpenFile { reader, pieces: Mutex::new(pieces), holes: OnceCell::new() };
@@ -163,18 +163,18 @@ fn fetch(reader: FileReader, number: u64, permit: OwnedSemaphorePermit) -> Piece
         let ended = |error| ClientError::Local { what: "reading ahead".to_owned(), error: Arc::new(error) };
         let read = fetching.await.map_err(|error| ended(std::io::Error::other(error)))?;
         // The budget has room again when the piece is dropped, not when it is there.
-        read.map(|bytes| Bytes::from_owner(Held { bytes, _permit: permit }))
+        read.map(|bytes| Bytes::from_owner(Budgeted { bytes, _permit: permit }))
     };
     piece.boxed().shared()
 }
 
 /// Bytes with their part of the budget.
-struct Held {
+struct Budgeted {
     bytes: Bytes,
     _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for Budgeted {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -21,30 +21,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use eggs_client::{AttributeChanges, MountWarnings, Policies};
 use eggs_mount_core::attributes::without_setid;
 use eggs_mount_core::file::handles::Opener;
-use eggs_mount_core::request::{Opening, Place, Renaming, Writable};
-use eggs_mount_core::{Errno, Event, Found, HandleId, NodeId};
+use eggs_mount_core::request::{NameInDir, Opening, Renaming, Writable};
+use eggs_mount_core::{Errno, Event, HandleId, InodeInfo, NodeId};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::backend::errors::Failure;
 use crate::dispatch::Mount;
-use crate::write::file::{Pause, SetAttributes, State, WritableFile};
-use crate::write::shared::Writing;
+use crate::write::file::{FileState, Pause, SetAttributes, WritableFile};
+use crate::write::shared::Shared;
 
 /// The tasks of files that are open for writing.
 #[derive(Debug)]
 pub(crate) struct WritableFiles {
     /// `None`: nothing can be changed through this mount.
-    writing: Option<Arc<Writing>>,
+    shared: Option<Arc<Shared>>,
     /// With the handle that each began with ([`Writable::first`]).
     files: Mutex<BTreeMap<NodeId, (HandleId, WritableFile)>>,
     is_cut_off: AtomicBool,
 }
 
 impl WritableFiles {
-    pub fn new(writing: Option<Arc<Writing>>) -> WritableFiles {
-        WritableFiles { writing, files: Mutex::default(), is_cut_off: AtomicBool::new(false) }
+    pub fn new(shared: Option<Arc<Shared>>) -> WritableFiles {
+        WritableFiles { shared, files: Mutex::default(), is_cut_off: AtomicBool::new(false) }
     }
 
     pub fn get(&self, node: NodeId) -> Option<WritableFile> {
@@ -70,42 +70,42 @@ impl WritableFiles {
 
     pub async fn wait_for_cluster(&self) -> Result<(), Failure> {
         self.check_not_cut_off().map_err(Failure::Refused)?;
-        let writing = self.writing.as_ref().ok_or(Failure::Refused(Errno::ROFS))?;
-        writing.wait_for_cluster().await.map_err(Failure::Refused)
+        let shared = self.shared.as_ref().ok_or(Failure::Refused(Errno::ROFS))?;
+        shared.wait_for_cluster().await.map_err(Failure::Refused)
     }
 
     /// A directory was made through this mount. It has no policies of its own.
     pub fn have_made(&self, directory: InodeId, parent: InodeId) {
-        if let Some(writing) = &self.writing {
-            writing.learn(directory, Policies::default(), parent);
+        if let Some(shared) = &self.shared {
+            shared.learn(directory, Policies::default(), parent);
         }
     }
 
     pub fn warnings(&self) -> watch::Receiver<MountWarnings> {
         let none = || watch::Sender::default().subscribe();
-        self.writing.as_ref().map_or_else(none, |writing| writing.warnings.subscribe())
+        self.shared.as_ref().map_or_else(none, |shared| shared.warnings.subscribe())
     }
 
     /// How often bytes have moved towards the cluster.
     pub fn moved(&self) -> u64 {
-        self.writing.as_ref().map_or(0, |writing| writing.moved_so_far())
+        self.shared.as_ref().map_or(0, |shared| shared.moved_so_far())
     }
 
     /// Files with changes that are lost, after [`WritableFiles::cut_off`].
-    pub fn lost(&self) -> Vec<Place> {
-        self.writing.as_ref().map_or_else(Vec::new, |writing| writing.lost())
+    pub fn lost(&self) -> Vec<NameInDir> {
+        self.shared.as_ref().map_or_else(Vec::new, |shared| shared.lost())
     }
 
     /// From now on, files that are lost are kept for [`WritableFiles::lost`].
     pub fn note_losses(&self) {
-        self.writing.iter().for_each(|writing| writing.begin_end());
+        self.shared.iter().for_each(|shared| shared.begin_end());
     }
 
     /// The kernel has let go of the mount. Programs that have not closed a file have lost it.
     pub async fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
-        if let Some(writing) = &self.writing {
-            writing.begin_end();
+        if let Some(shared) = &self.shared {
+            shared.begin_end();
         }
         let files: Vec<WritableFile> = self.files.lock().values().map(|(_, file)| file.clone()).collect();
         for file in files {
@@ -117,8 +117,8 @@ impl WritableFiles {
 
     /// Waits until everything is published, once no file is open any more.
     pub async fn end(&self) {
-        if let Some(writing) = &self.writing {
-            writing.end().await;
+        if let Some(shared) = &self.shared {
+            shared.end().await;
         }
     }
 }
@@ -140,22 +140,23 @@ impl Mount {
         {
             return Ok(file.clone());
         }
-        let writing = self.writable.writing.as_ref().ok_or(Errno::ROFS)?;
+        let shared = self.writable.shared.as_ref().ok_or(Errno::ROFS)?;
         let place = asked.place.clone().ok_or(Errno::STALE)?;
         let (mount, node, first) = (Arc::downgrade(self), asked.node, asked.first);
-        let tell = Box::new(move |state: State| {
+        let on_change = Box::new(move |state: FileState| {
             if let Some(mount) = mount.upgrade() {
-                let State { found, is_named, must_reread } = state;
+                let FileState { found, is_named, must_reread } = state;
                 mount.report(Event::Written { node, first, found, is_named, must_reread });
             }
         });
         let mount = Arc::downgrade(self);
-        let path_of = Box::new(move |place: &Place| {
+        let path_of = Box::new(move |place: &NameInDir| {
             let Some(mount) = mount.upgrade() else { return String::new() };
             let root = String::from_utf8_lossy(&mount.cluster.root);
             format!("{}{}", root.trim_end_matches('/'), mount.names().path_at(place))
         });
-        let file = WritableFile::begin(writing, (node, place), asked.found.clone(), reader, (tell, path_of));
+        let file =
+            WritableFile::begin(shared, (node, place), asked.found.clone(), reader, (on_change, path_of));
         files.insert(node, (first, file.clone()));
         Ok(file)
     }
@@ -206,7 +207,7 @@ impl Mount {
     }
 
     /// Another mount has published a version.
-    pub async fn follow(&self, node: NodeId, from: InodeId, to: &Found) {
+    pub async fn follow(&self, node: NodeId, from: InodeId, to: &InodeInfo) {
         if let Some(file) = self.writable.get(node)
             && let Err(errno) = file.follow(from, to.clone()).await
         {
@@ -222,19 +223,19 @@ impl Mount {
             if let Some(file) = mount.writable.get(node)
                 && let Err(errno) = file.release(handle).await
             {
-                mount.note_trouble("publication", node, errno);
+                mount.log_error("publication", node, errno);
             }
             mount.report(Event::Released { node });
         });
     }
 
     /// The file that is open for writing and has this name.
-    fn written_at(&self, place: &Place) -> Option<WritableFile> {
+    fn written_at(&self, place: &NameInDir) -> Option<WritableFile> {
         let node = self.names().written_at(place)?;
         self.writable.get(node)
     }
 
-    pub async fn remove(&self, place: &Place, is_directory: bool) -> Result<Option<Time>, Failure> {
+    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
         let pause = paused(self.written_at(place).as_ref()).await?;
         let changed_at = self.cluster.remove(place, is_directory).await?;
         pause.into_iter().for_each(Pause::removed);
@@ -243,8 +244,8 @@ impl Mount {
 
     pub async fn rename(
         &self,
-        (from, known): (&Place, Option<InodeId>),
-        to: &Place,
+        (from, known): (&NameInDir, Option<InodeId>),
+        to: &NameInDir,
         how: Renaming,
     ) -> Result<Option<Time>, Failure> {
         let (moved, other) = (self.written_at(from), self.written_at(to));

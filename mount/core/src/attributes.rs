@@ -49,10 +49,13 @@ pub type Xattrs = Vec<(Bytes, Bytes)>;
 
 /// What the cluster says of an inode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct InodeInfo {
     pub attributes: Attributes,
     pub xattrs: Xattrs,
 }
+
+#[doc(hidden)]
+pub use InodeInfo as Found;
 
 /// Changes of attributes. What is `None` stays as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -31,7 +31,9 @@ pub mod numbers;
 pub mod policies;
 pub mod request;
 
-pub use attributes::{Attributes, Found, View};
+#[doc(hidden)]
+pub use attributes::Found;
+pub use attributes::{Attributes, InodeInfo, View};
 pub use errno::Errno;
 pub use names::{Names, Settings};
 pub use numbers::NodeId;

@@ -32,11 +32,11 @@ mod xattrs;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::attributes::{Attributes, Found, View};
+use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
-use crate::numbers::{Life, NodeId};
+use crate::numbers::{Incarnation, NodeId};
 use crate::request::{
-    Answer, Call, Event, HandleId, Held, New, Output, Place, Question, Reply, Request, RequestId, Shown,
+    Answer, Call, Event, HandleId, Held, NameInDir, New, Output, Question, Reply, Request, RequestId, Shown,
 };
 
 use listing::Listing;
@@ -45,8 +45,8 @@ use nearby::Nearby;
 use nodes::Nodes;
 use open::Refused;
 use past::Instants;
+use reachable::Reachable;
 pub use reachable::TRUSTED_FOR;
-use reachable::Ways;
 use recent::RecentNames;
 
 /// The past does not change.
@@ -74,12 +74,12 @@ pub struct Names {
     opened: BTreeMap<HandleId, OpenFile>,
     listings: BTreeMap<HandleId, Listing>,
     last_handle: u64,
-    life: Life,
+    incarnation: Incarnation,
     /// Changes made through this mount.
     changes: u64,
     changed_names: RecentNames,
     nearby: Nearby,
-    ways: Ways,
+    reachable: Reachable,
     instants: Instants,
     /// By thread: opens that the kernel tries once more ([`open`]).
     refused: BTreeMap<u32, Refused>,
@@ -103,22 +103,22 @@ enum Next {
     Hold(Call, Box<Held>),
 }
 
-type Step = Result<Next, Errno>;
+type Decision = Result<Next, Errno>;
 
 impl Names {
     /// `root`: the directory that the mountpoint shows.
-    pub fn new(settings: Settings, root: Found, now: Duration) -> Names {
+    pub fn new(settings: Settings, root: InodeInfo, now: Duration) -> Names {
         Names {
             settings,
             nodes: Nodes::new(settings.view, root, now + settings.believed),
             opened: BTreeMap::new(),
             listings: BTreeMap::new(),
             last_handle: 0,
-            life: Life::default(),
+            incarnation: Incarnation::default(),
             changes: 0,
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
-            ways: Ways::default(),
+            reachable: Reachable::default(),
             instants: Instants::default(),
             refused: BTreeMap::new(),
             look_ups: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Names {
             }
             Event::Answered { id, question, answer } => {
                 let next = match question.call {
-                    Call::Mounted | Call::Way { .. } => self.have_checked(&question, answer, now),
+                    Call::Mounted | Call::CheckPath { .. } => self.have_checked(&question, answer, now),
                     Call::MakeEggs { .. } => self.have_made_eggs(&question, answer, now),
                     _ => self.check_after(&question, answer, now),
                 };
@@ -168,7 +168,7 @@ impl Names {
         }
     }
 
-    fn go_on(&mut self, id: RequestId, request: Request, next: Step, now: Duration) -> Vec<Output> {
+    fn go_on(&mut self, id: RequestId, request: Request, next: Decision, now: Duration) -> Vec<Output> {
         let mut outputs = std::mem::take(&mut self.more);
         let ask = |call, held| {
             let question = Question { request, call, asked: self.changes, asked_at: now, held };
@@ -183,7 +183,7 @@ impl Names {
         outputs
     }
 
-    fn begin(&mut self, request: &Request, now: Duration) -> Step {
+    fn begin(&mut self, request: &Request, now: Duration) -> Decision {
         if let Some(step) = self.make_eggs(request) {
             return step;
         }
@@ -214,7 +214,7 @@ impl Names {
         }
     }
 
-    fn answered(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Step {
+    fn answered(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Decision {
         match &question.request {
             Request::Lookup { .. } => self.looked_up(question, answer, now),
             Request::Attributes { node } => self.have_attributes(*node, question, answer, now),
@@ -288,7 +288,7 @@ impl Names {
         // A publication sets the time of the last change, and the kernel asks for nothing after a close.
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
         let believed = if is_written { Duration::ZERO } else { believed };
-        let generation = if attributes.is_directory() { 0 } else { self.life.0 };
+        let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
         // 1 for a directory says that its subdirectories are not counted.
         Shown { node, generation, attributes, links: u32::from(!removed), believed }
     }
@@ -299,7 +299,7 @@ impl Names {
     }
 
     /// The path of a name below the mountpoint, for people.
-    pub fn path_at(&self, place: &Place) -> String {
+    pub fn path_at(&self, place: &NameInDir) -> String {
         let directory = self.nodes.of_inode(View::Now, place.directory).map(|node| self.path(node));
         let name = String::from_utf8_lossy(&place.name);
         format!("{}/{name}", directory.unwrap_or_default().trim_end_matches('/'))

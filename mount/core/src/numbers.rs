@@ -9,7 +9,7 @@
 //! | 1 | the root of the mount |
 //! | 2^24 to 2^52 | a file that got a number before it was published (`TakeNumbers`) |
 //! | bit 52, then 2 bits kind, 8 bits shard, 41 bits counter | any other identity, which is the id of the first version |
-//! | bits 52 and 51, then 15 bits [`Life`], 36 bits counter | what cannot have the number of its identity: another node has it, or it is of the past |
+//! | bits 52 and 51, then 15 bits [`Incarnation`], 36 bits counter | what cannot have the number of its identity: another node has it, or it is of the past |
 
 use std::fmt;
 
@@ -36,15 +36,15 @@ impl NodeId {
 /// How many processes have answered for a mount before this one. Each has its own handles and numbers, since the kernel may still have
 /// those of the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Life(pub u16);
+pub struct Incarnation(pub u16);
 
-impl Life {
+impl Incarnation {
     const BITS: u32 = 15;
     const AT: u32 = 36;
 
     /// `None`: the numbers are used up.
-    pub fn next(self) -> Option<Life> {
-        self.0.checked_add(1).filter(|next| next >> Life::BITS == 0).map(Life)
+    pub fn next(self) -> Option<Incarnation> {
+        self.0.checked_add(1).filter(|next| next >> Incarnation::BITS == 0).map(Incarnation)
     }
 
     /// Whether a former process has opened the handle.
@@ -54,7 +54,7 @@ impl Life {
 
     /// Where its counters begin.
     pub(crate) fn first(self) -> u64 {
-        u64::from(self.0) << Life::AT
+        u64::from(self.0) << Incarnation::AT
     }
 }
 
@@ -72,7 +72,7 @@ const KIND_AT: u32 = 61;
 const OWN: u64 = NUMBER_END | (NUMBER_END >> 1);
 
 const _: () = assert!(NUMBER_END == 1 << (COUNTER_BITS + SHARD_BITS + 3));
-const _: () = assert!(NUMBER_END >> 1 == 1 << (Life::BITS + Life::AT));
+const _: () = assert!(NUMBER_END >> 1 == 1 << (Incarnation::BITS + Incarnation::AT));
 
 /// The number of the file with this identity; `inode` is one of its versions.
 pub fn number(inode: InodeId, identity: u64) -> NodeId {
@@ -96,8 +96,8 @@ pub(crate) struct OwnNumbers {
 }
 
 impl OwnNumbers {
-    pub fn of(life: Life) -> OwnNumbers {
-        OwnNumbers { given: life.first() }
+    pub fn of(incarnation: Incarnation) -> OwnNumbers {
+        OwnNumbers { given: incarnation.first() }
     }
 
     pub fn next(&mut self) -> NodeId {
@@ -126,13 +126,13 @@ mod tests {
         let inode = |kind| InodeId::new(kind, ShardId(200), 1 << 40);
         let directory = inode(InodeType::Directory);
         assert_eq!(number(directory, directory.0).directory(), Some(directory));
-        let last = OwnNumbers::of(Life((1 << Life::BITS) - 1)).next();
+        let last = OwnNumbers::of(Incarnation((1 << Incarnation::BITS) - 1)).next();
         let others = [InodeType::File, InodeType::Symlink].map(|kind| number(inode(kind), 0));
         for other in [NodeId::ROOT, NodeId(1 << 30), OwnNumbers::default().next(), last].iter().chain(&others)
         {
             assert!(other.directory().is_none() && other.0 < EXACT_IN_FLOATING_POINT, "{other:?}");
         }
-        assert_eq!(Life((1 << Life::BITS) - 1).next(), None);
+        assert_eq!(Incarnation((1 << Incarnation::BITS) - 1).next(), None);
     }
 
     #[test]

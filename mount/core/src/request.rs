@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
 
-use crate::attributes::{Attributes, Changes, Found, View};
+use crate::attributes::{Attributes, Changes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::file::WriteKind;
 use crate::numbers::NodeId;
@@ -29,10 +29,13 @@ pub struct Owner {
 
 /// A name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct NameInDir {
     pub directory: InodeId,
     pub name: Bytes,
 }
+
+#[doc(hidden)]
+pub use NameInDir as Place;
 
 /// What is made without being opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,18 +223,18 @@ pub struct Writable {
     /// The handle that it began with. It tells this time from earlier ones at which the same file was open for writing.
     pub first: HandleId,
     /// `None`: it has no name any more.
-    pub place: Option<Place>,
+    pub place: Option<NameInDir>,
     /// As it was when it began, if it begins now.
-    pub found: Found,
+    pub found: InodeInfo,
 }
 
 /// What the cluster is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// Answers `Found`. With a handle, a file is opened under it if that works, and the answer is `Opened`.
+    /// Answers `InodeInfo`. With a handle, a file is opened under it if that works, and the answer is `Opened`.
     Lookup {
         view: View,
-        place: Place,
+        place: NameInDir,
         open: Option<HandleId>,
     },
     /// The root of the mount at a time that people have typed, or in the snapshot of this name. Answers `Root`.
@@ -244,23 +247,23 @@ pub enum Call {
     },
     /// Answers `Snapshots`.
     Snapshots,
-    /// The directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has that path.
+    /// The directory that has the mounted path now. Answers `InodeInfo`, or ESTALE if no directory has that path.
     Mounted,
     /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known. Answers `Done` if they
     /// still do, or if it was only moved, and `Gone` if it was removed or is being removed.
-    Way {
+    CheckPath {
         names: Option<Vec<Bytes>>,
         directory: InodeId,
     },
-    /// Answers `Found`.
+    /// Answers `InodeInfo`.
     Stat {
         view: View,
         inode: InodeId,
     },
-    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers `Found`.
+    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers `InodeInfo`.
     Open {
         view: View,
-        place: Option<Place>,
+        place: Option<NameInDir>,
         inode: InodeId,
         handle: HandleId,
     },
@@ -284,8 +287,8 @@ pub enum Call {
     Follow {
         node: NodeId,
         from: InodeId,
-        to: Found,
-        place: Option<Place>,
+        to: InodeInfo,
+        place: Option<NameInDir>,
         handle: HandleId,
     },
     /// Answers `Target`.
@@ -308,27 +311,27 @@ pub enum Call {
     },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
     MakeEggs {
-        place: Place,
+        place: NameInDir,
         mode: u32,
         owner: Owner,
     },
     /// Answers `Made`.
     Make {
-        place: Place,
+        place: NameInDir,
         what: New,
         mode: u32,
         owner: Owner,
     },
     /// Answers `Changed`.
     Remove {
-        place: Place,
+        place: NameInDir,
         is_directory: bool,
     },
     /// `known`: what has the old name, as far as is known here. Answers `Changed`.
     Rename {
-        from: Place,
+        from: NameInDir,
         known: Option<InodeId>,
-        to: Place,
+        to: NameInDir,
         how: Renaming,
     },
     /// Answers `Done`, as all that follow.
@@ -351,8 +354,8 @@ pub enum Call {
 /// What the cluster answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    Found(Found),
-    Opened(Found),
+    Found(InodeInfo),
+    Opened(InodeInfo),
     /// With the time of the cluster.
     Root(Past, Time),
     Snapshots(BTreeMap<Bytes, Past>),
@@ -376,7 +379,7 @@ pub enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
     pub at: Time,
-    pub root: Found,
+    pub root: InodeInfo,
 }
 
 /// Part of a directory, in the order of the names.
@@ -392,7 +395,7 @@ pub struct Listed {
     pub name: Bytes,
     pub inode: InodeId,
     /// `None`: not asked for, or the inode is gone.
-    pub found: Option<Found>,
+    pub found: Option<InodeInfo>,
 }
 
 /// A call to the cluster with what it is for.
@@ -403,7 +406,7 @@ pub struct Question {
     /// How many changes had been made through this mount. An answer may be older than those that were made since.
     pub(crate) asked: u64,
     pub(crate) asked_at: Duration,
-    /// What waits for the answer to [`Call::Mounted`] or [`Call::Way`].
+    /// What waits for the answer to [`Call::Mounted`] or [`Call::CheckPath`].
     pub(crate) held: Option<Box<Held>>,
 }
 
@@ -438,7 +441,7 @@ pub enum Event {
         node: NodeId,
         /// [`Writable::first`]
         first: HandleId,
-        found: Found,
+        found: InodeInfo,
         is_named: bool,
         /// Other bytes have changed than those that programs have written through the kernel.
         must_reread: bool,

@@ -5,15 +5,15 @@
 
 use bytes::Bytes;
 use eggs_client::{Client, Entry, ListOptions, Listing};
-use eggs_mount_core::request::{Listed, Page, Place};
-use eggs_mount_core::{Errno, Found};
+use eggs_mount_core::request::{Listed, NameInDir, Page};
+use eggs_mount_core::{Errno, InodeInfo};
 use eggs_proto::InodeId;
 
 use crate::backend::errors::Failure;
 use crate::backend::{found, listed};
 
 /// What a name leads to.
-pub(crate) async fn lookup(client: &Client, place: &Place) -> Result<Found, Failure> {
+pub(crate) async fn lookup(client: &Client, place: &NameInDir) -> Result<InodeInfo, Failure> {
     match client.names_in(place.directory, "")?.lookup(&place.name).await {
         Ok(living) if living.metadata.is_directory() => return Ok(found(living.metadata)),
         Err(error) if !error.is_not_found() => return Err(error.into()),

@@ -21,13 +21,13 @@ impl Failure {
         }
     }
 
-    pub fn is_trouble(&self) -> bool {
-        is_trouble(self.errno())
+    pub fn needs_logging(&self) -> bool {
+        needs_logging(self.errno())
     }
 }
 
 /// Whether people should hear of an error: its number does not say what is wrong.
-pub(crate) fn is_trouble(errno: Errno) -> bool {
+pub(crate) fn needs_logging(errno: Errno) -> bool {
     matches!(errno, Errno::IO | Errno::TIMEDOUT | Errno::NOSPC)
 }
 

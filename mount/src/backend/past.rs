@@ -38,7 +38,7 @@ pub(crate) async fn list(
     cluster: &Cluster,
     wanted: impl Fn(&Snapshot) -> bool,
 ) -> Result<BTreeMap<Bytes, Past>, Failure> {
-    let mut finder = Finder { cluster, roots: BTreeMap::new(), places: BTreeMap::new() };
+    let mut finder = SnapshotFinder { cluster, roots: BTreeMap::new(), places: BTreeMap::new() };
     let mut by_name: BTreeMap<Bytes, BTreeMap<Time, Past>> = BTreeMap::new();
     let mut named = BTreeMap::new();
     for snapshot in cluster.client.snapshots().await? {
@@ -75,13 +75,13 @@ fn plain_name(snapshot: &Snapshot) -> Bytes {
 }
 
 /// Finds out which snapshots belong to the mount. Many of them have the same instants and directories.
-struct Finder<'a> {
+struct SnapshotFinder<'a> {
     cluster: &'a Cluster,
     roots: BTreeMap<Time, Option<InodeId>>,
     places: BTreeMap<InodeId, pb::DirectoryPlaces>,
 }
 
-impl Finder<'_> {
+impl SnapshotFinder<'_> {
     /// The mounted directory in a snapshot, if the two have something in common.
     async fn past(&mut self, snapshot: &Snapshot) -> Result<Option<Past>, ClientError> {
         let (at, directory) = (snapshot.instant, snapshot.directory);

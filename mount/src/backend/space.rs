@@ -10,9 +10,9 @@ const KNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The room, and when it was asked for.
 #[derive(Debug, Default)]
-pub(crate) struct SpaceKnown(Mutex<Option<(Instant, Space)>>);
+pub(crate) struct SpaceCache(Mutex<Option<(Instant, Space)>>);
 
-impl SpaceKnown {
+impl SpaceCache {
     /// However many programs ask, the registry is asked once in [`KNOWN_FOR`].
     pub async fn get(&self, client: &Client) -> Result<Space> {
         let mut known = self.0.lock().await;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
-use crate::backend::errors::is_trouble;
+use crate::backend::errors::needs_logging;
 use crate::dispatch::{Mount, WRITE_PATIENCE};
-use crate::kernel::Respond;
+use crate::kernel::Responder;
 use crate::read::holes::Holes;
 use crate::write::file::WritableFile;
 
@@ -21,23 +21,23 @@ impl Mount {
         self: &Arc<Self>,
         open: (NodeId, HandleId),
         request: FileRequest,
-        respond: Respond,
+        responder: Responder,
         caller: u32,
     ) {
         match (self.writable.get(open.0), request) {
-            (Some(file), request) => self.ask_writer(file, open, request, respond, caller),
+            (Some(file), request) => self.ask_writer(file, open, request, responder, caller),
             (None, FileRequest::Read { offset, length }) => {
-                self.read(open, (offset, length), respond, caller);
+                self.read(open, (offset, length), responder, caller);
             }
             (None, FileRequest::Seek { offset, to_data }) => {
-                self.seek(open, (offset, to_data), respond, caller);
+                self.seek(open, (offset, to_data), responder, caller);
             }
             // Nothing was written, unless the file was cut off.
             (None, FileRequest::Flush | FileRequest::Sync) => {
-                respond.send(self.writable.check_not_cut_off().map(|()| Reply::Done));
+                responder.send(self.writable.check_not_cut_off().map(|()| Reply::Done));
             }
             (None, FileRequest::Write { .. } | FileRequest::Resize { .. } | FileRequest::Allocate { .. }) => {
-                respond.send(Err(Errno::BADF));
+                responder.send(Err(Errno::BADF));
             }
         }
     }
@@ -47,11 +47,11 @@ impl Mount {
         file: WritableFile,
         (node, handle): (NodeId, HandleId),
         request: FileRequest,
-        respond: Respond,
+        responder: Responder,
         caller: u32,
     ) {
         let (what, stores) = (request.about(), request.stores());
-        let id = self.wait(respond, caller, (what, node), WRITE_PATIENCE);
+        let id = self.wait(responder, caller, (what, node), WRITE_PATIENCE);
         let mount = Arc::clone(self);
         self.spawn(async move {
             // The file may have lost its name when there is an answer.
@@ -90,8 +90,8 @@ impl Mount {
             if let Err(errno) = answer {
                 match path {
                     // Many programs do not look at what close(2) returns, so people must hear of it whatever the reason.
-                    Some(path) => mount.trouble.note(what, &path, io::Error::from_raw_os_error(errno.0)),
-                    None => mount.note_trouble(what, node, errno),
+                    Some(path) => mount.error_log.note(what, &path, io::Error::from_raw_os_error(errno.0)),
+                    None => mount.log_error(what, node, errno),
                 }
             }
             mount.respond(id, answer);
@@ -105,14 +105,14 @@ impl Mount {
 
     fn respond(&self, id: RequestId, answer: Result<Reply, Errno>) {
         if let Some(waiter) = self.waiting.take(id) {
-            waiter.respond.send(answer);
+            waiter.responder.send(answer);
         }
     }
 
     /// Notes an error if it does not say by itself what is wrong. The log has the reason.
-    pub fn note_trouble(&self, what: &str, node: NodeId, errno: Errno) {
-        if is_trouble(errno) {
-            self.trouble.note(what, &self.path(node), io::Error::from_raw_os_error(errno.0));
+    pub fn log_error(&self, what: &str, node: NodeId, errno: Errno) {
+        if needs_logging(errno) {
+            self.error_log.note(what, &self.path(node), io::Error::from_raw_os_error(errno.0));
         }
     }
 
@@ -121,11 +121,11 @@ impl Mount {
         self: &Arc<Self>,
         (node, handle): (NodeId, HandleId),
         (offset, length): (u64, u32),
-        respond: Respond,
+        responder: Responder,
         caller: u32,
     ) {
-        let Some(file) = self.files.get(handle) else { return respond.send(Err(Errno::BADF)) };
-        let id = self.wait(respond, caller, ("read", node), self.data_patience());
+        let Some(file) = self.files.get(handle) else { return responder.send(Err(Errno::BADF)) };
+        let id = self.wait(responder, caller, ("read", node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             let read = file.read(&mount.files.budget, offset, length as usize).await;
@@ -137,11 +137,11 @@ impl Mount {
         self: &Arc<Self>,
         (node, handle): (NodeId, HandleId),
         (offset, to_data): (u64, bool),
-        respond: Respond,
+        responder: Responder,
         caller: u32,
     ) {
-        let Some(file) = self.files.get(handle) else { return respond.send(Err(Errno::BADF)) };
-        let id = self.wait(respond, caller, ("lseek", node), self.data_patience());
+        let Some(file) = self.files.get(handle) else { return responder.send(Err(Errno::BADF)) };
+        let id = self.wait(responder, caller, ("lseek", node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             match file.holes(&mount.cluster.client).await {

@@ -1,5 +1,5 @@
 //! Looks after requests that wait for long: those past their deadline are answered with an error, and so are those of programs that
-//! were killed. Also keeps open files from being collected, and tells the keeper that the process answers.
+//! were killed. Also keeps open files from being collected, and tells the service manager that the process answers.
 //!
 //! The kernel keeps a killed program until its request is answered, and does not say that it was killed. /proc does: the status of
 //! a thread lists the signals that wait for it. It is read on a thread of its own, since reading of /proc may hang; then killed
@@ -13,7 +13,7 @@ use eggs_mount_core::{Errno, HandleId, RequestId};
 
 use crate::dispatch::Mount;
 use crate::kernel::Connection;
-use crate::process::manager::{ALIVE, Keeper, REPORTS};
+use crate::process::manager::{ALIVE, REPORTS, ServiceManager};
 
 /// How often waiting requests are looked at, and how old they are before.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(600);
 const KILLED: u64 = 1 << 8;
 
 /// Runs until the mount is gone.
-pub(crate) async fn watch(mount: Weak<Mount>) {
+pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
     let killed = look_for_killed(mount.clone());
     let mut held_at = Instant::now();
     loop {
@@ -32,8 +32,8 @@ pub(crate) async fn watch(mount: Weak<Mount>) {
         for waiter in mount.waiting.overdue(now) {
             let path = waiter.node.map_or_else(|| "?".to_owned(), |node| mount.path(node));
             let why = format!("no answer for {:.0} s", waiter.waited().as_secs_f64());
-            mount.trouble.note(waiter.what, &path, why);
-            waiter.respond.send(Err(Errno::TIMEDOUT));
+            mount.error_log.note(waiter.what, &path, why);
+            waiter.responder.send(Err(Errno::TIMEDOUT));
         }
         let long = mount.waiting.for_long(now, LOOK_INTERVAL);
         if let (false, Some(killed)) = (long.is_empty(), &killed) {
@@ -55,18 +55,22 @@ pub(crate) async fn watch(mount: Weak<Mount>) {
     }
 }
 
-/// Reports to the keeper as long as the process answers: its tasks run, the locks that all requests need are free, and the threads that
+/// Reports to the service manager as long as the process answers: its tasks run, the locks that all requests need are free, and the threads that
 /// read requests keep up. Requests that wait for the cluster or a disk do not count, because they have deadlines, and another process
 /// would wait as well. The process must not try its own mount (MT-11).
-pub(crate) async fn report_alive(mount: Arc<Mount>, connection: Arc<Connection>, keeper: Arc<Keeper>) {
-    let Some(hung_after) = keeper.hung_after else { return };
+pub(crate) async fn report_alive(
+    mount: Arc<Mount>,
+    connection: Arc<Connection>,
+    manager: Arc<ServiceManager>,
+) {
+    let Some(hung_after) = manager.hung_after else { return };
     let mut taken = None;
     loop {
         drop(mount.names());
         let _ = (mount.waiting.len(), mount.writable.nodes(), mount.files.get(HandleId(0)));
         let before = taken.replace(mount.requests_so_far());
         if taken != before || !connection.has_unread() {
-            keeper.tell(ALIVE, &[]);
+            manager.tell(ALIVE, &[]);
         }
         tokio::time::sleep(hung_after / REPORTS).await;
     }
@@ -85,7 +89,7 @@ fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
                 }
                 let Some(mount) = mount.upgrade() else { return };
                 if let Some(waiter) = mount.waiting.take(id) {
-                    waiter.respond.send(Err(Errno::INTR));
+                    waiter.responder.send(Err(Errno::INTR));
                 }
             }
         }

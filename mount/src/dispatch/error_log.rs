@@ -10,7 +10,7 @@ const LOGGED_EACH: Duration = Duration::from_secs(1);
 
 /// The errors of a mount that were more than refusals.
 #[derive(Debug, Default)]
-pub(crate) struct Trouble(Mutex<State>);
+pub(crate) struct ErrorLog(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -20,7 +20,7 @@ struct State {
     not_logged: u64,
 }
 
-impl Trouble {
+impl ErrorLog {
     /// `what` was asked about `path`, and did not work.
     pub fn note(&self, what: &str, path: &str, error: impl fmt::Display) {
         let mut state = self.0.lock();

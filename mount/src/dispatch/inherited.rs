@@ -7,30 +7,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_client::{ClientError, Metadata};
-use eggs_mount_core::request::Place;
+use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, Event, NodeId, Request, View};
 use eggs_proto::InodeId;
 
 use crate::backend::errors::Failure;
 use crate::backend::{found, instant};
 use crate::dispatch::Mount;
-use crate::kernel::Respond;
+use crate::kernel::Responder;
 
 /// How long a program waits for the names above its directory. Parents may have millions of entries, and it works without them.
 const SEARCHED_FOR: Duration = Duration::from_secs(3);
 
 impl Mount {
     /// As [`Mount::ask`], for a process that has taken over a connection.
-    pub fn ask_after_others(self: &Arc<Self>, request: Request, respond: Respond, caller: u32) {
+    pub fn ask_after_others(self: &Arc<Self>, request: Request, responder: Responder, caller: u32) {
         let unknown = self.names().unknown_directories(&request);
-        let Some(&(node, ..)) = unknown.first() else { return self.ask(request, respond, caller) };
-        let id = self.wait(respond, caller, (request.about().0, node), self.data_patience());
+        let Some(&(node, ..)) = unknown.first() else { return self.ask(request, responder, caller) };
+        let id = self.wait(responder, caller, (request.about().0, node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             match mount.adopt(unknown).await {
                 Ok(()) => mount.report(Event::Asked { id, request }),
                 Err(errno) => {
-                    mount.waiting.take(id).into_iter().for_each(|waiter| waiter.respond.send(Err(errno)));
+                    mount.waiting.take(id).into_iter().for_each(|waiter| waiter.responder.send(Err(errno)));
                 }
             }
         });
@@ -69,7 +69,7 @@ impl Mount {
         }
         for (below, directory) in way.into_iter().rev() {
             let entry = client.entry_of(directory, below.inode).await?;
-            self.names().adopt(found(below), entry.map(|entry| Place { directory, name: entry.name }));
+            self.names().adopt(found(below), entry.map(|entry| NameInDir { directory, name: entry.name }));
         }
         Ok(())
     }

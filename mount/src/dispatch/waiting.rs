@@ -7,12 +7,12 @@ use eggs_mount_core::{NodeId, RequestId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::kernel::Respond;
+use crate::kernel::Responder;
 
 /// A request that was not answered yet.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    pub respond: Respond,
+    pub responder: Responder,
     /// The thread that waits, as /proc calls it; 0: none does, or it cannot be seen from here.
     pub caller: u32,
     /// What it waits for, for people.
@@ -24,13 +24,13 @@ pub(crate) struct Waiter {
 
 impl Waiter {
     pub fn new(
-        respond: Respond,
+        responder: Responder,
         caller: u32,
         (what, node): (&'static str, Option<NodeId>),
         patience: Duration,
     ) -> Waiter {
         let since = Instant::now();
-        Waiter { respond, caller, what, node, since, until: since + patience }
+        Waiter { responder, caller, what, node, since, until: since + patience }
     }
 
     pub fn waited(&self) -> Duration {

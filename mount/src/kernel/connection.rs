@@ -1,4 +1,4 @@
-//! The connection with the kernel, which outlives a mount process as long as its [keeper](crate::process::manager) has the device open.
+//! The connection with the kernel, which outlives a mount process as long as its [service manager](crate::process::manager) has the device open.
 //!
 //! No process reads requests from that device: each reads from clones of it. When a process dies, the kernel ends the requests that it
 //! had read with ECONNABORTED, and the others wait for the next process (MT-18). None is sent again, since it may have been carried out.
@@ -10,7 +10,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use eggs_mount_core::numbers::Life;
+use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_point::Mounted;
 use rustix::fs::MemfdFlags;
 use rustix::ioctl::{Setter, opcode};
@@ -30,10 +30,10 @@ const REFUSED_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub(crate) struct Connection {
     device: File,
-    /// In memory: `LIFE MINOR FLAGS NUMBER TERMS`, see the other fields. Only the first word ever changes.
+    /// In memory: `INCARNATION MINOR FLAGS NUMBER TERMS`, see the other fields. Only the first word ever changes.
     notes: File,
     /// Of the last process that has answered requests.
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub offer: Offer,
     /// The device number of its mounts.
     pub number: String,
@@ -44,13 +44,13 @@ pub(crate) struct Connection {
 impl Connection {
     pub(super) fn new(device: OwnedFd, offer: Offer, number: &str, terms: &str) -> io::Result<Connection> {
         let notes = File::from(rustix::fs::memfd_create("eggsfs", MemfdFlags::CLOEXEC)?);
-        let (life, Offer { minor, flags }) = (Life::default(), offer);
-        notes.write_all_at(format!("{:05} {minor} {flags} {number} {terms}", life.0).as_bytes(), 0)?;
+        let (incarnation, Offer { minor, flags }) = (Incarnation::default(), offer);
+        notes.write_all_at(format!("{:05} {minor} {flags} {number} {terms}", incarnation.0).as_bytes(), 0)?;
         let (number, terms) = (number.to_owned(), terms.to_owned());
-        Ok(Connection { device: device.into(), notes, life, offer, number, terms })
+        Ok(Connection { device: device.into(), notes, incarnation, offer, number, terms })
     }
 
-    /// Finds a connection in what a keeper has kept.
+    /// Finds a connection in what a service manager has kept.
     pub fn of(kept: Vec<OwnedFd>) -> Option<Connection> {
         let is_device = |file: &File| file.metadata().is_ok_and(|found| found.file_type().is_char_device());
         let (mut devices, mut others): (Vec<_>, Vec<_>) =
@@ -59,21 +59,21 @@ impl Connection {
         let mut text = vec![0; NOTES_BYTES_MAX];
         let length = notes.read_at(&mut text, 0).ok()?;
         let mut words = std::str::from_utf8(&text[..length]).ok()?.splitn(5, ' ');
-        let life = Life(words.next()?.parse().ok()?);
+        let incarnation = Incarnation(words.next()?.parse().ok()?);
         let offer = Offer { minor: words.next()?.parse().ok()?, flags: words.next()?.parse().ok()? };
         let (number, terms) = (words.next()?.to_owned(), words.next()?.to_owned());
-        Some(Connection { device, notes, life, offer, number, terms })
+        Some(Connection { device, notes, incarnation, offer, number, terms })
     }
 
-    /// What a keeper must keep. The device comes first.
+    /// What a service manager must keep. The device comes first.
     pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.device.as_fd(), self.notes.as_fd()]
     }
 
     /// Must come before a process gives the kernel any number.
-    pub fn begin_life(&mut self, life: Life) -> io::Result<()> {
-        self.life = life;
-        self.notes.write_all_at(format!("{:05}", life.0).as_bytes(), 0)
+    pub fn begin_incarnation(&mut self, incarnation: Incarnation) -> io::Result<()> {
+        self.incarnation = incarnation;
+        self.notes.write_all_at(format!("{:05}", incarnation.0).as_bytes(), 0)
     }
 
     /// False if its last mount is gone, or if it was cut.

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use eggs_mount_core::Notice;
 
-use crate::kernel::Teller;
+use crate::kernel::Notifier;
 
 /// When more notices wait, those about names are left out. They save memory, or come a second before the kernel asks by itself.
 const NOTICES_MAX: usize = 1024;
@@ -21,7 +21,7 @@ pub(crate) struct Notices {
 
 impl Notices {
     /// Begins to tell the kernel. What was to be sent before is lost.
-    pub fn begin(&self, kernel: Teller) {
+    pub fn begin(&self, kernel: Notifier) {
         let (sender, notices) = channel::<Notice>();
         let waiting = Arc::clone(&self.waiting);
         let tell = move || {

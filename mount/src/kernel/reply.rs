@@ -24,7 +24,7 @@ const FILE_BLOCK: u32 = 128 << 10;
 
 /// The way back to a request of the kernel.
 #[derive(Debug)]
-pub(crate) enum Respond {
+pub(crate) enum Responder {
     Entry(ReplyEntry),
     Attributes(ReplyAttr),
     Statx(ReplyStatx),
@@ -40,52 +40,52 @@ pub(crate) enum Respond {
     Xattr(ReplyXattr),
 }
 
-impl Respond {
+impl Responder {
     /// Answers the request.
     pub fn send(self, reply: Result<Reply, Errno>) {
         match (self, reply) {
-            (respond, Err(errno)) => respond.refuse(errno),
-            (Respond::Entry(to), Ok(Reply::Entry(entry))) => {
+            (responder, Err(errno)) => responder.refuse(errno),
+            (Responder::Entry(to), Ok(Reply::Entry(entry))) => {
                 let Entry { shown, believed } = entry;
                 to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), generation(&shown));
             }
-            (Respond::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
+            (Responder::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
                 // No node at all: the kernel believes that there is none.
                 let nothing = nothing(NodeId(0), InodeType::File);
                 to.entry_with_ttls(&Duration::ZERO, &believed, &nothing, Generation(0));
             }
-            (Respond::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
-            (Respond::Attributes(to), Ok(Reply::Attributes(shown))) => {
+            (Responder::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
+            (Responder::Attributes(to), Ok(Reply::Attributes(shown))) => {
                 to.attr(&shown.believed, &attributes(&shown));
             }
-            (Respond::Statx(to), Ok(Reply::Attributes(shown))) => {
+            (Responder::Statx(to), Ok(Reply::Attributes(shown))) => {
                 let btime = Some(time(shown.attributes.born_at));
                 to.statx(&shown.believed, &StatxAttr { btime, ..StatxAttr::from(attributes(&shown)) });
             }
-            (Respond::Data(to), Ok(Reply::Data(data))) => to.data(&data),
-            (Respond::Open(to), Ok(Reply::Opened(opened))) => {
+            (Responder::Data(to), Ok(Reply::Data(data))) => to.data(&data),
+            (Responder::Open(to), Ok(Reply::Opened(opened))) => {
                 to.opened(FileHandle(opened.handle.0), flags(opened));
             }
-            (Respond::Create(to), Ok(Reply::Created(Entry { shown, .. }, opened))) => {
+            (Responder::Create(to), Ok(Reply::Created(Entry { shown, .. }, opened))) => {
                 let handle = FileHandle(opened.handle.0);
                 to.created(&shown.believed, &attributes(&shown), generation(&shown), handle, flags(opened));
             }
-            (Respond::Written(to), Ok(Reply::Written(bytes))) => to.written(bytes),
-            (Respond::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
-            (Respond::Done(to), Ok(Reply::Done)) => to.ok(),
-            (Respond::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
-            (Respond::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
-            (Respond::Space(to), Ok(Reply::Space { capacity, free, available })) => {
+            (Responder::Written(to), Ok(Reply::Written(bytes))) => to.written(bytes),
+            (Responder::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
+            (Responder::Done(to), Ok(Reply::Done)) => to.ok(),
+            (Responder::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
+            (Responder::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
+            (Responder::Space(to), Ok(Reply::Space { capacity, free, available })) => {
                 let blocks = |bytes: u64| bytes / u64::from(BLOCK);
                 // Files take no place of their own, so their number has no limit to tell.
                 let names = NAME_BYTES_MAX as u32;
                 to.statfs(blocks(capacity), blocks(free), blocks(available), 0, 0, BLOCK, names, BLOCK);
             }
-            (Respond::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
-            (Respond::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
-            (respond, Ok(reply)) => {
-                tracing::error!(?reply, ?respond, "a reply of another kind than was asked for");
-                respond.refuse(Errno::IO);
+            (Responder::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
+            (Responder::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
+            (responder, Ok(reply)) => {
+                tracing::error!(?reply, ?responder, "a reply of another kind than was asked for");
+                responder.refuse(Errno::IO);
             }
         }
     }
@@ -93,19 +93,19 @@ impl Respond {
     fn refuse(self, errno: Errno) {
         let errno = fuser::Errno::from_i32(errno.0);
         match self {
-            Respond::Entry(to) => to.error(errno),
-            Respond::Attributes(to) => to.error(errno),
-            Respond::Statx(to) => to.error(errno),
-            Respond::Data(to) => to.error(errno),
-            Respond::Open(to) => to.error(errno),
-            Respond::Create(to) => to.error(errno),
-            Respond::Written(to) => to.error(errno),
-            Respond::Offset(to) => to.error(errno),
-            Respond::Done(to) => to.error(errno),
-            Respond::Names(to) => to.error(errno),
-            Respond::NamesPlus(to) => to.error(errno),
-            Respond::Space(to) => to.error(errno),
-            Respond::Xattr(to) => to.error(errno),
+            Responder::Entry(to) => to.error(errno),
+            Responder::Attributes(to) => to.error(errno),
+            Responder::Statx(to) => to.error(errno),
+            Responder::Data(to) => to.error(errno),
+            Responder::Open(to) => to.error(errno),
+            Responder::Create(to) => to.error(errno),
+            Responder::Written(to) => to.error(errno),
+            Responder::Offset(to) => to.error(errno),
+            Responder::Done(to) => to.error(errno),
+            Responder::Names(to) => to.error(errno),
+            Responder::NamesPlus(to) => to.error(errno),
+            Responder::Space(to) => to.error(errno),
+            Responder::Xattr(to) => to.error(errno),
         }
     }
 }

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use eggs_mount_core::Notice;
-use eggs_mount_core::numbers::Life;
+use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_point::{Mounted, SUBTYPE};
-use fuser::{BackgroundSession, INodeNo, MountOption, Notifier, SessionACL};
+use fuser::{BackgroundSession, INodeNo, MountOption, SessionACL};
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, Kernel};
@@ -47,7 +47,12 @@ impl Session {
         options: &Options,
     ) -> io::Result<(Session, bool)> {
         let (ended, offer) = (CancellationToken::new(), Arc::default());
-        let kernel = Kernel { mount, ended: ended.clone(), life: Life::default(), offer: Arc::clone(&offer) };
+        let kernel = Kernel {
+            mount,
+            ended: ended.clone(),
+            incarnation: Incarnation::default(),
+            offer: Arc::clone(&offer),
+        };
         let session = fuser::Session::new(kernel, mountpoint, &config(options))?;
         let mounted = Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
         let (device, offer) =
@@ -66,7 +71,12 @@ impl Session {
     /// The device cannot be cloned.
     pub fn resume(mount: Arc<Mount>, connection: Connection, options: &Options) -> io::Result<Session> {
         let (ended, config) = (CancellationToken::new(), config(options));
-        let kernel = Kernel { mount, ended: ended.clone(), life: connection.life, offer: Arc::default() };
+        let kernel = Kernel {
+            mount,
+            ended: ended.clone(),
+            incarnation: connection.incarnation,
+            offer: Arc::default(),
+        };
         // `fuser` begins only with a handshake, and the kernel makes none again. So a socket repeats it.
         let (repeater, socket) = UnixDatagram::pair()?;
         repeater.send(&connection.offer.request())?;
@@ -84,9 +94,9 @@ impl Session {
         Ok(Session { session: ManuallyDrop::new(session.spawn()?), ended, connection, channel })
     }
 
-    pub fn teller(&self) -> Teller {
+    pub fn notifier(&self) -> Notifier {
         let connection = Arc::clone(&self.connection);
-        Teller { notifier: self.session.notifier(), connection, channel: self.channel }
+        Notifier { notifier: self.session.notifier(), connection, channel: self.channel }
     }
 
     /// Waits for the threads that read requests, if the kernel has let go of the mount. Otherwise they go on until the process ends.
@@ -128,18 +138,18 @@ fn config(options: &Options) -> fuser::Config {
 
 /// Tells the kernel what it has not asked for.
 #[derive(Debug)]
-pub(crate) struct Teller {
-    notifier: Notifier,
+pub(crate) struct Notifier {
+    notifier: fuser::Notifier,
     connection: Arc<Connection>,
     channel: RawFd,
 }
 
-impl Teller {
+impl Notifier {
     /// Leaves the calling thread no descriptor but the device itself. A notice may wait for a request that this process has read, and
     /// in older kernels SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
     ///
     /// # Safety
-    /// The thread must do nothing afterwards but [`Teller::tell`]. It must not even log, or drop the teller.
+    /// The thread must do nothing afterwards but [`Notifier::tell`]. It must not even log, or drop the teller.
     pub unsafe fn isolate_thread(&self) {
         let close = |first: u32, last: u32| {
             // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses none that is closed.

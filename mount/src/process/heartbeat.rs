@@ -59,7 +59,7 @@ async fn at_intervals(mount: &Mount, first: &MountReport) {
     let (mut is_listed, mut changes) = (true, mount.writable.warnings());
     loop {
         let warnings = changes.borrow_and_update().clone();
-        let (errors, last_error) = mount.trouble.so_far();
+        let (errors, last_error) = mount.error_log.so_far();
         let report = MountReport {
             waiting: mount.waiting.len() as u64,
             errors,

@@ -1,5 +1,5 @@
-//! The keeper of a mount process: systemd, or [`keep_running`](crate::keep_running). It holds the connection with the kernel while one process
-//! follows another, and it replaces a process that has stopped reporting.
+//! The service manager of a mount process: systemd, or [`keep_running`](crate::keep_running). It holds the connection with the kernel
+//! while one process follows another, and it replaces a process that has stopped reporting.
 //!
 //! Both get the messages of sd_notify(3). They differ in how they hand the connection back: systemd as in sd_listen_fds(3), and the
 //! supervisor with its first message on the socket that is the standard input of the mount process.
@@ -39,9 +39,9 @@ pub(crate) fn hung_after(grace: Duration) -> Duration {
     grace.max(HUNG_AFTER_MIN)
 }
 
-/// The way from a mount process to its keeper. If it has none, nothing is sent.
+/// The way from a mount process to its service manager. If it has none, nothing is sent.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct ServiceManager {
     supervisor: Option<UnixDatagram>,
     /// Its socket is found through the environment.
     is_systemd: bool,
@@ -56,9 +56,9 @@ fn from_systemd(name: &str, addressee: &str) -> Option<u64> {
     number(name).filter(|_| number(addressee).is_none_or(|pid| pid == u64::from(std::process::id())))
 }
 
-impl Keeper {
+impl ServiceManager {
     /// Of a process in the foreground. Call it only once, since it takes the descriptors that systemd has passed.
-    pub fn systemd() -> Keeper {
+    pub fn systemd() -> ServiceManager {
         let are_ours = std::env::var_os("LISTEN_PID").is_some();
         let passed = from_systemd("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
         let kept = (FIRST_OF_SYSTEMD..).zip(0..passed.min(DESCRIPTORS_MAX as u64)).map(|(number, _)| {
@@ -69,14 +69,14 @@ impl Keeper {
         });
         let hung_after = from_systemd("WATCHDOG_USEC", "WATCHDOG_PID").filter(|micros| *micros > 0);
         let hung_after = hung_after.map(Duration::from_micros);
-        Keeper { supervisor: None, is_systemd: true, hung_after, kept: kept.collect() }
+        ServiceManager { supervisor: None, is_systemd: true, hung_after, kept: kept.collect() }
     }
 
     /// Of a process that [`keep_running`](crate::keep_running) has started with the same `grace`.
-    pub fn supervisor(grace: Duration) -> Keeper {
+    pub fn supervisor(grace: Duration) -> ServiceManager {
         let greeted = io::stdin().as_fd().try_clone_to_owned().map(UnixDatagram::from).and_then(|socket| {
             let (_, kept) = receive(socket.as_fd())?;
-            Ok(Keeper {
+            Ok(ServiceManager {
                 supervisor: Some(socket),
                 is_systemd: false,
                 hung_after: Some(hung_after(grace)),
@@ -84,18 +84,18 @@ impl Keeper {
             })
         });
         // The supervisor of an earlier version has no socket.
-        greeted.unwrap_or(Keeper::none())
+        greeted.unwrap_or(ServiceManager::none())
     }
 
-    pub(crate) fn none() -> Keeper {
-        Keeper { supervisor: None, is_systemd: false, hung_after: None, kept: Vec::new() }
+    pub(crate) fn none() -> ServiceManager {
+        ServiceManager { supervisor: None, is_systemd: false, hung_after: None, kept: Vec::new() }
     }
 
     pub(crate) fn is_supervisor(&self) -> bool {
         self.supervisor.is_some()
     }
 
-    /// Never waits. A keeper that does not listen is no reason to end the mount.
+    /// Never waits. A service manager that does not listen is no reason to end the mount.
     pub(crate) fn tell(&self, message: &str, descriptors: &[BorrowedFd<'_>]) {
         let sent = match &self.supervisor {
             Some(socket) => send(socket.as_fd(), message, descriptors),
@@ -103,7 +103,7 @@ impl Keeper {
             None => Ok(()),
         };
         if let Err(error) = sent {
-            tracing::debug!(%error, message, "the keeper of this process does not listen");
+            tracing::debug!(%error, message, "the service manager of this process does not listen");
         }
     }
 

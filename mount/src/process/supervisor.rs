@@ -33,7 +33,7 @@ const REFUSED_EVERY: Duration = Duration::from_millis(100);
 /// This program, even if its file was removed or replaced.
 const RUNNING: &str = "/proc/self/exe";
 
-/// As [`keep_running`], for a process that calls [`serve`](crate::serve), and does not report to its keeper.
+/// As [`keep_running`], for a process that calls [`serve`](crate::serve), and does not report to its service manager.
 ///
 /// # Errors
 /// The first process cannot be started.
@@ -107,8 +107,8 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
         let start = |program: &Path| {
             let (socket, theirs) = UnixDatagram::pair()?;
             let kept: Vec<_> = self.connection.iter().flat_map(Connection::descriptors).collect();
-            keeper::send(socket.as_fd(), KEEP, &kept)?;
-            let (socket, mut command) = (keeper::listen(socket)?, (self.command)(program)?);
+            manager::send(socket.as_fd(), KEEP, &kept)?;
+            let (socket, mut command) = (manager::listen(socket)?, (self.command)(program)?);
             if program == Path::new(RUNNING) {
                 command.arg0(&self.program);
             }
@@ -146,13 +146,13 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
         let status = loop {
             tokio::select! {
                 status = process.child.wait() => break status?,
-                Ok(message) = keeper::next(&process.socket) => {
+                Ok(message) = manager::next(&process.socket) => {
                     self.hear(process, message);
                     missed = 0;
                 }
                 () = self.stop.cancelled(), if !process.is_stopping => {
                     process.is_stopping = true;
-                    if !process.has_reported || keeper::send(process.socket.as_fd(), STOPPING, &[]).is_err() {
+                    if !process.has_reported || manager::send(process.socket.as_fd(), STOPPING, &[]).is_err() {
                         terminate(&process.child);
                     }
                 }
@@ -168,7 +168,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                 }
             }
         };
-        while let Ok(message) = keeper::receive(process.socket.as_fd()) {
+        while let Ok(message) = manager::receive(process.socket.as_fd()) {
             self.hear(process, message);
         }
         Ok(status)

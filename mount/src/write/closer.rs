@@ -31,7 +31,7 @@ const DESCRIPTORS_MAX: usize = 1024;
 
 /// What must be found out.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Question {
+pub(crate) struct CloseQuery {
     /// The thread that closes; 0 if it cannot be seen from here.
     pub thread: u32,
     /// The thread that opened the file.
@@ -43,7 +43,7 @@ pub(crate) struct Question {
 
 #[derive(Debug)]
 struct Job {
-    question: Question,
+    question: CloseQuery,
     answer: oneshot::Sender<io::Result<Closer>>,
     /// The way to the thread that has the job. It goes back to those that are idle.
     again: mpsc::Sender<Job>,
@@ -74,7 +74,7 @@ impl Closers {
         }
     }
 
-    pub async fn look(&self, question: Question) -> Closer {
+    pub async fn look(&self, question: CloseQuery) -> Closer {
         if question.look == Look::Process && self.lives(question.thread) {
             return Closer::DONE;
         }
@@ -96,19 +96,20 @@ impl Closers {
     /// Whether the thread that closes is seen, and its process is neither exiting nor in `exec`.
     pub fn lives(&self, thread: u32) -> bool {
         self.is_proc_ours
-            && life(&Path::new(PROC).join(thread.to_string())).is_ok_and(|life| life == Life::Living)
+            && process_state(&Path::new(PROC).join(thread.to_string()))
+                .is_ok_and(|state| state == ProcessState::Living)
     }
 
     /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun with `exec`, its other
     /// descriptors are not known. Then it counts as having one: if it had none, the handle is released now.
-    pub async fn look_back(&self, question: Question) -> Closer {
+    pub async fn look_back(&self, question: CloseQuery) -> Closer {
         match timeout(PATIENCE, self.ask(question)).await {
             Ok(Some(Ok(closer @ Closer::Living { .. }))) => closer,
             _ => Closer::Living { has_another: true, opener_has_it: false },
         }
     }
 
-    async fn ask(&self, question: Question) -> Option<io::Result<Closer>> {
+    async fn ask(&self, question: CloseQuery) -> Option<io::Result<Closer>> {
         let thread = Arc::clone(&self.threads).acquire_owned().await.ok()?;
         let looker = self.looker()?;
         let (answer, answered) = oneshot::channel();
@@ -152,51 +153,51 @@ fn has_ended(thread: u32) -> bool {
 }
 
 /// An error: /proc hides the process that closes, or what must be known of it.
-fn see(proc: &Path, question: &Question) -> io::Result<Closer> {
+fn see(proc: &Path, question: &CloseQuery) -> io::Result<Closer> {
     let closer = proc.join(question.thread.to_string());
-    let life = life(&closer)?;
-    if life == Life::Exiting {
+    let state = process_state(&closer)?;
+    if state == ProcessState::Exiting {
         return Ok(Closer::Exiting {
             signal: signal(&closer)?,
             opener_has_it: opener_has_it(proc, question),
         });
     }
     let has_another = question.look == Look::Descriptors && has_file(&closer, question.file)?;
-    Ok(match life {
-        Life::InExec => Closer::InExec { has_another },
+    Ok(match state {
+        ProcessState::InExec => Closer::InExec { has_another },
         _ => Closer::Living { has_another, opener_has_it: !has_another && opener_has_it(proc, question) },
     })
 }
 
 /// Whether another process than the one that closes has opened the file, lives, and still has it.
-fn opener_has_it(proc: &Path, question: &Question) -> bool {
+fn opener_has_it(proc: &Path, question: &CloseQuery) -> bool {
     if question.look != Look::Descriptors || question.opener == question.thread {
         return false;
     }
     let opener = proc.join(question.opener.to_string());
     let is_other = || process(&opener) != process(&proc.join(question.thread.to_string()));
-    life(&opener).is_ok_and(|life| life == Life::Living)
+    process_state(&opener).is_ok_and(|state| state == ProcessState::Living)
         && is_other()
         && has_file(&opener, question.file).unwrap_or(false)
 }
 
 /// What a process is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Life {
+enum ProcessState {
     Living,
     Exiting,
     /// `exec` has let go of the old program, and the new one is not there yet.
     InExec,
 }
 
-fn life(process: &Path) -> io::Result<Life> {
+fn process_state(process: &Path) -> io::Result<ProcessState> {
     let statm = fs::read_to_string(process.join("statm"))?;
     // Pages of all its memory, and of its code. In `exec`, it has nothing but its arguments and environment.
     let mut pages = statm.split_whitespace();
     Ok(match (pages.next(), pages.nth(2)) {
-        (Some("0"), _) => Life::Exiting,
-        (_, Some("0")) => Life::InExec,
-        _ => Life::Living,
+        (Some("0"), _) => ProcessState::Exiting,
+        (_, Some("0")) => ProcessState::InExec,
+        _ => ProcessState::Living,
     })
 }
 
@@ -279,7 +280,7 @@ mod tests {
         add(proc, 14, IN_EXEC, 0, &[]);
         add(proc, 15, IN_EXEC_WITH_LONG_ENVIRONMENT, 0, &[(5, "0100001")]);
         let see = |thread, opener, file, look| {
-            super::see(proc, &Question { thread, opener, file, look }).unwrap_or(Closer::Unknown)
+            super::see(proc, &CloseQuery { thread, opener, file, look }).unwrap_or(Closer::Unknown)
         };
         let living = |has_another, opener_has_it| Closer::Living { has_another, opener_has_it };
         assert_eq!(see(10, 10, 6, Look::Process), living(false, false));
@@ -306,11 +307,11 @@ mod tests {
     async fn threads_that_look_are_used_again() {
         let closers = Closers::new(watch::Sender::default());
         let question =
-            Question { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };
+            CloseQuery { thread: std::process::id(), opener: 0, file: u64::MAX, look: Look::Descriptors };
         for _ in 0..50 {
             assert_eq!(closers.look(question).await, Closer::DONE);
             // That takes no thread.
-            let living = Question { look: Look::Process, ..question };
+            let living = CloseQuery { look: Look::Process, ..question };
             assert_eq!(Closers::new(watch::Sender::default()).look(living).await, Closer::DONE);
         }
         assert_eq!(closers.idle.lock().len(), 1);

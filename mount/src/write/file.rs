@@ -8,7 +8,7 @@
 //! - Changes of attributes go through [`WritableFile::set_attributes`], so that the next version has them too.
 //! - A rename or removal of the name goes between [`WritableFile::pause`] and [`Pause::renamed`] or [`Pause::removed`]. A rename is
 //!   preceded by [`WritableFile::sync`], since it says that the file is ready.
-//! - [`Tell`] is called with size and attributes as programs see them, before the request is answered that has changed them.
+//! - [`OnChange`] is called with size and attributes as programs see them, before the request is answered that has changed them.
 //!
 //! Until versions can share spans, a version is written as a whole: a change in the middle of a long file copies it. The copy passes
 //! through memory in windows of 4 MiB.
@@ -22,13 +22,13 @@ use bytes::Bytes;
 use eggs_client::{AttributeChanges, FileReader};
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::file::handles::Opener;
-use eggs_mount_core::request::Place;
-use eggs_mount_core::{Errno, Found, HandleId, NodeId};
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId};
 use eggs_proto::InodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::write::shared::{Moved, Writing};
+use crate::write::shared::{Activity, Shared};
 use crate::write::task::Task;
 
 /// Requests of one file that its task has not taken yet. Each may be a write of 1 MiB; who has more waits.
@@ -36,57 +36,57 @@ const REQUESTS_MAX: usize = 8;
 
 /// A file as programs of this host see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct FileState {
     /// The inode is the last published version.
-    pub found: Found,
+    pub found: InodeInfo,
     pub is_named: bool,
     /// The kernel must forget the file's pages.
     pub must_reread: bool,
 }
 
 /// Hears of each change of a file.
-pub(crate) type Tell = Box<dyn Fn(State) + Send + Sync>;
+pub(crate) type OnChange = Box<dyn Fn(FileState) + Send + Sync>;
 /// The path in the cluster of a name, for people.
-pub(crate) type PathOf = Box<dyn Fn(&Place) -> String + Send + Sync>;
+pub(crate) type PathOf = Box<dyn Fn(&NameInDir) -> String + Send + Sync>;
 
 /// A change of the name that is over.
 #[derive(Debug)]
 pub(super) enum NameChange {
-    Renamed(Place),
+    Renamed(NameInDir),
     Removed,
 }
 
-pub(super) type Answer<T> = oneshot::Sender<Result<T, Errno>>;
+pub(super) type ReplyTo<T> = oneshot::Sender<Result<T, Errno>>;
 
 /// Each but `Delayed` is a method of [`WritableFile`].
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum Command {
     /// [`WritableFile::open`]
-    Opened { handle: HandleId, opener: Opener, by_name: bool, answer: Answer<()> },
+    Opened { handle: HandleId, opener: Opener, by_name: bool, answer: ReplyTo<()> },
     /// [`WritableFile::read`]
-    Read { range: Range<u64>, answer: Answer<Bytes> },
+    Read { range: Range<u64>, answer: ReplyTo<Bytes> },
     /// [`WritableFile::write`]
     Write(Write),
     /// [`WritableFile::resize`], and [`WritableFile::allocate`] if the file must not become shorter.
-    Resize { handle: HandleId, size: u64, only_longer: bool, answer: Answer<()> },
+    Resize { handle: HandleId, size: u64, only_longer: bool, answer: ReplyTo<()> },
     /// [`WritableFile::allocate`]
-    Zero { handle: HandleId, range: Range<u64>, keeps_size: bool, answer: Answer<()> },
+    Zero { handle: HandleId, range: Range<u64>, keeps_size: bool, answer: ReplyTo<()> },
     /// [`WritableFile::close`]
-    Close { handle: HandleId, thread: u32, answer: Answer<()> },
+    Close { handle: HandleId, thread: u32, answer: ReplyTo<()> },
     /// [`WritableFile::sync`]
-    Sync { answer: Answer<()> },
+    Sync { answer: ReplyTo<()> },
     /// [`WritableFile::release`]
-    Release { handle: HandleId, answer: Answer<()> },
+    Release { handle: HandleId, answer: ReplyTo<()> },
     /// While a release waits, nothing has moved for the whole grace time.
     Delayed,
     /// [`WritableFile::cut_off`]
-    CutOff { answer: Answer<()> },
+    CutOff { answer: ReplyTo<()> },
     /// [`WritableFile::set_attributes`]
-    SetAttributes { changes: Box<SetAttributes>, answer: Answer<()> },
+    SetAttributes { changes: Box<SetAttributes>, answer: ReplyTo<()> },
     /// [`WritableFile::pause`]
-    Pause { change: oneshot::Receiver<NameChange>, answer: Answer<()> },
+    Pause { change: oneshot::Receiver<NameChange>, answer: ReplyTo<()> },
     /// [`WritableFile::follow`]
-    Follow { from: InodeId, to: Box<Found>, answer: Answer<()> },
+    Follow { from: InodeId, to: Box<InodeInfo>, answer: ReplyTo<()> },
 }
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ pub(super) struct Write {
     pub offset: u64,
     pub data: Bytes,
     pub kind: WriteKind,
-    pub answer: Answer<()>,
+    pub answer: ReplyTo<()>,
 }
 
 /// Changes of attributes, and which extended attributes the file must have and must not have before.
@@ -109,36 +109,36 @@ pub(crate) struct SetAttributes {
 /// A file that is open for writing. Clones are the same file.
 #[derive(Debug, Clone)]
 pub(crate) struct WritableFile {
-    requests: mpsc::Sender<Request>,
-    moved: Moved,
+    requests: mpsc::Sender<Command>,
+    moved: Activity,
     grace: Duration,
 }
 
 impl WritableFile {
     /// `node`: the file's number, as programs see it. `found`: the version that has the name. `reader`: that version, if it is open.
     pub fn begin(
-        writing: &Arc<Writing>,
-        (node, place): (NodeId, Place),
-        found: Found,
+        shared: &Arc<Shared>,
+        (node, place): (NodeId, NameInDir),
+        found: InodeInfo,
         reader: Option<FileReader>,
-        (tell, path_of): (Tell, PathOf),
+        (on_change, path_of): (OnChange, PathOf),
     ) -> WritableFile {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
-        let moved = writing.moved();
-        let task = Task::new(writing, (node, place), found, reader, (tell, path_of, moved.clone()));
-        writing.tasks.spawn(Box::pin(task.run(received)));
-        WritableFile { requests, moved, grace: writing.options.grace }
+        let moved = shared.moved();
+        let task = Task::new(shared, (node, place), found, reader, (on_change, path_of, moved.clone()));
+        shared.tasks.spawn(Box::pin(task.run(received)));
+        WritableFile { requests, moved, grace: shared.options.grace }
     }
 
     /// Waits for the answer however long that takes.
-    async fn ask_patiently<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<T, Errno> {
+    async fn ask_patiently<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
         let (answer, answered) = oneshot::channel();
         self.requests.send(request(answer)).await.map_err(|_| Errno::IO)?;
         answered.await.unwrap_or(Err(Errno::IO))
     }
 
     /// Waits for the answer as long as something moves. After that the task goes on, and sees that nobody waits any more.
-    async fn ask<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<T, Errno> {
+    async fn ask<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
         let asking = self.ask_patiently(request);
         tokio::pin!(asking);
         self.while_moving(asking.as_mut()).await.unwrap_or(Err(Errno::TIMEDOUT))
@@ -163,13 +163,13 @@ impl WritableFile {
     /// # Errors
     /// `STALE`: it was opened by its name, and has none any more.
     pub async fn open(&self, handle: HandleId, opener: Opener, by_name: bool) -> Result<(), Errno> {
-        self.ask(|answer| Request::Opened { handle, opener, by_name, answer }).await
+        self.ask(|answer| Command::Opened { handle, opener, by_name, answer }).await
     }
 
     /// Up to `length` bytes at `offset`; fewer only at the end of the file.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Bytes, Errno> {
         let range = offset..offset.saturating_add(length.into());
-        self.ask(|answer| Request::Read { range, answer }).await
+        self.ask(|answer| Command::Read { range, answer }).await
     }
 
     pub async fn write(
@@ -179,11 +179,11 @@ impl WritableFile {
         data: Bytes,
         kind: WriteKind,
     ) -> Result<(), Errno> {
-        self.ask(|answer| Request::Write(Write { handle, offset, data, kind, answer })).await
+        self.ask(|answer| Command::Write(Write { handle, offset, data, kind, answer })).await
     }
 
     pub async fn resize(&self, handle: HandleId, size: u64) -> Result<(), Errno> {
-        self.ask(|answer| Request::Resize { handle, size, only_longer: false, answer }).await
+        self.ask(|answer| Command::Resize { handle, size, only_longer: false, answer }).await
     }
 
     /// fallocate(2). Nothing is reserved.
@@ -195,9 +195,9 @@ impl WritableFile {
         let keeps_size = mode & KEEP_SIZE != 0;
         match mode & !KEEP_SIZE {
             0 if keeps_size => Ok(()),
-            0 => self.ask(|answer| Request::Resize { handle, size: end, only_longer: true, answer }).await,
+            0 => self.ask(|answer| Command::Resize { handle, size: end, only_longer: true, answer }).await,
             PUNCH_HOLE | ZERO_RANGE => {
-                self.ask(|answer| Request::Zero { handle, range: offset..end, keeps_size, answer }).await
+                self.ask(|answer| Command::Zero { handle, range: offset..end, keeps_size, answer }).await
             }
             _ => Err(Errno::OPNOTSUPP),
         }
@@ -206,46 +206,46 @@ impl WritableFile {
     /// close(2) by a thread of one of the descriptors of a handle. Answered when what it wrote is published, unless a later close will
     /// do that.
     pub async fn close(&self, handle: HandleId, thread: u32) -> Result<(), Errno> {
-        self.ask(|answer| Request::Close { handle, thread, answer }).await
+        self.ask(|answer| Command::Close { handle, thread, answer }).await
     }
 
     /// Answered when all that was written before is published (MT-2).
     pub async fn sync(&self) -> Result<(), Errno> {
-        self.ask(|answer| Request::Sync { answer }).await
+        self.ask(|answer| Command::Sync { answer }).await
     }
 
     /// The last descriptor of a handle is gone. Answered when what it has left is published, or was given up. No program waits for that,
     /// so it may take as long as the cluster is away.
     pub async fn release(&self, handle: HandleId) -> Result<(), Errno> {
-        let asking = self.ask_patiently(|answer| Request::Release { handle, answer });
+        let asking = self.ask_patiently(|answer| Command::Release { handle, answer });
         tokio::pin!(asking);
         loop {
             if let Some(answer) = self.while_moving(asking.as_mut()).await {
                 return answer;
             }
             // If the task is too busy to take it, it is told after the next grace time.
-            let _ = self.requests.try_send(Request::Delayed);
+            let _ = self.requests.try_send(Command::Delayed);
         }
     }
 
     /// Programs that have not closed the file have lost it. Each handle is released after that.
     pub async fn cut_off(&self) -> Result<(), Errno> {
-        self.ask(|answer| Request::CutOff { answer }).await
+        self.ask(|answer| Command::CutOff { answer }).await
     }
 
     pub async fn set_attributes(&self, changes: SetAttributes) -> Result<(), Errno> {
-        self.ask(|answer| Request::SetAttributes { changes: Box::new(changes), answer }).await
+        self.ask(|answer| Command::SetAttributes { changes: Box::new(changes), answer }).await
     }
 
     /// Another mount has published a version over `from`. If nothing is changed here, the file moves on to it.
-    pub async fn follow(&self, from: InodeId, to: Found) -> Result<(), Errno> {
-        self.ask(|answer| Request::Follow { from, to: Box::new(to), answer }).await
+    pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<(), Errno> {
+        self.ask(|answer| Command::Follow { from, to: Box::new(to), answer }).await
     }
 
     /// Waits until no version is on its way to the name, and keeps others from it until the answer is dropped.
     pub async fn pause(&self) -> Result<Pause, Errno> {
         let (sender, change) = oneshot::channel();
-        self.ask(|answer| Request::Pause { change, answer }).await?;
+        self.ask(|answer| Command::Pause { change, answer }).await?;
         Ok(Pause { change: sender })
     }
 }
@@ -257,7 +257,7 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    pub fn renamed(self, place: Place) {
+    pub fn renamed(self, place: NameInDir) {
         let _ = self.change.send(NameChange::Renamed(place));
     }
 
@@ -277,7 +277,7 @@ mod tests {
     #[tokio::test]
     async fn a_release_waits_for_its_end_however_long_that_takes() {
         let (requests, mut received) = mpsc::channel(REQUESTS_MAX);
-        let file = WritableFile { requests, moved: Moved::default(), grace: Duration::from_millis(1) };
+        let file = WritableFile { requests, moved: Activity::default(), grace: Duration::from_millis(1) };
         let releasing = file.release(HandleId(1));
         tokio::pin!(releasing);
         assert!(poll!(releasing.as_mut()).is_pending());
@@ -285,10 +285,10 @@ mod tests {
         assert_eq!(file.sync().await, Err(Errno::TIMEDOUT));
         assert!(poll!(releasing.as_mut()).is_pending());
 
-        let Some(Request::Release { answer, .. }) = received.recv().await else { panic!("no release") };
+        let Some(Command::Release { answer, .. }) = received.recv().await else { panic!("no release") };
         answer.send(Ok(())).unwrap();
         assert_eq!(releasing.await, Ok(()));
-        assert!(matches!(received.try_recv(), Ok(Request::Sync { .. })));
-        assert!(matches!(received.try_recv(), Ok(Request::Delayed)) && received.is_empty());
+        assert!(matches!(received.try_recv(), Ok(Command::Sync { .. })));
+        assert!(matches!(received.try_recv(), Ok(Command::Delayed)) && received.is_empty());
     }
 }

@@ -8,7 +8,7 @@ use eggs_client::{Client, ClientError, Directory, MountWarnings, Policies, UserR
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
-use eggs_mount_core::request::Place;
+use eggs_mount_core::request::NameInDir;
 use eggs_proto::limits::UNFINISHED_MAX;
 use eggs_proto::names::mount_text;
 use eggs_proto::policy::Inherited;
@@ -43,7 +43,7 @@ pub(crate) struct WriteOptions {
 
 /// The files of a mount that are open for writing.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct Shared {
     pub client: Client,
     pub staging: Arc<Staging>,
     pub closers: Closers,
@@ -58,19 +58,19 @@ pub(crate) struct Writing {
     moved: Arc<AtomicU64>,
     pub tasks: TaskTracker,
     /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no program hears of them any more.
-    lost: Mutex<Option<Vec<Place>>>,
+    lost: Mutex<Option<Vec<NameInDir>>>,
     /// What `eggsctl mounts` shows.
     pub warnings: watch::Sender<MountWarnings>,
 }
 
 /// Rises while bytes of one file are on their way to the cluster.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Moved {
+pub(crate) struct Activity {
     file: Arc<AtomicU64>,
     all: Arc<AtomicU64>,
 }
 
-impl Moved {
+impl Activity {
     pub fn note(&self) {
         self.file.fetch_add(1, Ordering::Relaxed);
         self.all.fetch_add(1, Ordering::Relaxed);
@@ -81,10 +81,10 @@ impl Moved {
     }
 }
 
-impl Writing {
-    pub fn new(client: Client, staging: Arc<Staging>, options: WriteOptions) -> Arc<Writing> {
+impl Shared {
+    pub fn new(client: Client, staging: Arc<Staging>, options: WriteOptions) -> Arc<Shared> {
         let warnings = watch::Sender::default();
-        Arc::new(Writing {
+        Arc::new(Shared {
             client,
             staging,
             closers: Closers::new(warnings.clone()),
@@ -102,8 +102,8 @@ impl Writing {
     }
 
     /// Of a file that begins now.
-    pub fn moved(&self) -> Moved {
-        Moved { file: Arc::default(), all: Arc::clone(&self.moved) }
+    pub fn moved(&self) -> Activity {
+        Activity { file: Arc::default(), all: Arc::clone(&self.moved) }
     }
 
     /// How often something has moved, of all files.
@@ -111,20 +111,20 @@ impl Writing {
         self.moved.load(Ordering::Relaxed)
     }
 
-    /// The kernel has let go of the mount. From now on, files that are lost are kept for [`Writing::lost`].
+    /// The kernel has let go of the mount. From now on, files that are lost are kept for [`Shared::lost`].
     pub fn begin_end(&self) {
         self.lost.lock().get_or_insert_default();
     }
 
-    /// Changes of a file are lost, unless [`Writing::keep`] follows.
-    pub fn lose(&self, file: &Place) {
+    /// Changes of a file are lost, unless [`Shared::keep`] follows.
+    pub fn lose(&self, file: &NameInDir) {
         if let Some(lost) = &mut *self.lost.lock() {
             lost.push(file.clone());
         }
     }
 
     /// Changes of a file can be undeleted at `path`.
-    pub fn keep(&self, file: &Place, path: &str) {
+    pub fn keep(&self, file: &NameInDir, path: &str) {
         if let Some(lost) = &mut *self.lost.lock() {
             lost.retain(|lost| lost != file);
         }
@@ -137,7 +137,7 @@ impl Writing {
         });
     }
 
-    pub fn lost(&self) -> Vec<Place> {
+    pub fn lost(&self) -> Vec<NameInDir> {
         self.lost.lock().clone().unwrap_or_default()
     }
 
@@ -169,13 +169,13 @@ impl Writing {
     }
 
     /// Waits until there is room in memory to publish `size` bytes.
-    pub async fn room(&self, size: u64, moved: &Moved) -> Result<OwnedSemaphorePermit, Failure> {
+    pub async fn room(&self, size: u64, moved: &Activity) -> Result<OwnedSemaphorePermit, Failure> {
         let wanted = u32::try_from(size / MIB).unwrap_or(u32::MAX).clamp(1, UPLOADS_MIB);
         self.part(&self.uploads, wanted, moved).await
     }
 
     /// Waits until another file needs its stream no more. `None`: nothing is written to any stream.
-    pub async fn next_stream(&self, moved: &Moved) -> Option<OwnedSemaphorePermit> {
+    pub async fn next_stream(&self, moved: &Activity) -> Option<OwnedSemaphorePermit> {
         let waiting = self.part(&self.streams, 1, moved);
         tokio::pin!(waiting);
         loop {
@@ -194,7 +194,7 @@ impl Writing {
         &self,
         memory: &Arc<Semaphore>,
         wanted: u32,
-        moved: &Moved,
+        moved: &Activity,
     ) -> Result<OwnedSemaphorePermit, Failure> {
         let waiting = Arc::clone(memory).acquire_many_owned(wanted);
         tokio::pin!(waiting);

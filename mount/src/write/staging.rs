@@ -41,13 +41,13 @@ pub(crate) struct Staging {
 #[derive(Debug)]
 pub(crate) struct Stage {
     staging: Arc<Staging>,
-    kept: Mutex<Kept>,
+    storage: Mutex<Storage>,
     /// What this stage has of [`Staging::on_disk`].
     on_disk: AtomicU64,
 }
 
 #[derive(Debug)]
-enum Kept {
+enum Storage {
     Memory { start: u64, bytes: Vec<u8> },
     File(Arc<File>),
 }
@@ -73,8 +73,8 @@ impl Staging {
     }
 
     pub fn stage(self: &Arc<Self>) -> Arc<Stage> {
-        let kept = Mutex::new(Kept::Memory { start: 0, bytes: Vec::new() });
-        Arc::new(Stage { staging: Arc::clone(self), kept, on_disk: AtomicU64::new(0) })
+        let storage = Mutex::new(Storage::Memory { start: 0, bytes: Vec::new() });
+        Arc::new(Stage { staging: Arc::clone(self), storage, on_disk: AtomicU64::new(0) })
     }
 
     pub fn is_half_full(&self) -> bool {
@@ -128,8 +128,8 @@ impl Stage {
 
     /// Keeps bytes in memory, if they are next to those that are there, and there is room.
     fn keep(&self, at: u64, data: &[u8]) -> bool {
-        let mut kept = self.kept.lock();
-        let Kept::Memory { start, bytes } = &mut *kept else { return false };
+        let mut storage = self.storage.lock();
+        let Storage::Memory { start, bytes } = &mut *storage else { return false };
         if bytes.is_empty() {
             *start = at;
         }
@@ -153,13 +153,13 @@ impl Stage {
 
     /// The file of this stage. What was in memory goes there first.
     fn file(&self) -> io::Result<Arc<File>> {
-        let (start, bytes) = match &*self.kept.lock() {
-            Kept::File(file) => return Ok(Arc::clone(file)),
-            Kept::Memory { start, bytes } => (*start, bytes.clone()),
+        let (start, bytes) = match &*self.storage.lock() {
+            Storage::File(file) => return Ok(Arc::clone(file)),
+            Storage::Memory { start, bytes } => (*start, bytes.clone()),
         };
         let file = Arc::new(self.staging.file()?);
         self.write_to(&file, start, &bytes)?;
-        *self.kept.lock() = Kept::File(Arc::clone(&file));
+        *self.storage.lock() = Storage::File(Arc::clone(&file));
         self.staging.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
         Ok(file)
     }
@@ -181,9 +181,9 @@ impl Stage {
 
     /// Bytes that were written. What lies between them may be anything.
     pub async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let file = match &*self.kept.lock() {
-            Kept::File(file) => Arc::clone(file),
-            Kept::Memory { start, bytes } => return part(bytes, *start, &range),
+        let file = match &*self.storage.lock() {
+            Storage::File(file) => Arc::clone(file),
+            Storage::Memory { start, bytes } => return part(bytes, *start, &range),
         };
         blocking(move || {
             let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
@@ -204,12 +204,12 @@ fn part(bytes: &[u8], start: u64, range: &Range<u64>) -> io::Result<Bytes> {
 impl Drop for Stage {
     fn drop(&mut self) {
         self.staging.on_disk.fetch_sub(self.on_disk.load(Ordering::Relaxed), Ordering::Relaxed);
-        let nothing = Kept::Memory { start: 0, bytes: Vec::new() };
-        match std::mem::replace(&mut *self.kept.lock(), nothing) {
-            Kept::Memory { bytes, .. } => {
+        let nothing = Storage::Memory { start: 0, bytes: Vec::new() };
+        match std::mem::replace(&mut *self.storage.lock(), nothing) {
+            Storage::Memory { bytes, .. } => {
                 self.staging.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
             }
-            Kept::File(file) => {
+            Storage::File(file) => {
                 // To free the blocks of a long file takes long.
                 if let Ok(runtime) = Handle::try_current() {
                     runtime.spawn_blocking(move || drop(file));

@@ -15,8 +15,8 @@ use eggs_mount_core::file::draft::StageId;
 use eggs_mount_core::file::handles::{Closer, Look};
 use eggs_mount_core::file::publish::{Publication, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Output};
-use eggs_mount_core::request::Place;
-use eggs_mount_core::{Errno, Found, HandleId, NodeId, RequestId};
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId, RequestId};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
 use futures_util::StreamExt as _;
@@ -27,11 +27,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::contents::Blocked;
-use super::file::{Answer, NameChange, PathOf, Request, State, Tell, Write};
-use super::upload::{Ended, Given, Stream, Upload};
+use super::file::{Command, FileState, NameChange, OnChange, PathOf, ReplyTo, Write};
+use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;
-use crate::write::closer::Question;
-use crate::write::shared::{Moved, Writing};
+use crate::write::closer::CloseQuery;
+use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Base, Settled, Sources};
 use crate::write::staging::Stage;
 
@@ -46,18 +46,18 @@ fn now() -> Time {
 }
 
 /// Whoever asked may have stopped waiting.
-fn reply<T>(answer: Answer<T>, result: Result<T, Errno>) {
+fn reply<T>(answer: ReplyTo<T>, result: Result<T, Errno>) {
     let _ = answer.send(result);
 }
 
 /// A version that is being published.
 struct Publishing {
-    ended: AbortOnDropHandle<Ended>,
+    ended: AbortOnDropHandle<UploadOutcome>,
     is_stream: bool,
 }
 
 /// Waits for ever if nothing is being published.
-async fn end_of(publication: &mut Option<Publishing>) -> Result<Ended, JoinError> {
+async fn end_of(publication: &mut Option<Publishing>) -> Result<UploadOutcome, JoinError> {
     match publication {
         Some(publishing) => (&mut publishing.ended).await,
         None => std::future::pending().await,
@@ -68,7 +68,7 @@ async fn end_of(publication: &mut Option<Publishing>) -> Result<Ended, JoinError
 pub(super) struct Task {
     core: FileCore,
     node: NodeId,
-    place: Place,
+    place: NameInDir,
     /// Those of the next version. Inode and size are those of the one that was opened.
     attributes: Attributes,
     xattrs: Xattrs,
@@ -84,39 +84,39 @@ pub(super) struct Task {
     last_publication: Instant,
     /// Changes of the name that are going on.
     pauses: FuturesUnordered<oneshot::Receiver<NameChange>>,
-    answers: BTreeMap<RequestId, Answer<()>>,
+    answers: BTreeMap<RequestId, ReplyTo<()>>,
     asked: u64,
     /// Requests that wait for the end of the publication.
-    later: Vec<Request>,
+    later: Vec<Command>,
     /// What was told last.
-    told: Option<State>,
+    told: Option<FileState>,
     must_reread: bool,
     /// The mount has ended, and programs that still have the file get errors.
     is_cut_off: bool,
-    tell: Tell,
+    on_change: OnChange,
     path_of: PathOf,
-    moved: Moved,
-    writing: Arc<Writing>,
+    moved: Activity,
+    shared: Arc<Shared>,
 }
 
 impl Task {
     pub fn new(
-        writing: &Arc<Writing>,
-        (node, place): (NodeId, Place),
-        found: Found,
+        shared: &Arc<Shared>,
+        (node, place): (NodeId, NameInDir),
+        found: InodeInfo,
         reader: Option<FileReader>,
-        (tell, path_of, moved): (Tell, PathOf, Moved),
+        (on_change, path_of, moved): (OnChange, PathOf, Activity),
     ) -> Task {
         let attributes = found.attributes;
         let version = Version { inode: attributes.inode, size: attributes.size };
         Task {
-            core: FileCore::new(Some(version), writing.options.rules),
+            core: FileCore::new(Some(version), shared.options.rules),
             node,
             place,
             attributes,
             xattrs: found.xattrs,
             is_touched: false,
-            base: Arc::new(Base::new(&writing.client, version.inode, reader)),
+            base: Arc::new(Base::new(&shared.client, version.inode, reader)),
             stages: BTreeMap::new(),
             settled: BTreeMap::new(),
             stream: None,
@@ -130,15 +130,15 @@ impl Task {
             told: None,
             must_reread: false,
             is_cut_off: false,
-            tell,
+            on_change,
             path_of,
             moved,
-            writing: Arc::clone(writing),
+            shared: Arc::clone(shared),
         }
     }
 
-    pub async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
-        let mut logs = interval(self.writing.options.logs_every.max(LOGS_EVERY_MIN));
+    pub async fn run(mut self, mut requests: mpsc::Receiver<Command>) {
+        let mut logs = interval(self.shared.options.logs_every.max(LOGS_EVERY_MIN));
         logs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut holds = interval_at(Instant::now() + HOLD / 2, HOLD / 2);
         holds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -155,7 +155,7 @@ impl Task {
                     Box::pin(self.step(Event::LogsDue { since })).await;
                 }
                 room = self.blocked.stream() => Box::pin(self.unblock(room)).await,
-                _ = holds.tick() => drop(self.writing.tasks.spawn(self.sources().hold())),
+                _ = holds.tick() => drop(self.shared.tasks.spawn(self.sources().hold())),
                 request = requests.recv() => match request {
                     Some(request) => Box::pin(self.serve(request)).await,
                     None => break,
@@ -177,68 +177,68 @@ impl Task {
     }
 
     /// The core will answer this request.
-    fn expect(&mut self, answer: Answer<()>) -> RequestId {
+    fn expect(&mut self, answer: ReplyTo<()>) -> RequestId {
         let request = self.next_request();
         self.answers.insert(request, answer);
         request
     }
 
-    async fn serve(&mut self, request: Request) {
+    async fn serve(&mut self, request: Command) {
         match request {
-            Request::Opened { answer, .. }
-            | Request::Write(Write { answer, .. })
-            | Request::Resize { answer, .. }
-            | Request::Zero { answer, .. }
-            | Request::Close { answer, .. }
-            | Request::Sync { answer }
+            Command::Opened { answer, .. }
+            | Command::Write(Write { answer, .. })
+            | Command::Resize { answer, .. }
+            | Command::Zero { answer, .. }
+            | Command::Close { answer, .. }
+            | Command::Sync { answer }
                 if self.is_cut_off =>
             {
                 reply(answer, Err(Errno::IO));
             }
-            Request::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
+            Command::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
                 reply(answer, Err(Errno::STALE));
             }
-            Request::Opened { handle, opener, answer, .. } => {
+            Command::Opened { handle, opener, answer, .. } => {
                 self.step(Event::Opened { handle, opener }).await;
                 reply(answer, Ok(()));
             }
-            Request::Read { range, answer } => self.read(range, answer).await,
-            Request::Write(write) => self.write(write, None).await,
-            Request::Resize { size, only_longer: true, answer, .. } if size <= self.core.size() => {
+            Command::Read { range, answer } => self.read(range, answer).await,
+            Command::Write(write) => self.write(write, None).await,
+            Command::Resize { size, only_longer: true, answer, .. } if size <= self.core.size() => {
                 reply(answer, Ok(()));
             }
-            Request::Resize { handle, size, answer, .. } => {
+            Command::Resize { handle, size, answer, .. } => {
                 let resized = self.resize(handle, size).await;
                 reply(answer, resized);
             }
-            Request::Zero { handle, range, keeps_size, answer } => {
+            Command::Zero { handle, range, keeps_size, answer } => {
                 let zeroed = self.zero(handle, range, keeps_size).await;
                 reply(answer, zeroed);
             }
-            Request::Close { handle, thread, answer } => self.close(handle, thread, answer).await,
-            Request::Sync { answer } => {
+            Command::Close { handle, thread, answer } => self.close(handle, thread, answer).await,
+            Command::Sync { answer } => {
                 let request = self.expect(answer);
                 self.step(Event::Synced { request }).await;
             }
-            Request::Release { handle, answer } => {
+            Command::Release { handle, answer } => {
                 self.blocked.forget(handle);
-                self.later.retain(|later| !matches!(later, Request::Write(write) if write.handle == handle));
+                self.later.retain(|later| !matches!(later, Command::Write(write) if write.handle == handle));
                 let request = self.expect(answer);
                 self.step(Event::Released { request, handle }).await;
             }
-            Request::Delayed => self.step(Event::Delayed).await,
-            Request::CutOff { answer } => {
+            Command::Delayed => self.step(Event::Delayed).await,
+            Command::CutOff { answer } => {
                 self.is_cut_off = true;
                 self.step(Event::CutOff).await;
                 reply(answer, Ok(()));
             }
-            Request::SetAttributes { changes, answer } => self.set_attributes(changes, answer).await,
-            Request::Pause { change, answer } => {
+            Command::SetAttributes { changes, answer } => self.set_attributes(changes, answer).await,
+            Command::Pause { change, answer } => {
                 self.pauses.push(change);
                 let request = self.expect(answer);
                 self.step(Event::Paused { request }).await;
             }
-            Request::Follow { from, to, answer } => {
+            Command::Follow { from, to, answer } => {
                 self.follow(from, *to).await;
                 reply(answer, Ok(()));
             }
@@ -261,7 +261,7 @@ impl Task {
         self.must_reread |= outputs.contains(&Output::Reread);
         if outputs.iter().any(|output| matches!(output, Output::Bury(_))) {
             // The name is removed first, and a mount that ends does not wait for that if the cluster is away.
-            self.writing.lose(&self.place);
+            self.shared.lose(&self.place);
         }
         self.show();
         outputs
@@ -275,14 +275,14 @@ impl Task {
     fn show(&mut self) {
         let version = self.version();
         if version != self.base.inode {
-            self.base = Arc::new(Base::new(&self.writing.client, version, None));
+            self.base = Arc::new(Base::new(&self.shared.client, version, None));
         }
         let attributes = Attributes { inode: version, size: self.core.size(), ..self.attributes };
-        let found = Found { attributes, xattrs: self.xattrs.clone() };
-        let state = State { found, is_named: self.core.is_named(), must_reread: false };
+        let found = InodeInfo { attributes, xattrs: self.xattrs.clone() };
+        let state = FileState { found, is_named: self.core.is_named(), must_reread: false };
         let must_reread = std::mem::take(&mut self.must_reread);
         if must_reread || self.told.as_ref() != Some(&state) {
-            (self.tell)(State { must_reread, ..state.clone() });
+            (self.on_change)(FileState { must_reread, ..state.clone() });
             self.told = Some(state);
         }
     }
@@ -300,8 +300,8 @@ impl Task {
             Output::Remove => self.remove().await,
             Output::Bury(contents) => {
                 let stream = if contents.is_stream() { self.stream.take() } else { None };
-                let directory = (self.path_of)(&Place { name: Bytes::new(), ..self.place });
-                self.writing.tasks.spawn(Box::pin(self.upload().bury_all(contents, stream, directory)));
+                let directory = (self.path_of)(&NameInDir { name: Bytes::new(), ..self.place });
+                self.shared.tasks.spawn(Box::pin(self.upload().bury_all(contents, stream, directory)));
             }
             Output::Abandon => self.stream = None,
             Output::Forget(stage) => {
@@ -313,7 +313,7 @@ impl Task {
             Output::Lost(errno) => {
                 let file = String::from_utf8_lossy(&self.place.name);
                 tracing::error!(%file, errno = errno.0, "changes will not be published");
-                self.writing.lose(&self.place);
+                self.shared.lose(&self.place);
             }
         }
         None
@@ -332,10 +332,10 @@ impl Task {
         };
         let new = NewAttributes { mode, uid, gid, mtime: Some(mtime.0) };
         Upload {
-            writing: Arc::clone(&self.writing),
+            shared: Arc::clone(&self.shared),
             place: self.place.clone(),
             identity,
-            given: Given { new, more },
+            given: VersionAttributes { new, more },
             sources: Sources { reads_ahead: true, ..self.sources() },
             moved: self.moved.clone(),
         }
@@ -349,16 +349,20 @@ impl Task {
     fn publish(&mut self, publication: Publication) {
         let is_stream = publication.contents.is_stream();
         let stream = if is_stream { self.stream.take() } else { None };
-        let publishing = self.writing.tasks.spawn(Box::pin(self.upload().publish(publication, stream)));
+        let publishing = self.shared.tasks.spawn(Box::pin(self.upload().publish(publication, stream)));
         self.publication = Some(Publishing { ended: AbortOnDropHandle::new(publishing), is_stream });
         self.is_touched = false;
     }
 
-    async fn end_publication(&mut self, ended: Result<Ended, JoinError>) {
+    async fn end_publication(&mut self, ended: Result<UploadOutcome, JoinError>) {
         let is_stream = self.publication.take().is_some_and(|publishing| publishing.is_stream);
-        let Ended { event, published_at, stream } = ended.unwrap_or_else(|error| {
+        let UploadOutcome { event, published_at, stream } = ended.unwrap_or_else(|error| {
             tracing::error!(%error, "a publication ended early");
-            Ended::with(if is_stream { Event::StreamLost(Errno::IO) } else { Event::Refused(Errno::IO) })
+            UploadOutcome::with(if is_stream {
+                Event::StreamLost(Errno::IO)
+            } else {
+                Event::Refused(Errno::IO)
+            })
         });
         if is_stream {
             self.stream = stream;
@@ -392,7 +396,7 @@ impl Task {
         let Some(mut stream) = self.stream.take() else { return Event::StreamLost(Errno::IO) };
         match self.upload().bury(&mut stream).await {
             Ok(death) => {
-                let settled = Settled::new(&self.writing.client, death, &self.writing.tasks);
+                let settled = Settled::new(&self.shared.client, death, &self.shared.tasks);
                 self.settled.insert(stage, Arc::new(settled));
                 Event::Settled(stage)
             }
@@ -429,11 +433,11 @@ impl Task {
         }
     }
 
-    async fn read(&mut self, range: Range<u64>, answer: Answer<Bytes>) {
+    async fn read(&mut self, range: Range<u64>, answer: ReplyTo<Bytes>) {
         let parts = loop {
             let unready = match self.core.read(range.clone()) {
                 Ok(parts) => break parts,
-                Err(Unready::Later) => return self.later.push(Request::Read { range, answer }),
+                Err(Unready::Later) => return self.later.push(Command::Read { range, answer }),
                 Err(unready) => unready,
             };
             if let Err(errno) = self.prepare(unready).await {
@@ -442,7 +446,7 @@ impl Task {
         };
         let (sources, file) = (self.sources(), self.place.name.clone());
         // Others need not wait for the cluster.
-        self.writing.tasks.spawn(async move {
+        self.shared.tasks.spawn(async move {
             let read = sources.read(&parts).await.map_err(|error| {
                 tracing::warn!(file = %String::from_utf8_lossy(&file), %error, "read failed");
                 error.errno()
@@ -458,14 +462,14 @@ impl Task {
         self.is_touched = true;
     }
 
-    async fn close(&mut self, handle: HandleId, thread: u32, mut answer: Answer<()>) {
+    async fn close(&mut self, handle: HandleId, thread: u32, mut answer: ReplyTo<()>) {
         let look = self.core.look(handle, thread);
         let closer = match look {
             Look::Nothing => None,
             Look::Process | Look::Descriptors => {
-                let (closers, opener) = (&self.writing.closers, self.core.opener(handle));
+                let (closers, opener) = (&self.shared.closers, self.core.opener(handle));
                 let opener = opener.map_or(0, |opener| opener.thread);
-                let question = Question { thread, opener, file: self.node.0, look };
+                let question = CloseQuery { thread, opener, file: self.node.0, look };
                 Some(match !self.core.is_changed() && closers.lives(thread) {
                     // There is nothing to publish. What is found out tells only later closes apart, so this one does not wait for it.
                     true => {
@@ -479,7 +483,7 @@ impl Task {
         if matches!(closer, Some(Closer::Exiting { signal: 1.., .. })) {
             let (inner, answered) = oneshot::channel();
             let outer = std::mem::replace(&mut answer, inner);
-            self.writing.tasks.spawn(async move {
+            self.shared.tasks.spawn(async move {
                 let answered = timeout(KILLED_WAITS, answered).await;
                 reply(outer, answered.ok().and_then(Result::ok).unwrap_or(Ok(())));
             });
@@ -489,7 +493,7 @@ impl Task {
     }
 
     /// Moves on to a version of another mount, if the file is still what that has replaced.
-    async fn follow(&mut self, from: InodeId, to: Found) {
+    async fn follow(&mut self, from: InodeId, to: InodeInfo) {
         if self.version() != from {
             return;
         }
@@ -516,7 +520,7 @@ impl Task {
 
     /// Removes an empty file whose program was killed before it had written it.
     async fn remove(&mut self) {
-        let directory = self.writing.client.names_in(self.place.directory, "");
+        let directory = self.shared.client.names_in(self.place.directory, "");
         let removed = match directory {
             Ok(directory) => directory.unlink_expected(&self.place.name, self.base.inode).await,
             Err(error) => Err(error),

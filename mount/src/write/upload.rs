@@ -11,17 +11,17 @@ use eggs_client::{
     Replace,
 };
 use eggs_mount_core::Errno;
-use eggs_mount_core::file::plan::{Contents, Plan, Step, WINDOW_BYTES};
+use eggs_mount_core::file::plan::{Contents, Plan, PlanStep, WINDOW_BYTES};
 use eggs_mount_core::file::publish::{Publication, Version};
 use eggs_mount_core::file::{Event, Newest};
-use eggs_mount_core::request::Place;
+use eggs_mount_core::request::NameInDir;
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::{InodeId, Time};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
 use crate::backend::errors::{Failure, errno, is_passing};
-use crate::write::shared::{Moved, Writing};
+use crate::write::shared::{Activity, Shared};
 use crate::write::sources::Sources;
 use crate::write::staging::{Staging, local};
 
@@ -34,14 +34,14 @@ const UNFINISHED: &[u8] = b".unfinished";
 
 /// The attributes of a new version.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Given {
+pub(super) struct VersionAttributes {
     pub new: NewAttributes,
     pub more: MoreAttributes,
 }
 
-impl Given {
+impl VersionAttributes {
     /// What must be changed of a file that was begun with these, so that it has `wanted`.
-    fn changes(&self, wanted: &Given) -> Option<AttributeChanges> {
+    fn changes(&self, wanted: &VersionAttributes) -> Option<AttributeChanges> {
         if self == wanted {
             return None;
         }
@@ -64,8 +64,8 @@ impl Given {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub writer: FileWriter,
-    given: Given,
-    /// It has one of [`Writing::streams`], for which others may wait.
+    given: VersionAttributes,
+    /// It has one of [`Shared::streams`], for which others may wait.
     is_while_written: bool,
     /// Its part of the memory for writers.
     _room: OwnedSemaphorePermit,
@@ -74,17 +74,17 @@ pub(super) struct Stream {
 /// What a version is made with. It does not change while the version is written.
 #[derive(Debug)]
 pub(super) struct Upload {
-    pub writing: Arc<Writing>,
-    pub place: Place,
+    pub shared: Arc<Shared>,
+    pub place: NameInDir,
     pub identity: u64,
-    pub given: Given,
+    pub given: VersionAttributes,
     pub sources: Sources,
-    pub moved: Moved,
+    pub moved: Activity,
 }
 
 /// What has become of a publication.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct UploadOutcome {
     pub event: Event,
     /// When the version got its name.
     pub published_at: Option<Time>,
@@ -92,9 +92,9 @@ pub(super) struct Ended {
     pub stream: Option<Stream>,
 }
 
-impl Ended {
-    pub fn with(event: Event) -> Ended {
-        Ended { event, published_at: None, stream: None }
+impl UploadOutcome {
+    pub fn with(event: Event) -> UploadOutcome {
+        UploadOutcome { event, published_at: None, stream: None }
     }
 }
 
@@ -103,7 +103,7 @@ async fn write_zeros(
     writer: &mut FileWriter,
     end: u64,
     staging: &Arc<Staging>,
-    moved: &Moved,
+    moved: &Activity,
 ) -> Result<(), Failure> {
     let length = end.saturating_sub(writer.written());
     if length > WINDOW_BYTES {
@@ -126,9 +126,9 @@ impl Upload {
         let is_while_written = room.is_some();
         let room = match room {
             Some(room) => room,
-            None => self.writing.room(plan.size(), &self.moved).await?,
+            None => self.shared.room(plan.size(), &self.moved).await?,
         };
-        let directory = self.writing.directory(self.place.directory).await?;
+        let directory = self.shared.directory(self.place.directory).await?;
         let options = CreateOptions {
             attributes: Some(self.given.new),
             replace: Replace::File,
@@ -144,16 +144,16 @@ impl Upload {
     pub async fn extend(&self, stream: &mut Stream, plan: &Plan) -> Result<(), Failure> {
         for step in plan.steps() {
             match step {
-                Step::Hole { end } => {
-                    write_zeros(&mut stream.writer, end, &self.writing.staging, &self.moved).await?;
+                PlanStep::Hole { end } => {
+                    write_zeros(&mut stream.writer, end, &self.shared.staging, &self.moved).await?;
                 }
-                Step::Bytes(parts) => {
+                PlanStep::Bytes(parts) => {
                     let bytes = self.sources.read(&parts).await?;
                     stream.writer.write(&bytes).await?;
                 }
             }
             self.moved.note();
-            self.writing.streamed.fetch_add(u64::from(stream.is_while_written), Ordering::Relaxed);
+            self.shared.streamed.fetch_add(u64::from(stream.is_while_written), Ordering::Relaxed);
         }
         Ok(())
     }
@@ -175,16 +175,18 @@ impl Upload {
         sleep(AGAIN_AFTER).await;
     }
 
-    pub async fn publish(mut self, publication: Publication, mut stream: Option<Stream>) -> Ended {
+    pub async fn publish(mut self, publication: Publication, mut stream: Option<Stream>) -> UploadOutcome {
         // Every file here has a version.
-        let Some(expected) = publication.expected else { return Ended::with(Event::Refused(Errno::IO)) };
+        let Some(expected) = publication.expected else {
+            return UploadOutcome::with(Event::Refused(Errno::IO));
+        };
         loop {
             let error = match self.finish(&publication.contents, stream.take()).await {
                 Ok(mut written) => match self.link(&mut written, expected).await {
                     Ok(ended) => {
                         let is_published = matches!(ended.event, Event::Published(_));
                         let is_left = publication.contents.is_stream() && !is_published;
-                        return Ended { stream: is_left.then_some(written), ..ended };
+                        return UploadOutcome { stream: is_left.then_some(written), ..ended };
                     }
                     Err(error) => Failure::Cluster(error),
                 },
@@ -192,51 +194,54 @@ impl Upload {
             };
             if publication.contents.is_stream() {
                 tracing::error!(file = %self.name(), %error, "what was written is lost");
-                return Ended::with(Event::StreamLost(error.errno()));
+                return UploadOutcome::with(Event::StreamLost(error.errno()));
             }
             // Its directory is gone, or the version that it was made on.
             if error.errno() == Errno::NOENT {
-                return Ended::with(self.newest().await);
+                return UploadOutcome::with(self.newest().await);
             }
             if !self.tries_again(&publication.contents, &error).await {
                 tracing::warn!(file = %self.name(), %error, "not published");
-                return Ended::with(Event::Refused(error.errno()));
+                return UploadOutcome::with(Event::Refused(error.errno()));
             }
         }
     }
 
     /// Gives a file that was written the name, if that leads to `expected`. It fails if some of what was written is lost.
-    async fn link(&self, written: &mut Stream, expected: InodeId) -> Result<Ended, ClientError> {
+    async fn link(&self, written: &mut Stream, expected: InodeId) -> Result<UploadOutcome, ClientError> {
         loop {
             let error = match written.writer.publish(expected).await {
                 Ok(published) => {
                     let version = Version { inode: published.inode, size: published.size };
                     let at = match self.complete(published.inode, &written.given).await {
-                        true => self.writing.changed_at(published.inode).await,
+                        true => self.shared.changed_at(published.inode).await,
                         false => published.created_at,
                     };
-                    return Ok(Ended { published_at: Some(at), ..Ended::with(Event::Published(version)) });
+                    return Ok(UploadOutcome {
+                        published_at: Some(at),
+                        ..UploadOutcome::with(Event::Published(version))
+                    });
                 }
                 Err(error) => error,
             };
             match error.refusal() {
                 _ if written.writer.has_failed() => return Err(error),
                 Some(Refusal::Changed | Refusal::NotFound | Refusal::IsDirectory) => {
-                    return Ok(Ended::with(self.newest().await));
+                    return Ok(UploadOutcome::with(self.newest().await));
                 }
                 _ if is_passing(&error) => self.wait(&error).await,
                 _ => {
                     tracing::warn!(file = %self.name(), %error, "not published");
-                    return Ok(Ended::with(Event::Refused(errno(&error))));
+                    return Ok(UploadOutcome::with(Event::Refused(errno(&error))));
                 }
             }
         }
     }
 
     /// Gives a version the attributes that were changed while it was streamed. Returns whether there were any.
-    async fn complete(&self, version: InodeId, given: &Given) -> bool {
+    async fn complete(&self, version: InodeId, given: &VersionAttributes) -> bool {
         let Some(changes) = given.changes(&self.given) else { return false };
-        while let Err(error) = self.writing.client.set_attributes_inode(version, changes.clone()).await {
+        while let Err(error) = self.shared.client.set_attributes_inode(version, changes.clone()).await {
             if !is_passing(&error) {
                 tracing::warn!(file = %self.name(), %error, "published with old attributes");
                 break;
@@ -249,7 +254,7 @@ impl Upload {
     /// What the name leads to now.
     async fn newest(&self) -> Event {
         loop {
-            let found = match self.writing.directory(self.place.directory).await {
+            let found = match self.shared.directory(self.place.directory).await {
                 Ok(directory) => directory.lookup(&self.place.name).await,
                 Err(error) => Err(error),
             };
@@ -295,7 +300,7 @@ impl Upload {
                 // Its directory was removed, or replaced by `publish`. The nearest one that its path leads through takes the file.
                 Err(Failure::Cluster(error)) if error.is_not_found() && !contents.is_stream() => {
                     let Some(above) = upwards.next() else { break Err(error.into()) };
-                    if let Ok(found) = self.writing.client.directory(above).await {
+                    if let Ok(found) = self.shared.client.directory(above).await {
                         (self.place.directory, directory) = (found.inode(), above);
                         // Others may enter this directory.
                         self.given.new.mode &= 0o700;
@@ -308,11 +313,11 @@ impl Upload {
             Ok(death) => {
                 let path = format!("{directory}{}", String::from_utf8_lossy(&death.name));
                 tracing::warn!(file = %self.name(), path, "not published; what was written can be undeleted");
-                self.writing.keep(&place, &path);
+                self.shared.keep(&place, &path);
             }
             Err(error) => {
                 tracing::error!(directory, file = %self.name(), %error, "not published; what was written is gone");
-                self.writing.warnings.send_modify(|warnings| warnings.unfinished_count += 1);
+                self.shared.warnings.send_modify(|warnings| warnings.unfinished_count += 1);
             }
         }
     }
@@ -323,7 +328,7 @@ impl Upload {
             (Contents::Plan(_), Failure::Cluster(error)) if is_passing(error) || is_unwritten(error) => {
                 self.wait(error).await;
                 // To send the same once more is no progress: a request that waits for it gives up.
-                self.moved = Moved::default();
+                self.moved = Activity::default();
                 true
             }
             _ => false,
@@ -354,7 +359,7 @@ mod tests {
     #[test]
     fn a_streamed_version_gets_what_was_changed_meanwhile() {
         let xattr = |name: &'static str, value: &'static str| (Bytes::from(name), Bytes::from(value));
-        let given = |mode, xattrs| Given {
+        let given = |mode, xattrs| VersionAttributes {
             new: NewAttributes { mode, uid: 1, gid: 2, mtime: Some(3) },
             more: MoreAttributes { xattrs, ..MoreAttributes::default() },
         };

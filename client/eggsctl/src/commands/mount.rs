@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use eggs_client::{Client, ClientError};
 use eggs_daemon::CancellationToken;
-use eggs_mount::{Keeper, MoreOptions, Options, ServeError, Site, Stage, Unfit};
+use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
 use eggs_proto::Time;
 use tokio::io::AsyncReadExt as _;
 
@@ -288,15 +288,17 @@ impl Mount {
         // Half a mount would let programs wait for ever.
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::descriptors::raise_limit();
-        let keeper = if log.is_some() { Keeper::supervisor(self.grace) } else { Keeper::systemd() };
-        let site = Site::new(&self.mountpoint, keeper, stop).map_err(|error| self.unfit(error))?;
-        let mountpoint = site.mountpoint().to_owned();
+        let manager =
+            if log.is_some() { ServiceManager::supervisor(self.grace) } else { ServiceManager::systemd() };
+        let pending =
+            PendingMount::new(&self.mountpoint, manager, stop).map_err(|error| self.unfit(error))?;
+        let mountpoint = pending.mountpoint().to_owned();
         let cache_dir = self.cache_dir.clone().unwrap_or_else(default_cache);
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
             client = self.connect(context, &shuckle) => client.map_err(|error| failure("", error))?,
             () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
-            () = site.unmounted() => return Ok(()),
+            () = pending.unmounted() => return Ok(()),
         };
         let (only_user, only_group) = eggs_mount::only_owner();
         let options = Options {
@@ -322,7 +324,7 @@ impl Mount {
         };
         let mut more = MoreOptions::default();
         more.whole_files = self.whole_files;
-        let served = eggs_mount::serve_at(client, site, (&options, more), stop, &ready).await;
+        let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;
         eggs_daemon::systemd::stopping();
         served.map_err(|error| match error {
             ServeError::Cluster(error) => failure(&self.path, error),

@@ -32,12 +32,15 @@ pub struct Plan {
 
 /// What a writer does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum PlanStep {
     /// Writes zeros up to this offset. There are more of them than fit a window.
     Hole { end: u64 },
     /// Writes these parts, at most [`WINDOW_BYTES`] together.
     Bytes(Vec<Part>),
 }
+
+#[doc(hidden)]
+pub use PlanStep as Step;
 
 /// Bytes to read in one go.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,13 +80,13 @@ pub struct Steps<'a> {
 }
 
 impl Iterator for Steps<'_> {
-    type Item = Step;
+    type Item = PlanStep;
 
-    fn next(&mut self) -> Option<Step> {
+    fn next(&mut self) -> Option<PlanStep> {
         let (first, rest) = self.parts.split_first()?;
         if is_hole(first, self.at) {
             (self.parts, self.at) = (rest, first.range.end);
-            return Some(Step::Hole { end: self.at });
+            return Some(PlanStep::Hole { end: self.at });
         }
         let end = self.at.saturating_add(WINDOW_BYTES);
         let mut window = Vec::new();
@@ -98,7 +101,7 @@ impl Iterator for Steps<'_> {
             }
             window.push(Part { source: part.source.after(range.start - part.range.start), range });
         }
-        Some(Step::Bytes(window))
+        Some(PlanStep::Bytes(window))
     }
 }
 
@@ -145,12 +148,12 @@ mod tests {
         ];
         let plan = Plan::new(parts);
         assert_eq!((plan.size(), plan.copied()), (long + 1, WINDOW_BYTES - 5));
-        let steps: Vec<Step> = plan.steps().collect();
+        let steps: Vec<PlanStep> = plan.steps().collect();
         let expected = [
-            Step::Bytes(vec![part(0..10, stage, 0), part(10..WINDOW_BYTES, Origin::Base, 10)]),
-            Step::Bytes(vec![part(WINDOW_BYTES..WINDOW_BYTES + 5, Origin::Base, WINDOW_BYTES)]),
-            Step::Hole { end: long },
-            Step::Bytes(vec![part(long..long + 1, stage, 7)]),
+            PlanStep::Bytes(vec![part(0..10, stage, 0), part(10..WINDOW_BYTES, Origin::Base, 10)]),
+            PlanStep::Bytes(vec![part(WINDOW_BYTES..WINDOW_BYTES + 5, Origin::Base, WINDOW_BYTES)]),
+            PlanStep::Hole { end: long },
+            PlanStep::Bytes(vec![part(long..long + 1, stage, 7)]),
         ];
         assert_eq!(steps, expected);
         assert_eq!(Plan::new(Vec::new()).steps().count(), 0);

@@ -5,14 +5,14 @@ use std::time::Duration;
 use eggs_proto::InodeType;
 
 use super::dot_eggs::is_special;
-use super::{Names, Next, Step};
+use super::{Decision, Names, Next};
 use crate::attributes::{Changes, without_setid};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Question, Reply};
 
 impl Names {
-    pub(super) fn attributes(&mut self, id: NodeId, now: Duration) -> Step {
+    pub(super) fn attributes(&mut self, id: NodeId, now: Duration) -> Decision {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let is_known_here = is_special(node.inode()) || node.written.is_some();
         // The kernel asks again for what it was told a moment ago: for the time of birth, and after each read.
@@ -57,14 +57,14 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let is_new = self.learn(id, question, answer, now)?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let believed = if is_new { self.believed(node.view) } else { Duration::ZERO };
         Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
-    pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes, now: Duration) -> Step {
+    pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes, now: Duration) -> Decision {
         let inode = self.to_change(id)?;
         // As on a FAT file system: what is shown as the owner of everything cannot be changed.
         let is_other = |shown: Option<u32>, given: Option<u32>| {
@@ -95,7 +95,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let Call::SetAttributes { inode, changes } = &question.call else {
             return self.have_attributes(id, question, answer, now);
         };
@@ -121,7 +121,7 @@ impl Names {
         Ok(Next::Reply(Reply::Attributes(self.show(id, attributes, Duration::ZERO))))
     }
 
-    pub(super) fn read_link(&mut self, id: NodeId) -> Step {
+    pub(super) fn read_link(&mut self, id: NodeId) -> Decision {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         match node.attributes.kind {
             InodeType::Symlink => Ok(Next::Ask(Call::ReadLink { inode: node.inode() })),

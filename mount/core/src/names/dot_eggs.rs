@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Names, Next, Step};
-use crate::attributes::{Attributes, Found, View};
+use super::{Decision, Names, Next};
+use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Owner, Place, Question, Reply, Request};
+use crate::request::{Answer, Call, NameInDir, Owner, Question, Reply, Request};
 
 /// The directories that are of no cluster. No shard makes such ids.
 const EGGS: InodeId = InodeId(u64::MAX);
@@ -35,7 +35,7 @@ impl Names {
         name: &Bytes,
         thread: u32,
         now: Duration,
-    ) -> Option<Step> {
+    ) -> Option<Decision> {
         match directory {
             EGGS => Some(self.in_eggs(name, now).ok_or(Errno::NOENT)),
             TIMES => Some(self.lookup_past(Call::Root { time: name.clone() }, thread, now)),
@@ -45,7 +45,13 @@ impl Names {
     }
 
     /// What stands in for a name that the cluster does not have.
-    pub(super) fn stand_in(&mut self, view: View, place: &Place, asked: u64, now: Duration) -> Option<Next> {
+    pub(super) fn stand_in(
+        &mut self,
+        view: View,
+        place: &NameInDir,
+        asked: u64,
+        now: Duration,
+    ) -> Option<Next> {
         let eggs = self.eggs_place();
         if view != self.settings.view {
             return None;
@@ -57,8 +63,8 @@ impl Names {
         if place.directory == real { self.in_eggs(&place.name, now) } else { None }
     }
 
-    fn eggs_place(&self) -> Place {
-        Place { directory: self.nodes.root_inode(), name: Bytes::from_static(EGGS_NAME) }
+    fn eggs_place(&self) -> NameInDir {
+        NameInDir { directory: self.nodes.root_inode(), name: Bytes::from_static(EGGS_NAME) }
     }
 
     /// `.eggs` while there is no real one. It has the permissions of the root, in which it would be made.
@@ -77,9 +83,9 @@ impl Names {
         Some(Next::Reply(Reply::Entry(self.entry((view, top(&[name])), found, self.changes, now))))
     }
 
-    fn special(&self, inode: InodeId, mode: u32) -> Found {
+    fn special(&self, inode: InodeId, mode: u32) -> InodeInfo {
         let attributes = Attributes { inode, identity: inode.0, mode, ..self.nodes.root().attributes };
-        Found { attributes, xattrs: Vec::new() }
+        InodeInfo { attributes, xattrs: Vec::new() }
     }
 
     /// The node of `.eggs`, if a request changes it or makes a name in it, and there is no real one.
@@ -96,7 +102,7 @@ impl Names {
     }
 
     /// Makes a real `.eggs` first, if the request needs one.
-    pub(super) fn make_eggs(&self, request: &Request) -> Option<Step> {
+    pub(super) fn make_eggs(&self, request: &Request) -> Option<Decision> {
         let Attributes { mode, uid, gid, .. } = self.nodes.get(self.changed_eggs(request)?)?.attributes;
         let make = Call::MakeEggs { place: self.eggs_place(), mode, owner: Owner { uid, gid } };
         Some(self.to_change(NodeId::ROOT).map(|_| Next::Ask(make)))
@@ -108,7 +114,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         // Another program was faster, or the root is gone. The kernel looks the path up again.
         let is_outdated = |errno| errno == Errno::EXIST || errno == Errno::NOENT;
         let answer = answer.map_err(|errno| if is_outdated(errno) { Errno::STALE } else { errno })?;
@@ -124,9 +130,9 @@ impl Names {
     }
 
     /// The place of a name that is to be made, removed or renamed.
-    pub(super) fn place_to_change(&self, parent: NodeId, name: &Bytes) -> Result<Place, Errno> {
+    pub(super) fn place_to_change(&self, parent: NodeId, name: &Bytes) -> Result<NameInDir, Errno> {
         self.directory(parent)?;
-        Ok(Place { directory: self.to_change(parent)?, name: name.clone() })
+        Ok(NameInDir { directory: self.to_change(parent)?, name: name.clone() })
     }
 
     /// The inode of a node that is to be changed.
@@ -138,6 +144,6 @@ impl Names {
 }
 
 /// The place of something below `.eggs`. No inode leads there, and the name is the path for people.
-pub(super) fn top(names: &[&[u8]]) -> Place {
-    Place { directory: InodeId::NULL, name: [EGGS_NAME, &names.join(&b'/')].join(&b'/').into() }
+pub(super) fn top(names: &[&[u8]]) -> NameInDir {
+    NameInDir { directory: InodeId::NULL, name: [EGGS_NAME, &names.join(&b'/')].join(&b'/').into() }
 }

@@ -7,15 +7,15 @@
 use eggs_proto::InodeId;
 
 use super::Names;
-use crate::attributes::{Found, View};
-use crate::numbers::{Life, NodeId, number};
-use crate::request::{Place, Request};
+use crate::attributes::{InodeInfo, View};
+use crate::numbers::{Incarnation, NodeId, number};
+use crate::request::{NameInDir, Request};
 
 impl Names {
     /// Must come before the first step.
-    pub fn begin_life(&mut self, life: Life) {
-        (self.life, self.last_handle) = (life, life.first());
-        self.nodes.begin_life(life);
+    pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
+        (self.incarnation, self.last_handle) = (incarnation, incarnation.first());
+        self.nodes.begin_incarnation(incarnation);
     }
 
     /// The mounted path leads nowhere, so the root stands for no directory until it does. Must come before the first step.
@@ -37,7 +37,7 @@ impl Names {
     }
 
     /// Takes in what the cluster says of such a directory, or of one above it. `place`: where it is, if that is known.
-    pub fn adopt(&mut self, found: Found, place: Option<Place>) {
+    pub fn adopt(&mut self, found: InodeInfo, place: Option<NameInDir>) {
         self.nodes.adopt(number(found.attributes.inode, 0), found, place);
     }
 }

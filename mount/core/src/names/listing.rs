@@ -14,12 +14,12 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
-use super::{Names, Next, Step};
+use super::{Decision, Names, Next};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::{NodeId, number};
 use crate::request::{
-    Answer, Call, HandleId, Listed, Named, Opened, Page, Past, Place, Question, Reply, Wanted,
+    Answer, Call, HandleId, Listed, NameInDir, Named, Opened, Page, Past, Question, Reply, Wanted,
 };
 
 /// Of so many entries, the name of one is remembered.
@@ -122,7 +122,7 @@ impl Listing {
 }
 
 impl Names {
-    pub(super) fn open_directory(&mut self, id: NodeId, now: Duration) -> Step {
+    pub(super) fn open_directory(&mut self, id: NodeId, now: Duration) -> Decision {
         let (_, directory) = self.directory(id)?;
         let handle = self.next_handle();
         self.listings.insert(handle, Listing::new(id, directory, now));
@@ -130,7 +130,7 @@ impl Names {
         Ok(Next::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
     }
 
-    pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted, now: Duration) -> Step {
+    pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted, now: Duration) -> Decision {
         let (view, directory) = self.directory(self.listings.get(&handle).ok_or(Errno::BADF)?.node)?;
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if wanted.offset == 0 {
@@ -156,7 +156,13 @@ impl Names {
     }
 
     /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`: now, in the cluster.
-    pub(super) fn list_as_opened(&self, handle: HandleId, call: &Call, time: Time, now: Duration) -> Step {
+    pub(super) fn list_as_opened(
+        &self,
+        handle: HandleId,
+        call: &Call,
+        time: Time,
+        now: Duration,
+    ) -> Decision {
         let Call::List { directory, after, first, plus, .. } = call.clone() else { return Err(Errno::IO) };
         let ago = now.saturating_sub(self.listings.get(&handle).ok_or(Errno::BADF)?.opened_at);
         if ago > AS_OPENED_FOR {
@@ -167,7 +173,7 @@ impl Names {
     }
 
     /// Replies with entries from a number on, or asks for them.
-    fn list_from(&mut self, handle: HandleId, number: u64, wanted: Wanted, now: Duration) -> Step {
+    fn list_from(&mut self, handle: HandleId, number: u64, wanted: Wanted, now: Duration) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let (view, directory) = self.directory(listing.node)?;
         let (after, first) = match listing.find(number, wanted.plus) {
@@ -192,7 +198,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         if self.directory(listing.node)?.1 != listing.directory {
             return self.list(handle, wanted, now);
@@ -283,7 +289,7 @@ impl Names {
         let (view, inode) = self.directory(directory).unwrap_or((View::Now, InodeId::NULL));
         if let (true, Some(found)) = (plus, listed.found.clone()) {
             let kind = found.attributes.kind;
-            let place = (view, Place { directory: inode, name: name.clone() });
+            let place = (view, NameInDir { directory: inode, name: name.clone() });
             let entry = self.entry(place, found, asked, now);
             return Named { name, node: entry.shown.node, kind, special_file, offset, entry: Some(entry) };
         }

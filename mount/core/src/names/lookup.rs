@@ -5,19 +5,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Names, Next, Step};
-use crate::attributes::{Found, View};
+use super::{Decision, Names, Next};
+use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Entry, HandleId, Notice, Output, Place, Question, Reply, Request};
+use crate::request::{Answer, Call, Entry, HandleId, NameInDir, Notice, Output, Question, Reply, Request};
 
 impl Names {
-    pub(super) fn lookup(&mut self, parent: NodeId, name: &Bytes, thread: u32, now: Duration) -> Step {
+    pub(super) fn lookup(&mut self, parent: NodeId, name: &Bytes, thread: u32, now: Duration) -> Decision {
         let (view, directory) = self.directory(parent)?;
         if let Some(step) = self.lookup_special(directory, name, thread, now) {
             return step;
         }
-        let place = Place { directory, name: name.clone() };
+        let place = NameInDir { directory, name: name.clone() };
         // Elsewhere than now, names are believed.
         let open = if view == View::Now { self.expect_open(thread, &place, now) } else { None };
         if view == View::Now
@@ -43,7 +43,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let Request::Lookup { name, thread, .. } = &question.request else { return Err(Errno::IO) };
         match &question.call {
             Call::Lookup { view, place, open } => {
@@ -54,7 +54,7 @@ impl Names {
                 self.have_looked_up((*view, place), (*thread, open), question.asked, answer, now)
             }
             Call::Nearby { directory, asked_at, .. } => {
-                let (view, place) = (View::Now, Place { directory: *directory, name: name.clone() });
+                let (view, place) = (View::Now, NameInDir { directory: *directory, name: name.clone() });
                 match self.have_nearby(&place, (*asked_at, question.asked), answer) {
                     Some(answer) => {
                         self.have_looked_up((view, &place), (*thread, None), question.asked, answer, now)
@@ -72,12 +72,12 @@ impl Names {
     /// `open`: the handle under which the thread's look-up has opened the file.
     fn have_looked_up(
         &mut self,
-        (view, place): (View, &Place),
+        (view, place): (View, &NameInDir),
         (thread, open): (u32, Option<HandleId>),
         asked: u64,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {
                 let (version, is_file) = (found.attributes.inode, found.attributes.is_file());
@@ -102,7 +102,7 @@ impl Names {
     }
 
     /// Nothing has the name. Says how long that may be believed.
-    fn missing(&mut self, view: View, place: &Place, asked: u64) -> Duration {
+    fn missing(&mut self, view: View, place: &NameInDir, asked: u64) -> Duration {
         if !self.is_as_asked(view, place, asked) {
             return Duration::ZERO;
         }
@@ -120,12 +120,18 @@ impl Names {
     }
 
     /// Whether a name was not changed through this mount since the cluster was asked.
-    fn is_as_asked(&self, view: View, place: &Place, asked: u64) -> bool {
+    fn is_as_asked(&self, view: View, place: &NameInDir, asked: u64) -> bool {
         view != View::Now || self.changed_names.is_as_asked(place, asked)
     }
 
     /// What the kernel is told of a name and of what it leads to. It counts as a look-up.
-    pub(super) fn entry(&mut self, place: (View, Place), found: Found, asked: u64, now: Duration) -> Entry {
+    pub(super) fn entry(
+        &mut self,
+        place: (View, NameInDir),
+        found: InodeInfo,
+        asked: u64,
+        now: Duration,
+    ) -> Entry {
         let entry = self.seen(place, found, asked, now);
         self.believe(&entry, now);
         entry
@@ -140,8 +146,8 @@ impl Names {
 
     pub(super) fn seen(
         &mut self,
-        (view, place): (View, Place),
-        found: Found,
+        (view, place): (View, NameInDir),
+        found: InodeInfo,
         asked: u64,
         now: Duration,
     ) -> Entry {
@@ -153,10 +159,10 @@ impl Names {
         // A directory has one name, so the kernel moves it by itself. But while it looks a name up for a rename, it cannot take a directory
         // away from another parent: the rename fails with ESTALE, and the kernel tries it once more. By then the old name must be gone.
         // This does not help if a program is in the directory: the kernel keeps it under the old parent until a look-up without a rename.
-        let is_moved_by_kernel = |former: &Place| view != View::Now || former.directory == found_in;
+        let is_moved_by_kernel = |former: &NameInDir| view != View::Now || former.directory == found_in;
         let former =
             seen.former.filter(|former| !seen.attributes.is_directory() || !is_moved_by_kernel(former));
-        if let Some(Place { directory, name }) = former
+        if let Some(NameInDir { directory, name }) = former
             && let Some(parent) = self.nodes.of_inode(view, directory)
         {
             self.more.push(Output::Notice(Notice::Forget { parent, name }));

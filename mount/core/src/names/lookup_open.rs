@@ -14,7 +14,7 @@ use eggs_proto::InodeId;
 
 use super::Names;
 use crate::numbers::NodeId;
-use crate::request::{HandleId, Output, Place};
+use crate::request::{HandleId, NameInDir, Output};
 
 /// Of more threads, nothing is expected.
 const THREADS_MAX: usize = 64;
@@ -26,7 +26,7 @@ const SOON: Duration = Duration::from_millis(200);
 /// What a thread has looked up last.
 #[derive(Debug)]
 pub(super) struct LookUp {
-    place: Place,
+    place: NameInDir,
     at: Duration,
     /// The thread opens what it looks up, as far as is known.
     opens: bool,
@@ -38,7 +38,7 @@ pub(super) struct LookUp {
 
 impl Names {
     /// A thread looks up a name. Returns a handle to open the file under, if an open is expected to follow.
-    pub(super) fn expect_open(&mut self, thread: u32, place: &Place, now: Duration) -> Option<HandleId> {
+    pub(super) fn expect_open(&mut self, thread: u32, place: &NameInDir, now: Duration) -> Option<HandleId> {
         let before = self.look_ups.remove(&thread);
         let opens = before.as_ref().is_some_and(|before| {
             // The second look-up of a name is that of an open, if the first one was that of a stat.
@@ -67,7 +67,7 @@ impl Names {
     pub(super) fn have_found_file(
         &mut self,
         thread: u32,
-        place: &Place,
+        place: &NameInDir,
         node: NodeId,
         open: Option<(InodeId, HandleId)>,
     ) {

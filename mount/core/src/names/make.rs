@@ -6,17 +6,24 @@ use bytes::Bytes;
 use eggs_proto::{Device, InodeType, Time};
 
 use super::nodes::Node;
-use super::{Names, Next, Step};
-use crate::attributes::{Attributes, Found, View};
+use super::{Decision, Names, Next};
+use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Entry, New, Owner, Place, Question, Renaming, Reply};
+use crate::request::{Answer, Call, Entry, NameInDir, New, Owner, Question, Renaming, Reply};
 
 /// What is made in a directory with this bit gets its group, and directories get the bit too.
 const SETGID: u32 = 0o2000;
 
 impl Names {
-    pub(super) fn make(&mut self, parent: NodeId, name: &Bytes, what: New, mode: u32, owner: Owner) -> Step {
+    pub(super) fn make(
+        &mut self,
+        parent: NodeId,
+        name: &Bytes,
+        what: New,
+        mode: u32,
+        owner: Owner,
+    ) -> Decision {
         let place = self.place_to_change(parent, name)?;
         let directory = self.nodes.get(parent).ok_or(Errno::STALE)?.attributes;
         let (owner, mode) = match directory.mode & SETGID {
@@ -35,7 +42,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         Ok(Next::Reply(Reply::Entry(self.made(parent, question, answer, now)?)))
     }
 
@@ -75,7 +82,7 @@ impl Names {
             born_at: at,
             device,
         };
-        let found = Found { attributes, xattrs: Vec::new() };
+        let found = InodeInfo { attributes, xattrs: Vec::new() };
         let mut entry = self.entry((View::Now, place.clone()), found, self.changes, now);
         if !is_known {
             // The next stat asks the cluster.
@@ -85,7 +92,7 @@ impl Names {
         Ok(entry)
     }
 
-    pub(super) fn remove(&mut self, parent: NodeId, name: &Bytes, is_directory: bool) -> Step {
+    pub(super) fn remove(&mut self, parent: NodeId, name: &Bytes, is_directory: bool) -> Decision {
         Ok(Next::Ask(Call::Remove { place: self.place_to_change(parent, name)?, is_directory }))
     }
 
@@ -94,7 +101,7 @@ impl Names {
         parent: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-    ) -> Step {
+    ) -> Decision {
         let Call::Remove { place, .. } = &question.call else { return Err(Errno::IO) };
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, place, changed_at);
@@ -107,7 +114,7 @@ impl Names {
         (from, name): &(NodeId, Bytes),
         (to, new_name): &(NodeId, Bytes),
         how: Renaming,
-    ) -> Step {
+    ) -> Decision {
         let (from, to) = (self.place_to_change(*from, name)?, self.place_to_change(*to, new_name)?);
         let known = self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(Node::inode);
         Ok(Next::Ask(Call::Rename { from, known, to, how }))
@@ -118,7 +125,7 @@ impl Names {
         (parent, new_parent): (NodeId, NodeId),
         question: &Question,
         answer: Result<Answer, Errno>,
-    ) -> Step {
+    ) -> Decision {
         let Call::Rename { from, to, how, .. } = &question.call else { return Err(Errno::IO) };
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, from, changed_at);
@@ -142,7 +149,7 @@ impl Names {
 
     /// A name was made, removed or renamed in a directory, exactly `at` this instant if that is known. The kernel asks for the
     /// directory's attributes after each such change. The cluster need not be asked if only their times are new.
-    fn has_changed(&mut self, directory: NodeId, place: &Place, at: Option<Time>) {
+    fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());
         self.touch(directory, at);

@@ -16,10 +16,10 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use eggs_proto::limits::NAME_BYTES_MAX;
 
-use super::{Names, Next, Step};
-use crate::attributes::{Found, View};
+use super::{Decision, Names, Next};
+use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
-use crate::request::{Answer, Call, Listed, Page, Place, Reply};
+use crate::request::{Answer, Call, Listed, NameInDir, Page, Reply};
 
 /// Single look-ups that succeed before a page is requested.
 const LOOK_UPS: u32 = 16;
@@ -88,7 +88,7 @@ impl Nearby {
     }
 
     /// Whether a look-up that must ask asks for a page.
-    fn asks(&mut self, place: &Place, now: Duration) -> bool {
+    fn asks(&mut self, place: &NameInDir, now: Duration) -> bool {
         let Some(directory) = self.get(place.directory) else { return false };
         let is_one_of_many = directory.found >= LOOK_UPS && now <= directory.last + PAUSE_MAX;
         let asks = is_one_of_many && directory.asked_at.is_none() && place.name.len() <= NAME_BYTES_MAX;
@@ -99,7 +99,7 @@ impl Nearby {
     }
 
     /// Nothing has the name any more.
-    pub fn forget_name(&mut self, place: &Place) {
+    pub fn forget_name(&mut self, place: &NameInDir) {
         for page in self.get(place.directory).into_iter().flat_map(|directory| &mut directory.pages) {
             if let Some(at) = page.find(&place.name) {
                 page.entries[at].found = None;
@@ -118,7 +118,7 @@ impl Nearby {
 
 impl Names {
     /// Answers a look-up from a page, or asks for one. `None`: it asks for its name alone.
-    pub(super) fn look_nearby(&mut self, place: &Place, thread: u32, now: Duration) -> Option<Step> {
+    pub(super) fn look_nearby(&mut self, place: &NameInDir, thread: u32, now: Duration) -> Option<Decision> {
         let answers_for = self.settings.believed.min(ANSWERS_FOR);
         for directory in &mut self.nearby.0 {
             directory.pages.retain(|page| now < page.asked_at + answers_for);
@@ -142,7 +142,7 @@ impl Names {
     }
 
     /// What a page says of a name, if nothing later is known, and the kernel does not believe anything of it.
-    fn known_nearby(&mut self, place: &Place, now: Duration) -> Option<(Found, Duration, u64)> {
+    fn known_nearby(&mut self, place: &NameInDir, now: Duration) -> Option<(InodeInfo, Duration, u64)> {
         let pages = &self.nearby.get(place.directory)?.pages;
         let (found, page) = pages
             .iter()
@@ -164,7 +164,7 @@ impl Names {
     /// A page that begins with a name that was looked up. Returns what has the name; `None`: only a look-up can say that.
     pub(super) fn have_nearby(
         &mut self,
-        place: &Place,
+        place: &NameInDir,
         (asked_at, asked): (Duration, u64),
         answer: Result<Answer, Errno>,
     ) -> Option<Result<Answer, Errno>> {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType};
 
-use crate::attributes::{Attributes, Found, View, Xattrs};
-use crate::numbers::{Life, NodeId, OwnNumbers, number};
-use crate::request::{HandleId, Notice, Place, Writable};
+use crate::attributes::{Attributes, InodeInfo, View, Xattrs};
+use crate::numbers::{Incarnation, NodeId, OwnNumbers, number};
+use crate::request::{HandleId, NameInDir, Notice, Writable};
 
 /// Nodes beyond this number are given back by the kernel, some with each new one. Each takes about 400 bytes here, and more there.
 const NODES_MAX: usize = 1_000_000;
@@ -29,7 +29,7 @@ pub(super) struct Node {
     /// The last change through this mount that also changed an attribute.
     pub changed: u64,
     /// Where it was found. `None`: no name leads to it, as far as is known here.
-    pub place: Option<Place>,
+    pub place: Option<NameInDir>,
     /// When the kernel was last told a name of it that it may believe.
     pub named_at: Option<Duration>,
     /// Its name was removed through this mount.
@@ -65,7 +65,7 @@ impl Node {
     }
 
     /// Takes in what the cluster says, unless something was changed here since it was asked. False: it was.
-    pub fn learn(&mut self, found: Found, asked: u64, until: Duration) -> bool {
+    pub fn learn(&mut self, found: InodeInfo, asked: u64, until: Duration) -> bool {
         if self.written.is_some() {
             // The cluster does not know yet what is written here.
             return true;
@@ -86,7 +86,7 @@ pub(super) struct Seen {
     /// Nothing about them was changed through this mount since the cluster was asked.
     pub is_new: bool,
     /// Where it was before. The kernel may still believe that this name leads to it.
-    pub former: Option<Place>,
+    pub former: Option<NameInDir>,
 }
 
 /// All nodes, by number, by inode and by place.
@@ -96,7 +96,7 @@ pub(super) struct Nodes {
     view: View,
     nodes: BTreeMap<NodeId, Node>,
     by_inode: BTreeMap<(View, InodeId), NodeId>,
-    by_place: BTreeMap<(View, Place), NodeId>,
+    by_place: BTreeMap<(View, NameInDir), NodeId>,
     own: OwnNumbers,
     /// Where looking for nodes to give back goes on.
     looked_at: NodeId,
@@ -105,7 +105,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(view: View, root: Found, known_until: Duration) -> Nodes {
+    pub fn new(view: View, root: InodeInfo, known_until: Duration) -> Nodes {
         let by_inode = BTreeMap::from([((view, root.attributes.inode), NodeId::ROOT)]);
         let mut nodes = Nodes {
             view,
@@ -121,9 +121,9 @@ impl Nodes {
     }
 
     /// The root as the cluster last described it. It is never forgotten.
-    pub fn root(&self) -> Found {
+    pub fn root(&self) -> InodeInfo {
         let root = &self.nodes[&NodeId::ROOT];
-        Found { attributes: root.attributes, xattrs: root.xattrs.clone() }
+        InodeInfo { attributes: root.attributes, xattrs: root.xattrs.clone() }
     }
 
     pub fn root_inode(&self) -> InodeId {
@@ -131,7 +131,7 @@ impl Nodes {
     }
 
     /// The root stands for the directory that has the mounted path now.
-    pub fn move_root(&mut self, found: Found, asked: u64, until: Duration) {
+    pub fn move_root(&mut self, found: InodeInfo, asked: u64, until: Duration) {
         let Some(root) = self.nodes.get_mut(&NodeId::ROOT) else { return };
         let (before, after) = (root.inode(), found.attributes.inode);
         if before != after {
@@ -171,8 +171,8 @@ impl Nodes {
         self.by_inode.get(&(view, inode)).copied()
     }
 
-    fn insert(&mut self, id: NodeId, view: View, found: Found, known_until: Duration) {
-        let Found { attributes, xattrs } = found;
+    fn insert(&mut self, id: NodeId, view: View, found: InodeInfo, known_until: Duration) {
+        let InodeInfo { attributes, xattrs } = found;
         let node = Node {
             view,
             attributes,
@@ -196,8 +196,8 @@ impl Nodes {
     pub fn found(
         &mut self,
         view: View,
-        place: Option<Place>,
-        found: Found,
+        place: Option<NameInDir>,
+        found: InodeInfo,
         asked: u64,
         until: Duration,
     ) -> Seen {
@@ -261,7 +261,7 @@ impl Nodes {
     }
 
     /// Takes in how a file is now that is open for writing. `change`: the number of this change.
-    pub fn written(&mut self, id: NodeId, found: Found, change: u64) {
+    pub fn written(&mut self, id: NodeId, found: InodeInfo, change: u64) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let (view, before, after) = (node.view, node.inode(), found.attributes.inode);
         // The kernel has the pages that were written.
@@ -277,7 +277,7 @@ impl Nodes {
     /// A node whose file is open for writing, for those who write it.
     pub fn writable(&self, id: NodeId) -> Option<Writable> {
         let node = self.nodes.get(&id)?;
-        let found = Found { attributes: node.attributes, xattrs: node.xattrs.clone() };
+        let found = InodeInfo { attributes: node.attributes, xattrs: node.xattrs.clone() };
         Some(Writable { node: id, first: node.written?, place: node.place.clone(), found })
     }
 
@@ -291,12 +291,12 @@ impl Nodes {
         }
     }
 
-    pub fn begin_life(&mut self, life: Life) {
-        self.own = OwnNumbers::of(life);
+    pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
+        self.own = OwnNumbers::of(incarnation);
     }
 
     /// Takes in a directory that the kernel got from a former process, unless it has a node by now.
-    pub fn adopt(&mut self, id: NodeId, found: Found, place: Option<Place>) {
+    pub fn adopt(&mut self, id: NodeId, found: InodeInfo, place: Option<NameInDir>) {
         let (view, inode) = (self.view, found.attributes.inode);
         if self.nodes.contains_key(&id) || self.of_inode(view, inode).is_some() {
             return;
@@ -309,7 +309,7 @@ impl Nodes {
     }
 
     /// Notes where a node is. What was there before is there no more.
-    pub fn put(&mut self, id: NodeId, place: Option<Place>) {
+    pub fn put(&mut self, id: NodeId, place: Option<NameInDir>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.place == place {
             return;
@@ -327,7 +327,7 @@ impl Nodes {
     }
 
     /// What is known to be at a place.
-    pub fn at(&self, view: View, place: &Place) -> Option<NodeId> {
+    pub fn at(&self, view: View, place: &NameInDir) -> Option<NodeId> {
         self.by_place.get(&(view, place.clone())).copied()
     }
 
@@ -339,7 +339,7 @@ impl Nodes {
     }
 
     /// The name was removed, or something else took it.
-    pub fn remove(&mut self, view: View, place: &Place) {
+    pub fn remove(&mut self, view: View, place: &NameInDir) {
         if let Some(id) = self.at(view, place) {
             self.put(id, None);
             self.outdate(id);

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use eggs_proto::InodeType;
 
-use super::{Names, Next, OpenFile, Step};
+use super::{Decision, Names, Next, OpenFile};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, HandleId, Opened, Opening, Output, Place, Question, Reply};
+use crate::request::{Answer, Call, HandleId, NameInDir, Opened, Opening, Output, Question, Reply};
 
 /// How soon after the first open the second one must come. The kernel sends it at once, but a busy machine takes its time. Later it is
 /// one of its own, and must get the newest version.
@@ -27,7 +27,7 @@ const REFUSED_MAX: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Refused {
     view: View,
-    place: Place,
+    place: NameInDir,
     at: Duration,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Newest {
 }
 
 impl Names {
-    pub(super) fn open(&mut self, id: NodeId, how: Opening, now: Duration) -> Step {
+    pub(super) fn open(&mut self, id: NodeId, how: Opening, now: Duration) -> Decision {
         if how.changes() {
             self.to_change(id)?;
             return self.ask_for_newest(id);
@@ -51,7 +51,7 @@ impl Names {
     }
 
     /// Asks what the name of a file leads to, to open it.
-    pub(super) fn ask_for_newest(&mut self, id: NodeId) -> Step {
+    pub(super) fn ask_for_newest(&mut self, id: NodeId) -> Decision {
         let handle = self.next_handle();
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         match node.attributes.kind {
@@ -71,7 +71,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         if let Call::Write { handle, .. } = &question.call {
             return self
                 .have_opened_for_writing(*handle, answer)
@@ -171,10 +171,10 @@ impl Names {
     fn does_not_fit(
         &mut self,
         id: NodeId,
-        asked: Option<&Place>,
+        asked: Option<&NameInDir>,
         handle: HandleId,
         (how, now): (Opening, Duration),
-    ) -> Step {
+    ) -> Decision {
         self.more.push(Output::Close(handle));
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let (view, inode) = (node.view, node.inode());
@@ -210,7 +210,7 @@ impl Names {
         self.opened.values().map(|open| open.node)
     }
 
-    pub(super) fn close(&mut self, handle: HandleId) -> Step {
+    pub(super) fn close(&mut self, handle: HandleId) -> Decision {
         self.let_go(handle);
         Ok(Next::Reply(Reply::Done))
     }

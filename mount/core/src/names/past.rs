@@ -10,10 +10,10 @@ use std::time::Duration;
 use eggs_proto::Time;
 
 use super::dot_eggs::top;
-use super::{Names, Next, Step};
+use super::{Decision, Names, Next};
 use crate::attributes::View;
 use crate::errno::Errno;
-use crate::request::{Call, Entry, HandleId, Past, Place, Reply};
+use crate::request::{Call, Entry, HandleId, NameInDir, Past, Reply};
 
 /// A thread that has not used its instant for this long gets a new one.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const INSTANTS_MAX: usize = 1024;
 
 /// The instants that threads have got, by thread and name.
 #[derive(Debug, Default)]
-pub(super) struct Instants(BTreeMap<(u32, Place), Kept>);
+pub(super) struct Instants(BTreeMap<(u32, NameInDir), Kept>);
 
 #[derive(Debug)]
 struct Kept {
@@ -40,7 +40,7 @@ impl Kept {
 }
 
 /// The place of the name that a call asks for.
-fn place_of(call: &Call) -> Result<Place, Errno> {
+fn place_of(call: &Call) -> Result<NameInDir, Errno> {
     match call {
         Call::Root { time } => Ok(top(&[b"at", time])),
         Call::Snapshot { name } => Ok(top(&[b"snapshots", name])),
@@ -50,7 +50,7 @@ fn place_of(call: &Call) -> Result<Place, Errno> {
 
 impl Names {
     /// `call` asks for the name, if the thread has no instant for it.
-    pub(super) fn lookup_past(&mut self, call: Call, thread: u32, now: Duration) -> Step {
+    pub(super) fn lookup_past(&mut self, call: Call, thread: u32, now: Duration) -> Decision {
         let key = (thread, place_of(&call)?);
         let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(now)) else {
             return Ok(Next::Ask(call));
@@ -67,7 +67,7 @@ impl Names {
         thread: u32,
         (past, time): (Past, Time),
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let (place, instants) = (place_of(call)?, &mut self.instants.0);
         if instants.len() >= INSTANTS_MAX {
             instants.retain(|_, kept| kept.is_in_use(now));
@@ -85,7 +85,7 @@ impl Names {
     }
 
     /// The entry of the mounted directory as it was at an instant.
-    pub(super) fn past_root(&mut self, place: Place, Past { at, root }: Past, now: Duration) -> Entry {
+    pub(super) fn past_root(&mut self, place: NameInDir, Past { at, root }: Past, now: Duration) -> Entry {
         // A directory has one place: that of the instant which the mountpoint itself shows is the mountpoint.
         let at = if self.settings.view == View::At(at) { at.next() } else { at };
         Entry { believed: Duration::ZERO, ..self.entry((View::At(at), place), root, self.changes, now) }

@@ -21,7 +21,7 @@ use eggs_proto::InodeId;
 use eggs_proto::names::REPLACED;
 
 use super::dot_eggs::{EGGS_NAME, is_special};
-use super::{Names, Next, Step};
+use super::{Decision, Names, Next};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -35,9 +35,9 @@ const DIRECTORIES_MAX: usize = 16_384;
 
 /// When directories were last seen at their paths.
 #[derive(Debug, Default)]
-pub(super) struct Ways(BTreeMap<InodeId, Duration>);
+pub(super) struct Reachable(BTreeMap<InodeId, Duration>);
 
-impl Ways {
+impl Reachable {
     fn seen_at(&self, directory: InodeId, now: Duration) -> Option<Duration> {
         if directory == InodeId::ROOT { Some(now) } else { self.0.get(&directory).copied() }
     }
@@ -96,7 +96,7 @@ impl Names {
             Request::OpenDirectory { .. } if !is_special(node.inode()) => TRUSTED_FOR,
             _ => return None,
         };
-        (!self.ways.is_seen_within(node.inode(), time, now)).then(|| self.way(id, node.inode()))
+        (!self.reachable.is_seen_within(node.inode(), time, now)).then(|| self.check_path(id, node.inode()))
     }
 
     /// Holds an answer back that may lack names because its directory is being removed.
@@ -105,32 +105,32 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let Some(directory) = directory_of(&question.call) else {
             return self.answered(question, answer, now);
         };
         let may_lack_names = match (&question.call, &answer) {
             // The directory itself is gone.
             (Call::List { .. } | Call::Nearby { .. } | Call::Make { .. }, Err(Errno::NOENT)) => {
-                self.ways.0.clear();
+                self.reachable.0.clear();
                 true
             }
             (_, Err(Errno::NOENT) | Ok(Answer::Page(_))) => true,
             _ => false,
         };
         if may_lack_names
-            && !self.ways.is_seen_within(directory, TRUSTED_FOR, now)
+            && !self.reachable.is_seen_within(directory, TRUSTED_FOR, now)
             && let Some(node) = self.directory_node(&question.request)
         {
             let held = Held { question: question.clone(), answer };
-            return Ok(Next::Hold(self.way(node, directory), Box::new(held)));
+            return Ok(Next::Hold(self.check_path(node, directory), Box::new(held)));
         }
         self.trust(question, answer, now)
     }
 
-    fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Step {
+    fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Decision {
         if let Ok(answer) = &answer {
-            self.ways.have_found(&question.call, answer, question.asked_at);
+            self.reachable.have_found(&question.call, answer, question.asked_at);
         }
         self.answered(question, answer, now)
     }
@@ -143,12 +143,12 @@ impl Names {
         }
     }
 
-    fn way(&self, node: NodeId, directory: InodeId) -> Call {
+    fn check_path(&self, node: NodeId, directory: InodeId) -> Call {
         if node == NodeId::ROOT {
             return Call::Mounted;
         }
         let names = self.nodes.way(node).filter(|names| !names.iter().any(|name| name.ends_with(REPLACED)));
-        Call::Way { names, directory }
+        Call::CheckPath { names, directory }
     }
 
     /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held back.
@@ -157,7 +157,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let request = &question.request;
         let directory = match (answer, &question.call) {
             (Ok(Answer::Found(root)), Call::Mounted) => {
@@ -165,10 +165,10 @@ impl Names {
                 self.nodes.move_root(root, question.asked, now + self.settings.believed);
                 directory
             }
-            (Ok(Answer::Done(_)), Call::Way { directory, .. }) => *directory,
+            (Ok(Answer::Done(_)), Call::CheckPath { directory, .. }) => *directory,
             (Ok(Answer::Gone(time)), _) => {
                 // The kernel's second try must not trust the directories above.
-                self.ways.0.clear();
+                self.reachable.0.clear();
                 return match (question.held.as_ref().map(|held| &held.question.call), request) {
                     (Some(list), Request::List { handle, .. }) => {
                         self.list_as_opened(*handle, list, time, now)
@@ -179,7 +179,7 @@ impl Names {
             (Err(Errno::STALE), Call::Mounted) => return self.without_root(request, now),
             (answer, _) => return Err(answer.err().unwrap_or(Errno::IO)),
         };
-        self.ways.note(directory, question.asked_at);
+        self.reachable.note(directory, question.asked_at);
         match &question.held {
             Some(held) if directory_of(&held.question.call) == Some(directory) => {
                 self.trust(&held.question, held.answer.clone(), now)
@@ -194,8 +194,8 @@ impl Names {
     }
 
     /// The mounted path leads to no directory. The mountpoint can still be looked at, to unmount it, and so can the past.
-    fn without_root(&mut self, request: &Request, now: Duration) -> Step {
-        self.ways.0.clear();
+    fn without_root(&mut self, request: &Request, now: Duration) -> Decision {
+        self.reachable.0.clear();
         match request {
             Request::Attributes { node } => {
                 let shown = self.show(*node, self.nodes.root().attributes, Duration::ZERO);

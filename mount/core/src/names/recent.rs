@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::request::Place;
+use crate::request::NameInDir;
 
 /// Of more changes, the last ones are remembered. Every name counts as changed for what was asked before them.
 const CHANGES_MAX: usize = 4096;
@@ -12,14 +12,14 @@ const CHANGES_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct RecentNames {
     /// With the number of the change.
-    names: BTreeMap<Place, u64>,
-    order: VecDeque<(u64, Place)>,
+    names: BTreeMap<NameInDir, u64>,
+    order: VecDeque<(u64, NameInDir)>,
     /// The last change that is not remembered any more.
     forgotten: u64,
 }
 
 impl RecentNames {
-    pub fn note(&mut self, change: u64, place: Place) {
+    pub fn note(&mut self, change: u64, place: NameInDir) {
         self.names.insert(place.clone(), change);
         self.order.push_back((change, place));
         if self.order.len() > CHANGES_MAX
@@ -33,7 +33,7 @@ impl RecentNames {
     }
 
     /// Whether a name was not changed since a question was asked, `asked` changes after the beginning.
-    pub fn is_as_asked(&self, place: &Place, asked: u64) -> bool {
+    pub fn is_as_asked(&self, place: &NameInDir, asked: u64) -> bool {
         asked >= self.forgotten && self.names.get(place).is_none_or(|&change| change <= asked)
     }
 }
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn changes_are_known_or_assumed() {
-        let place = |n: u64| Place { directory: InodeId::ROOT, name: n.to_string().into() };
+        let place = |n: u64| NameInDir { directory: InodeId::ROOT, name: n.to_string().into() };
         let mut recent = RecentNames::default();
         recent.note(1, place(1));
         assert!(recent.is_as_asked(&place(1), 1) && !recent.is_as_asked(&place(1), 0));

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Names, Next, Step};
-use crate::attributes::{Found, View};
+use super::{Decision, Names, Next};
+use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{
-    Answer, Call, Entry, HandleId, Notice, Opened, Opening, Output, Place, Question, Reply, Request,
+    Answer, Call, Entry, HandleId, NameInDir, Notice, Opened, Opening, Output, Question, Reply, Request,
 };
 
 use super::open::Newest;
@@ -22,7 +22,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         if let Call::Write { file, handle, .. } = &question.call {
             let opened = self.have_opened_for_writing(*handle, answer);
             // The kernel does not get the look-up.
@@ -58,7 +58,7 @@ impl Names {
         }
     }
 
-    pub(super) fn truncate(&mut self, id: NodeId) -> Step {
+    pub(super) fn truncate(&mut self, id: NodeId) -> Decision {
         self.to_change(id)?;
         self.ask_for_newest(id)
     }
@@ -70,7 +70,7 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         let Request::Truncate { size, changes, thread, .. } = &question.request else {
             return Err(Errno::IO);
         };
@@ -98,7 +98,7 @@ impl Names {
     pub(super) fn written(
         &mut self,
         (id, first): (NodeId, HandleId),
-        found: Found,
+        found: InodeInfo,
         is_named: bool,
         must_reread: bool,
     ) {
@@ -134,7 +134,7 @@ impl Names {
     }
 
     /// The file that is open for writing and has this name.
-    pub fn written_at(&self, place: &Place) -> Option<NodeId> {
+    pub fn written_at(&self, place: &NameInDir) -> Option<NodeId> {
         let id = self.nodes.at(View::Now, place)?;
         self.nodes.get(id)?.written.map(|_| id)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Names, Next, Step};
+use super::{Decision, Names, Next};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Question, Reply, Request, When};
@@ -15,7 +15,7 @@ const NOT_STORED: &[u8] = b"system.";
 const SHOWN: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
 impl Names {
-    pub(super) fn xattrs(&mut self, id: NodeId, request: &Request, now: Duration) -> Step {
+    pub(super) fn xattrs(&mut self, id: NodeId, request: &Request, now: Duration) -> Decision {
         if let Request::Xattr { name, .. } = request {
             check(name)?;
         }
@@ -32,23 +32,23 @@ impl Names {
         question: &Question,
         answer: Result<Answer, Errno>,
         now: Duration,
-    ) -> Step {
+    ) -> Decision {
         self.learn(id, question, answer, now)?;
         of(&self.nodes.get(id).ok_or(Errno::STALE)?.xattrs, &question.request)
     }
 
-    pub(super) fn set_xattr(&mut self, id: NodeId, name: &Bytes, value: &Bytes, when: When) -> Step {
+    pub(super) fn set_xattr(&mut self, id: NodeId, name: &Bytes, value: &Bytes, when: When) -> Decision {
         check(name)?;
         let (inode, name, value) = (self.to_change(id)?, name.clone(), value.clone());
         Ok(Next::Ask(Call::SetXattr { inode, name, value, when }))
     }
 
-    pub(super) fn remove_xattr(&mut self, id: NodeId, name: &Bytes) -> Step {
+    pub(super) fn remove_xattr(&mut self, id: NodeId, name: &Bytes) -> Decision {
         check(name)?;
         Ok(Next::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: name.clone() }))
     }
 
-    pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Result<Answer, Errno>) -> Step {
+    pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Result<Answer, Errno>) -> Decision {
         // For files, too large is another error than for their attributes.
         answer.map_err(|errno| if errno == Errno::FBIG { Errno::NOSPC } else { errno })?;
         self.changes += 1;
@@ -63,7 +63,7 @@ fn check(name: &[u8]) -> Result<(), Errno> {
     if name.starts_with(NOT_STORED) { Err(Errno::OPNOTSUPP) } else { Ok(()) }
 }
 
-fn of(xattrs: &[(Bytes, Bytes)], request: &Request) -> Step {
+fn of(xattrs: &[(Bytes, Bytes)], request: &Request) -> Decision {
     let (value, room) = match request {
         Request::Xattr { name, room, .. } => {
             let found = xattrs.iter().find(|(known, _)| known == name);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use eggs_mount_core::file::draft::{Origin, Part, StageId};
 use eggs_mount_core::file::handles::{Closer, Look, Opener};
-use eggs_mount_core::file::plan::{Contents, Plan, Step};
+use eggs_mount_core::file::plan::{Contents, Plan, PlanStep};
 use eggs_mount_core::file::publish::{Publication, Streams, Target, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules, WriteKind};
 use eggs_mount_core::{Errno, HandleId, RequestId};
@@ -241,8 +241,8 @@ impl Mount {
     fn follow(&mut self, cluster: &Cluster, mut contents: Vec<u8>, plan: &Plan) -> Vec<u8> {
         for step in plan.steps() {
             match step {
-                Step::Hole { end } => contents.resize(end as usize, 0),
-                Step::Bytes(parts) => {
+                PlanStep::Hole { end } => contents.resize(end as usize, 0),
+                PlanStep::Bytes(parts) => {
                     assert_eq!(parts[0].range.start, contents.len() as u64);
                     contents.extend(self.bytes(cluster, &parts));
                 }

@@ -8,17 +8,17 @@ use eggs_proto::limits::XATTR_BYTES_MAX;
 
 use super::{Task, now, reply};
 use crate::backend::errors::errno;
-use crate::write::file::{Answer, Request, SetAttributes};
+use crate::write::file::{Command, ReplyTo, SetAttributes};
 
 fn size_of_xattrs(xattrs: &[(Bytes, Bytes)]) -> usize {
     xattrs.iter().map(|(name, value)| name.len() + value.len()).sum()
 }
 
 impl Task {
-    pub(super) async fn set_attributes(&mut self, set: Box<SetAttributes>, answer: Answer<()>) {
+    pub(super) async fn set_attributes(&mut self, set: Box<SetAttributes>, answer: ReplyTo<()>) {
         // The version that is on its way would not have them.
         if self.publication.is_some() {
-            return self.later.push(Request::SetAttributes { changes: set, answer });
+            return self.later.push(Command::SetAttributes { changes: set, answer });
         }
         let SetAttributes { changes, with, without } = *set;
         let xattrs = self.changed_xattrs(&changes);
@@ -31,7 +31,7 @@ impl Task {
         let set = match self.core.is_unfinished() {
             true => later,
             false => match self
-                .writing
+                .shared
                 .client
                 .set_attributes_if(self.base.inode, changes.clone(), with, without)
                 .await
@@ -48,7 +48,7 @@ impl Task {
         }
         self.attributes.changed_at = match self.core.is_changed() {
             true => now(),
-            false => self.writing.changed_at(self.base.inode).await,
+            false => self.shared.changed_at(self.base.inode).await,
         };
         let attributes = &mut self.attributes;
         attributes.mode = changes.mode.unwrap_or(attributes.mode);

@@ -17,7 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Task, reply};
 use crate::backend::errors::errno;
-use crate::write::file::{Request, Write};
+use crate::write::file::{Command, Write};
 use crate::write::staging::local;
 
 /// What a program may do when it is run. A change of the file takes that away.
@@ -78,7 +78,7 @@ impl From<Errno> for Unwritten {
 impl Task {
     /// `room`: for a stream, if the write has waited for it.
     pub(super) async fn write(&mut self, write: Write, room: Option<OwnedSemaphorePermit>) {
-        let streams = match room.is_some() || self.writing.staging.is_half_full() {
+        let streams = match room.is_some() || self.shared.staging.is_half_full() {
             true => Streams::OfAnyRun,
             false => Streams::OfNewContents,
         };
@@ -90,14 +90,14 @@ impl Task {
         match written {
             Ok(()) => reply(write.answer, Ok(())),
             // The end of the publication frees its stages, or lets a stream begin.
-            Err(Unwritten::Full) if self.publication.is_some() => self.later.push(Request::Write(write)),
+            Err(Unwritten::Full) if self.publication.is_some() => self.later.push(Command::Write(write)),
             Err(Unwritten::Full) => reply(write.answer, Err(Errno::NOSPC)),
             Err(Unwritten::Failed(errno)) => reply(write.answer, Err(errno)),
             Err(Unwritten::Blocked) => {
                 self.blocked.writes.push(write);
                 if self.blocked.stream.is_none() {
-                    let (writing, moved) = (Arc::clone(&self.writing), self.moved.clone());
-                    self.blocked.stream = Some(async move { writing.next_stream(&moved).await }.boxed());
+                    let (shared, moved) = (Arc::clone(&self.shared), self.moved.clone());
+                    self.blocked.stream = Some(async move { shared.next_stream(&moved).await }.boxed());
                 }
             }
         }
@@ -124,11 +124,11 @@ impl Task {
         }
         let Placed { to, room, lacks_stream } = self.place(write, streams, room).await?;
         match to.target {
-            Target::Stage(_) if lacks_stream && self.writing.staging.is_half_full() => {
+            Target::Stage(_) if lacks_stream && self.shared.staging.is_half_full() => {
                 return Err(Unwritten::Blocked);
             }
             Target::Stage(stage) => {
-                let stage = self.stages.entry(stage).or_insert_with(|| self.writing.staging.stage());
+                let stage = self.stages.entry(stage).or_insert_with(|| self.shared.staging.stage());
                 let written = Arc::clone(stage).write(to.range.start, data.clone()).await;
                 match written.map_err(|error| local(error).errno()) {
                     Err(Errno::NOSPC) if lacks_stream => return Err(Unwritten::Blocked),
@@ -167,7 +167,7 @@ impl Task {
         if to.target != Target::NewStream {
             return Ok(Placed { to, room: None, lacks_stream: false });
         }
-        let room = room.or_else(|| Arc::clone(&self.writing.streams).try_acquire_owned().ok());
+        let room = room.or_else(|| Arc::clone(&self.shared.streams).try_acquire_owned().ok());
         if room.is_some() {
             return Ok(Placed { to, room, lacks_stream: false });
         }
@@ -193,7 +193,7 @@ impl Task {
         stream.writer.write(data).await.map_err(|error| errno(&error))?;
         self.stream = Some(stream);
         self.moved.note();
-        self.writing.streamed.fetch_add(1, Ordering::Relaxed);
+        self.shared.streamed.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 

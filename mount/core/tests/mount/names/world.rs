@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::request::{
-    Entry, Listed, New, Opened, Opening, Owner, Page, Past, Place, Renaming, Wanted, When, Writable,
+    Entry, Listed, NameInDir, New, Opened, Opening, Owner, Page, Past, Renaming, Wanted, When, Writable,
 };
 use eggs_mount_core::{
-    Answer, Attributes, Call, Errno, Event, Found, HandleId, Names, NodeId, Notice, Output, Question, Reply,
-    Request, RequestId, Settings, View,
+    Answer, Attributes, Call, Errno, Event, HandleId, InodeInfo, Names, NodeId, Notice, Output, Question,
+    Reply, Request, RequestId, Settings, View,
 };
 use eggs_proto::{Device, InodeId, InodeType, ShardId, Time};
 
@@ -20,15 +20,15 @@ pub const BELIEVED: Duration = Duration::from_secs(1);
 /// What the cluster holds: living names, and every inode that there ever was.
 #[derive(Debug, Default)]
 pub struct Cluster {
-    pub names: BTreeMap<Place, InodeId>,
-    pub inodes: BTreeMap<InodeId, Found>,
+    pub names: BTreeMap<NameInDir, InodeId>,
+    pub inodes: BTreeMap<InodeId, InodeInfo>,
     made: u64,
     /// Entries of a page.
     pub page: usize,
 }
 
 impl Cluster {
-    fn new_inode(&mut self, kind: InodeType) -> Found {
+    fn new_inode(&mut self, kind: InodeType) -> InodeInfo {
         self.made += 1;
         let inode = InodeId::new(kind, ShardId(3), self.made);
         let now = Time(self.made);
@@ -46,7 +46,7 @@ impl Cluster {
             born_at: now,
             device: Device::default(),
         };
-        Found { attributes, xattrs: Vec::new() }
+        InodeInfo { attributes, xattrs: Vec::new() }
     }
 
     /// Another host makes something, or saves a file over: then the new version has the identity of the one before.
@@ -85,10 +85,11 @@ impl Cluster {
     }
 
     pub fn answer(&mut self, call: &Call) -> Result<Answer, Errno> {
-        let inode_of =
-            |names: &BTreeMap<Place, InodeId>, place: &Place| names.get(place).copied().ok_or(Errno::NOENT);
+        let inode_of = |names: &BTreeMap<NameInDir, InodeId>, place: &NameInDir| {
+            names.get(place).copied().ok_or(Errno::NOENT)
+        };
         let found =
-            |inodes: &BTreeMap<InodeId, Found>, inode| inodes.get(&inode).cloned().ok_or(Errno::NOENT);
+            |inodes: &BTreeMap<InodeId, InodeInfo>, inode| inodes.get(&inode).cloned().ok_or(Errno::NOENT);
         let done = Answer::Done(Time(self.made));
         Ok(match call {
             Call::Lookup { place, open, .. } => {
@@ -112,8 +113,8 @@ impl Cluster {
             Call::Snapshot { .. } => return Err(Errno::NOENT),
             Call::Snapshots => Answer::Snapshots(BTreeMap::new()),
             Call::Mounted => Answer::Found(found(&self.inodes, InodeId::ROOT)?),
-            Call::Way { directory, .. } if self.names.values().any(|inode| inode == directory) => done,
-            Call::Way { .. } => Answer::Gone(Time(self.made)),
+            Call::CheckPath { directory, .. } if self.names.values().any(|inode| inode == directory) => done,
+            Call::CheckPath { .. } => Answer::Gone(Time(self.made)),
             Call::MakeEggs { place, mode, owner } => {
                 let (place, what) = (place.clone(), New::Directory);
                 self.answer(&Call::Make { place, what, mode: *mode, owner: *owner })?
@@ -194,8 +195,8 @@ impl Cluster {
     }
 }
 
-pub fn place(directory: InodeId, name: &str) -> Place {
-    Place { directory, name: name.to_owned().into() }
+pub fn place(directory: InodeId, name: &str) -> NameInDir {
+    NameInDir { directory, name: name.to_owned().into() }
 }
 
 /// A mount whose calls are answered when the test says so.
@@ -361,7 +362,7 @@ impl World {
     }
 
     /// The shell tells how a file is now that is open for writing.
-    pub fn tell(&mut self, node: NodeId, found: Found, is_named: bool, must_reread: bool) {
+    pub fn tell(&mut self, node: NodeId, found: InodeInfo, is_named: bool, must_reread: bool) {
         let first = self.writable[&node].first;
         self.report(Event::Written { node, first, found, is_named, must_reread });
     }

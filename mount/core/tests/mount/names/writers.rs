@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use eggs_mount_core::attributes::Changes;
-use eggs_mount_core::request::{Opening, Place, Wanted};
+use eggs_mount_core::request::{NameInDir, Opening, Wanted};
 use eggs_mount_core::{Call, Errno, Event, NodeId, Notice, Reply, Request};
 use eggs_proto::{InodeId, InodeType};
 
@@ -13,7 +13,7 @@ const ROOT: NodeId = NodeId::ROOT;
 const WRITES: Opening =
     Opening { write: true, append: false, empty: false, new: false, removes_setid: false, thread: 7 };
 
-fn at(name: &str) -> Place {
+fn at(name: &str) -> NameInDir {
     place(InodeId::ROOT, name)
 }
 
