@@ -38,7 +38,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-trees", &["eggs-proto", "eggs-client", "eggs-glob", "eggs-janitor-core", "eggs-mount-point"]),
     ("eggs-janitor-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-janitor", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-janitor-core"]),
-    ("eggs-mount-core", &["eggs-proto"]),
+    ("eggs-mount-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-mount-point", &[]),
     ("eggs-mount", &["eggs-proto", "eggs-client", "eggs-mount-core", "eggs-mount-point"]),
     // The mount of a cluster gets no knob.

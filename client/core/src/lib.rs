@@ -39,6 +39,7 @@
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
 //!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
 
+pub mod ahead;
 pub mod ancestry;
 pub mod code;
 pub mod crc;

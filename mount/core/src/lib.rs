@@ -22,7 +22,6 @@
 //! - **MT-20** A name is reported missing, or a directory is listed as it is now, only if the directory was at its path, or in no tree
 //!   that is being removed, less than `PUBLISH_PAUSE` before the answer or after it.
 
-pub mod ahead;
 pub mod attributes;
 mod errno;
 pub mod file;
@@ -34,6 +33,7 @@ pub mod request;
 #[doc(hidden)]
 pub use attributes::Found;
 pub use attributes::{Attributes, InodeInfo, View};
+pub use eggs_client_core::ahead;
 pub use errno::Errno;
 pub use names::{Names, Settings};
 pub use numbers::NodeId;

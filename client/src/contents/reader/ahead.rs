@@ -13,10 +13,6 @@ use crate::contents::reader::Open;
 use crate::contents::reader::stream::FileStream;
 use crate::error::Result;
 
-/// Reads that go on where the one before stopped, before anything is fetched ahead.
-const SEQUENCE_MIN: u32 = 2;
-/// Fetched ahead at first.
-const WINDOW_FIRST: u64 = 1 << 20;
 /// Longer reads gain nothing: they are parallel in themselves.
 const READ_BYTES_MAX: usize = 4 << 20;
 
@@ -28,9 +24,7 @@ pub(crate) struct Ahead {
 
 #[derive(Debug, Default)]
 struct Sequence {
-    /// Where the next read of the sequence begins.
-    next: u64,
-    reads: u32,
+    reads: eggs_client_core::ahead::Ahead,
     stream: Option<FileStream>,
     /// Of the stream, not yet given out.
     rest: Bytes,
@@ -49,31 +43,24 @@ impl Ahead {
         }
         let mut sequence = self.sequence.try_lock().ok()?;
         let end = size.min(offset + length as u64);
-        let goes_on = offset == sequence.next && offset > 0;
-        sequence.next = end;
-        if !goes_on {
-            (sequence.reads, sequence.stream, sequence.rest) = (1, None, Bytes::new());
+        let Some(window) = sequence.reads.read_in_order(offset..end) else {
+            (sequence.stream, sequence.rest) = (None, Bytes::new());
             return None;
-        }
-        sequence.reads = sequence.reads.saturating_add(1);
-        if sequence.reads <= SEQUENCE_MIN {
-            return None;
-        }
+        };
         if sequence.stream.is_none() {
-            let window = WINDOW_FIRST.max(4 * length as u64);
             // Of a twin: the open file must not keep itself alive.
             sequence.stream = Some(FileStream::carefully(Arc::new(open.twin()), offset, window));
         }
         // If this read is dropped, the bytes that it took from the stream are lost. So no read continues the
         // sequence until this one has ended.
-        sequence.next = u64::MAX;
+        let reads = std::mem::take(&mut sequence.reads);
         let read = sequence.take((end - offset) as usize).await;
         if read.is_err() || end == size {
             (sequence.stream, sequence.rest) = (None, Bytes::new());
         }
         // What went wrong ahead may not concern this read: it finds out for itself.
         let bytes = read.ok()?;
-        sequence.next = end;
+        sequence.reads = reads;
         Some(bytes)
     }
 }

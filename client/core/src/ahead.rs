@@ -1,19 +1,21 @@
-//! Which part of a file to fetch before it is asked for.
+//! Read-ahead: when the reads of an open file are a sequence, and how much to fetch before it is asked for.
 //!
-//! The kernel asks for pieces of a file that is read in order, several at once and not always in order. So a read belongs to a
-//! sequence if it is near the end of what was read before.
+//! A program's own reads are a sequence if each begins where the last one ended ([`Ahead::read_in_order`]). The kernel asks a mount for
+//! several pieces at once, and not always in order. So its reads are one if each is near the end of those before ([`Ahead::read`]).
 
 use std::ops::Range;
 
-/// A read that is up to so many reads away from where the sequence has come to belongs to it.
+/// A read belongs to the sequence if it is at most this many reads away from its end.
 const NEAR: u64 = 8;
 /// What the kernel asks for at a time, unless it is told to ask for more.
 const REQUEST: u64 = 128 << 10;
-/// A sequence is known by so many reads.
+/// Read-ahead begins with this read of a sequence.
 const READS_MIN: u32 = 3;
 /// What is fetched ahead is as long as what was read of the sequence, within these limits.
 const AHEAD_MIN: u64 = 1 << 20;
 const AHEAD_MAX: u64 = 32 << 20;
+/// A new stream fetches at least this many reads ahead.
+const FIRST_WINDOW_READS: u64 = 4;
 
 /// The reads of one open file.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,17 +33,26 @@ impl Ahead {
         let near = NEAR * range.end.saturating_sub(range.start).max(REQUEST);
         let is_near =
             range.start <= self.end.saturating_add(near) && range.end.saturating_add(near) >= self.end;
-        if self.reads == 0 || !is_near {
-            *self = Ahead { reads: 1, began: range.start, end: range.end };
-            return None;
+        self.follow(range, is_near)?;
+        let ahead = self.end.saturating_sub(self.began).clamp(AHEAD_MIN, AHEAD_MAX);
+        Some(self.end.saturating_sub(near)..self.end.saturating_add(ahead).min(file_size))
+    }
+
+    /// As [`Ahead::read`], for a reader whose bytes come from one stream. Returns how many bytes a new stream should fetch ahead at first.
+    pub fn read_in_order(&mut self, range: Range<u64>) -> Option<u64> {
+        let window = AHEAD_MIN.max(FIRST_WINDOW_READS * (range.end - range.start));
+        let continues = range.start == self.end;
+        self.follow(range, continues).map(|()| window)
+    }
+
+    /// Adds a read to the sequence, or begins a new one with it. `None`: the sequence is too short to read ahead.
+    fn follow(&mut self, range: Range<u64>, continues: bool) -> Option<()> {
+        if self.reads == 0 || !continues {
+            *self = Ahead { reads: 0, began: range.start, end: range.end };
         }
         self.reads = self.reads.saturating_add(1);
         self.end = self.end.max(range.end);
-        if self.reads < READS_MIN {
-            return None;
-        }
-        let ahead = self.end.saturating_sub(self.began).clamp(AHEAD_MIN, AHEAD_MAX);
-        Some(self.end.saturating_sub(near)..self.end.saturating_add(ahead).min(file_size))
+        (self.reads >= READS_MIN).then_some(())
     }
 }
 
@@ -79,6 +90,14 @@ mod tests {
             assert_eq!(read(&mut ahead, n), None);
             assert_eq!(read(&mut ahead, n), None, "two reads are no sequence");
         }
+    }
+
+    #[test]
+    fn a_stream_serves_only_reads_that_follow_each_other_exactly() {
+        let mut ahead = Ahead::default();
+        let windows = [0..10, 10..20, 20..30, 30..30 + AHEAD_MIN].map(|range| ahead.read_in_order(range));
+        assert_eq!(windows, [None, None, Some(AHEAD_MIN), Some(4 * AHEAD_MIN)]);
+        assert_eq!(ahead.read_in_order(31 + AHEAD_MIN..40 + AHEAD_MIN), None, "one byte was skipped");
     }
 
     #[test]
