@@ -253,85 +253,77 @@ impl Mount {
             self.writable.wait_for_cluster().await?;
         }
         let node = request.about().1.map(|(node, _)| node);
-        match &question.call {
+        let done = || Answer::Done(cluster.client.now());
+        Ok(match &question.call {
             Call::Lookup { place, open: Some(handle), .. } => {
                 let directory = cluster.directory(place.directory)?;
                 let (metadata, reader) = directory.lookup_and_open(&place.name).await?;
                 let Some(reader) = reader else { return Ok(Answer::Found(found(metadata))) };
                 self.files.open(*handle, reader);
-                return Ok(Answer::Opened(found(metadata)));
+                Answer::Opened(found(metadata))
             }
-            Call::Lookup { view, place, open: None } => {
-                return Ok(Answer::Found(cluster.lookup(*view, place).await?));
-            }
-            Call::Root { time } => {
-                return Ok(Answer::Root(past::at(cluster, time).await?, cluster.client.now()));
-            }
+            Call::Lookup { view, place, open: None } => Answer::Found(cluster.lookup(*view, place).await?),
+            Call::Root { time } => Answer::Root(past::at(cluster, time).await?, cluster.client.now()),
             Call::Snapshot { name } => {
-                return Ok(Answer::Root(past::snapshot(cluster, name).await?, cluster.client.now()));
+                Answer::Root(past::snapshot(cluster, name).await?, cluster.client.now())
             }
-            Call::Snapshots => return Ok(Answer::Snapshots(past::list(cluster, |_| true).await?)),
-            Call::Mounted => return self.mounted().await.map(Answer::Found),
+            Call::Snapshots => Answer::Snapshots(past::list(cluster, |_| true).await?),
+            Call::Mounted => Answer::Found(self.mounted().await?),
             Call::CheckPath { names, directory } => {
-                if cluster.is_gone(names.as_deref(), *directory).await? {
-                    return Ok(Answer::Gone(cluster.client.now()));
+                match cluster.is_gone(names.as_deref(), *directory).await? {
+                    true => Answer::Gone(cluster.client.now()),
+                    false => done(),
                 }
             }
             Call::Stat { view, inode } => {
-                let view = cluster.client.at(instant(*view));
-                return Ok(Answer::Found(found(view.stat_inode(*inode).await?)));
+                Answer::Found(found(cluster.client.at(instant(*view)).stat_inode(*inode).await?))
             }
             Call::Open { view, place, inode, handle } => {
                 let reader = cluster.open(*view, place.as_ref(), *inode).await?;
                 let found = found(reader.metadata().clone());
                 self.files.open(*handle, reader);
-                return Ok(Answer::Found(found));
+                Answer::Found(found)
             }
-            Call::ReadLink { inode } => {
-                return Ok(Answer::Target(cluster.client.read_link_inode(*inode).await?));
-            }
+            Call::ReadLink { inode } => Answer::Target(cluster.client.read_link_inode(*inode).await?),
             Call::List { view, directory, after, plus, .. } => {
-                return Ok(Answer::Page(cluster.list(*view, *directory, after, *plus).await?));
+                Answer::Page(cluster.list(*view, *directory, after, *plus).await?)
             }
-            Call::Nearby { directory, after, .. } => {
-                return Ok(Answer::Page(cluster.nearby(*directory, after).await?));
-            }
+            Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
             Call::Make { place, what, mode, owner } => {
                 let is_written = matches!(request, Request::Create { how, .. } if how.changes());
                 let Made { inode, at } = cluster.make(place, what, (*mode, *owner), is_written).await?;
                 if *what == New::Directory {
                     self.writable.have_made(inode, place.directory);
                 }
-                let (is_exact, at) = (at.is_some(), at.unwrap_or_else(|| cluster.client.now()));
-                return Ok(Answer::Made { inode, at, is_exact });
+                Answer::Made { inode, is_exact: at.is_some(), at: at.unwrap_or_else(|| cluster.client.now()) }
             }
             Call::MakeEggs { place, mode, owner } => {
                 let inode = cluster.make(place, &New::Directory, (*mode, *owner), false).await?.inode;
-                return Ok(Answer::Made { inode, at: cluster.client.now(), is_exact: false });
+                Answer::Made { inode, at: cluster.client.now(), is_exact: false }
             }
             Call::Write { file, handle, how, is_new } => {
-                self.open_for_writing(file, *handle, *how, *is_new).await.map_err(Failure::Refused)?;
+                self.open_for_writing(file, *handle, *how, *is_new).await.map(|()| done())?
             }
             Call::Truncate { file, handle, size, thread } => {
-                self.truncate(file, *handle, (*size, *thread)).await.map_err(Failure::Refused)?;
+                self.truncate(file, *handle, (*size, *thread)).await.map(|()| done())?
             }
-            Call::Follow { node, from, to, .. } => self.follow(*node, *from, to).await,
-            Call::Remove { place, is_directory } => {
-                return Ok(Answer::Changed(self.remove(place, *is_directory).await?));
+            Call::Follow { node, from, to, .. } => {
+                self.follow(*node, *from, to).await;
+                done()
             }
+            Call::Remove { place, is_directory } => Answer::Changed(self.remove(place, *is_directory).await?),
             Call::Rename { from, known, to, how } => {
-                return Ok(Answer::Changed(self.rename((from, *known), to, *how).await?));
+                Answer::Changed(self.rename((from, *known), to, *how).await?)
             }
             Call::SetAttributes { inode, changes } => {
-                self.set_attributes(node, *inode, set_attributes(changes)).await?;
+                self.set_attributes(node, *inode, set_attributes(changes)).await.map(|()| done())?
             }
             Call::SetXattr { inode, name, value, when } => {
-                self.set_attributes(node, *inode, set_xattr(name, value, *when)).await?;
+                self.set_attributes(node, *inode, set_xattr(name, value, *when)).await.map(|()| done())?
             }
             Call::RemoveXattr { inode, name } => {
-                self.set_attributes(node, *inode, remove_xattr(name)).await?;
+                self.set_attributes(node, *inode, remove_xattr(name)).await.map(|()| done())?
             }
-        }
-        Ok(Answer::Done(cluster.client.now()))
+        })
     }
 }

@@ -14,15 +14,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use eggs_mount_core::{Call, Errno, Event, Names, NodeId, Output, Question, Reply, Request, RequestId};
+use eggs_mount_core::{Call, Event, Names, NodeId, Output, Question, Request, RequestId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Cluster;
+use crate::backend::errors::needs_logging;
 use crate::backend::space::SpaceCache;
 use crate::dispatch::error_log::ErrorLog;
-use crate::dispatch::waiting::{Waiter, Waiting};
+use crate::dispatch::waiting::Waiting;
 use crate::kernel::Responder;
 use crate::kernel::notices::Notices;
 use crate::process::record::Record;
@@ -114,11 +115,6 @@ impl Mount {
         self.perform(outputs, Some((responder, caller)));
     }
 
-    /// The kernel has let go of look-ups.
-    pub fn forget(self: &Arc<Self>, node: NodeId, count: u64) {
-        self.report(Event::Forgotten { node, count });
-    }
-
     /// `asker`: of the request that these outputs are about, if it does not wait yet.
     fn perform(self: &Arc<Self>, outputs: Vec<Output>, mut asker: Option<(Responder, u32)>) {
         for output in outputs {
@@ -135,10 +131,9 @@ impl Mount {
                 Output::Ask { id, question } => {
                     let patience = self.patience(&question);
                     match asker.take() {
-                        Some((responder, caller)) => {
+                        Some(asker) => {
                             let (what, about) = question.request.about();
-                            let about = (what, about.map(|(node, _)| node));
-                            self.waiting.add(id, Waiter::new(responder, caller, about, patience));
+                            self.waiting.add(id, asker, (what, about.map(|(node, _)| node)), patience);
                         }
                         None => self.waiting.renew(id, patience),
                     }
@@ -171,12 +166,9 @@ impl Mount {
         let mount = Arc::clone(self);
         self.spawn(async move {
             let answer = mount.answer(&question).await.map_err(|failure| {
-                if failure.needs_logging() {
-                    mount.error_log.note(
-                        question.request.about().0,
-                        &mount.path_of(&question.request),
-                        &failure,
-                    );
+                if needs_logging(failure.errno()) {
+                    let request = &question.request;
+                    mount.error_log.note(request.about().0, &mount.path_of(request), &failure);
                 }
                 failure.errno()
             });
@@ -204,36 +196,12 @@ impl Mount {
         patience: Duration,
     ) -> RequestId {
         let id = self.next_request();
-        self.waiting.add(id, Waiter::new(responder, caller, (what, Some(node)), patience));
+        self.waiting.add(id, (responder, caller), (what, Some(node)), patience);
         id
     }
 
     pub fn data_patience(&self) -> Duration {
         self.grace * DATA_PATIENCE + LATER
-    }
-
-    pub fn have_read(&self, id: RequestId, node: NodeId, read: eggs_client::Result<Reply>) {
-        if let Err(error) = &read {
-            self.error_log.note("read", &self.path(node), error);
-        }
-        if let Some(waiter) = self.waiting.take(id) {
-            waiter.responder.send(read.map_err(|_| Errno::IO));
-        }
-    }
-
-    /// How much room there is.
-    pub fn ask_space(self: &Arc<Self>, responder: Responder, caller: u32) {
-        let id = self.wait(responder, caller, ("statfs", NodeId::ROOT), self.data_patience());
-        let mount = Arc::clone(self);
-        self.spawn(async move {
-            let space = mount.space.get(&mount.cluster.client).await;
-            let reply = space.map(|space| Reply::Space {
-                capacity: space.capacity,
-                free: space.capacity.saturating_sub(space.used),
-                available: space.available,
-            });
-            mount.have_read(id, NodeId::ROOT, reply);
-        });
     }
 
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {

@@ -20,7 +20,7 @@ use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
-use eggs_mount_core::{Errno, FileRequest, HandleId, NodeId, Request};
+use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Request};
 use eggs_proto::{Device, SpecialFile, Time};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
@@ -141,7 +141,7 @@ impl Filesystem for Kernel {
     }
 
     fn forget(&self, _: &fuser::Request, ino: INodeNo, count: u64) {
-        self.mount.forget(node(ino), count);
+        self.mount.report(Event::Forgotten { node: node(ino), count });
     }
 
     fn getattr(&self, header: &fuser::Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {

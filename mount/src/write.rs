@@ -68,10 +68,10 @@ impl WritableFiles {
         if self.is_cut_off.load(Ordering::SeqCst) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    pub async fn wait_for_cluster(&self) -> Result<(), Failure> {
-        self.check_not_cut_off().map_err(Failure::Refused)?;
-        let shared = self.shared.as_ref().ok_or(Failure::Refused(Errno::ROFS))?;
-        shared.wait_for_cluster().await.map_err(Failure::Refused)
+    pub async fn wait_for_cluster(&self) -> Result<(), Errno> {
+        self.check_not_cut_off()?;
+        let shared = self.shared.as_ref().ok_or(Errno::ROFS)?;
+        shared.wait_for_cluster().await
     }
 
     /// A directory was made through this mount. It has no policies of its own.
@@ -104,9 +104,7 @@ impl WritableFiles {
     /// The kernel has let go of the mount. Programs that have not closed a file have lost it.
     pub async fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
-        if let Some(shared) = &self.shared {
-            shared.begin_end();
-        }
+        self.note_losses();
         let files: Vec<WritableFile> = self.files.lock().values().map(|(_, file)| file.clone()).collect();
         for file in files {
             if let Err(errno) = file.cut_off().await {
@@ -123,9 +121,9 @@ impl WritableFiles {
     }
 }
 
-async fn paused(file: Option<&WritableFile>) -> Result<Option<Pause>, Failure> {
+async fn paused(file: Option<&WritableFile>) -> Result<Option<Pause>, Errno> {
     match file {
-        Some(file) => file.pause().await.map(Some).map_err(Failure::Refused),
+        Some(file) => file.pause().await.map(Some),
         None => Ok(None),
     }
 }
@@ -251,7 +249,7 @@ impl Mount {
         let (moved, other) = (self.written_at(from), self.written_at(to));
         // Whoever renames a file says that it is ready.
         for file in moved.iter().chain(other.iter().filter(|_| how == Renaming::Exchange)) {
-            file.sync().await.map_err(Failure::Refused)?;
+            file.sync().await?;
         }
         let (moved, other) = (paused(moved.as_ref()).await?, paused(other.as_ref()).await?);
         let changed_at = self.cluster.rename((from, known.filter(|_| moved.is_none())), to, how).await?;

@@ -25,7 +25,7 @@ pub(crate) async fn lookup(client: &Client, place: &NameInDir) -> Result<InodeIn
     while let Some(death) = deaths.next().await?.filter(|death| death.name == place.name) {
         last = Some(death).filter(|death| death.owned).or(last);
     }
-    let last = last.ok_or(Failure::Refused(Errno::NOENT))?;
+    let last = last.ok_or(Errno::NOENT)?;
     Ok(found(client.stat_inode(last.target).await?))
 }
 

@@ -13,6 +13,12 @@ pub(crate) enum Failure {
     Refused(Errno),
 }
 
+impl From<Errno> for Failure {
+    fn from(errno: Errno) -> Failure {
+        Failure::Refused(errno)
+    }
+}
+
 impl Failure {
     pub fn errno(&self) -> Errno {
         match self {
@@ -20,13 +26,9 @@ impl Failure {
             Failure::Refused(errno) => *errno,
         }
     }
-
-    pub fn needs_logging(&self) -> bool {
-        needs_logging(self.errno())
-    }
 }
 
-/// Whether people should hear of an error: its number does not say what is wrong.
+/// Whether an error must be logged, because its number does not say what is wrong.
 pub(crate) fn needs_logging(errno: Errno) -> bool {
     matches!(errno, Errno::IO | Errno::TIMEDOUT | Errno::NOSPC)
 }

@@ -1,4 +1,4 @@
-//! Requests about the contents of open files.
+//! Requests about the contents of open files, and about free space.
 //!
 //! A file that programs of this host write has a task, which knows what was written: it gets every request, also those of programs that
 //! only read the file. The others are read from the cluster (`read`).
@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use eggs_mount_core::attributes::Changes;
+use eggs_client::ClientError;
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
 use crate::backend::errors::needs_logging;
@@ -26,11 +26,8 @@ impl Mount {
     ) {
         match (self.writable.get(open.0), request) {
             (Some(file), request) => self.ask_writer(file, open, request, responder, caller),
-            (None, FileRequest::Read { offset, length }) => {
-                self.read(open, (offset, length), responder, caller);
-            }
-            (None, FileRequest::Seek { offset, to_data }) => {
-                self.seek(open, (offset, to_data), responder, caller);
+            (None, request @ (FileRequest::Read { .. } | FileRequest::Seek { .. })) => {
+                self.ask_reader(open, request, responder, caller);
             }
             // Nothing was written, unless the file was cut off.
             (None, FileRequest::Flush | FileRequest::Sync) => {
@@ -73,7 +70,11 @@ impl Mount {
                     }
                 }
                 FileRequest::Resize { size, changes } => match file.resize(handle, size).await {
-                    Ok(()) => return mount.have_resized(id, node, changes),
+                    // The kernel wants the attributes that the file has now.
+                    Ok(()) => {
+                        return mount
+                            .report(Event::Asked { id, request: Request::SetAttributes { node, changes } });
+                    }
                     Err(errno) => Err(errno),
                 },
                 FileRequest::Allocate { offset, length, mode } => {
@@ -98,12 +99,8 @@ impl Mount {
         });
     }
 
-    /// The kernel wants the attributes that the file has now.
-    fn have_resized(self: &Arc<Self>, id: RequestId, node: NodeId, changes: Changes) {
-        self.report(Event::Asked { id, request: Request::SetAttributes { node, changes } });
-    }
-
-    fn respond(&self, id: RequestId, answer: Result<Reply, Errno>) {
+    /// Answers a request that waits, unless it has been answered.
+    pub fn respond(&self, id: RequestId, answer: Result<Reply, Errno>) {
         if let Some(waiter) = self.waiting.take(id) {
             waiter.responder.send(answer);
         }
@@ -116,38 +113,50 @@ impl Mount {
         }
     }
 
-    /// Reads a file that no program of this host writes.
-    fn read(
+    /// Answers from a file that no program of this host writes.
+    fn ask_reader(
         self: &Arc<Self>,
         (node, handle): (NodeId, HandleId),
-        (offset, length): (u64, u32),
+        request: FileRequest,
         responder: Responder,
         caller: u32,
     ) {
         let Some(file) = self.files.get(handle) else { return responder.send(Err(Errno::BADF)) };
-        let id = self.wait(responder, caller, ("read", node), self.data_patience());
+        let id = self.wait(responder, caller, (request.about(), node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
-            let read = file.read(&mount.files.budget, offset, length as usize).await;
-            mount.have_read(id, node, read.map(Reply::Data));
+            let read = match request {
+                FileRequest::Read { offset, length } => {
+                    let read = file.read(&mount.files.budget, offset, length as usize).await;
+                    read.map(|data| Ok(Reply::Data(data)))
+                }
+                FileRequest::Seek { offset, to_data } => {
+                    let holes = file.holes(&mount.cluster.client).await;
+                    holes.map(|holes| holes.seek(offset, to_data).map(Reply::Offset))
+                }
+                _ => Ok(Err(Errno::BADF)),
+            };
+            mount.respond(id, read.unwrap_or_else(|error| Err(mount.read_failed(node, &error))));
         });
     }
 
-    fn seek(
-        self: &Arc<Self>,
-        (node, handle): (NodeId, HandleId),
-        (offset, to_data): (u64, bool),
-        responder: Responder,
-        caller: u32,
-    ) {
-        let Some(file) = self.files.get(handle) else { return responder.send(Err(Errno::BADF)) };
-        let id = self.wait(responder, caller, ("lseek", node), self.data_patience());
+    /// How much room there is.
+    pub fn ask_space(self: &Arc<Self>, responder: Responder, caller: u32) {
+        let id = self.wait(responder, caller, ("statfs", NodeId::ROOT), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
-            match file.holes(&mount.cluster.client).await {
-                Ok(holes) => mount.respond(id, holes.seek(offset, to_data).map(Reply::Offset)),
-                Err(error) => mount.have_read(id, node, Err(error)),
-            }
+            let space = mount.space.get(&mount.cluster.client).await;
+            let reply = space.map(|space| Reply::Space {
+                capacity: space.capacity,
+                free: space.capacity.saturating_sub(space.used),
+                available: space.available,
+            });
+            mount.respond(id, reply.map_err(|error| mount.read_failed(NodeId::ROOT, &error)));
         });
+    }
+
+    fn read_failed(&self, node: NodeId, error: &ClientError) -> Errno {
+        self.error_log.note("read", &self.path(node), error);
+        Errno::IO
     }
 }

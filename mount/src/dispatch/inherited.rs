@@ -11,7 +11,7 @@ use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, Event, NodeId, Request, View};
 use eggs_proto::InodeId;
 
-use crate::backend::errors::Failure;
+use crate::backend::errors::errno;
 use crate::backend::{found, instant};
 use crate::dispatch::Mount;
 use crate::kernel::Responder;
@@ -29,9 +29,7 @@ impl Mount {
         self.spawn(async move {
             match mount.adopt(unknown).await {
                 Ok(()) => mount.report(Event::Asked { id, request }),
-                Err(errno) => {
-                    mount.waiting.take(id).into_iter().for_each(|waiter| waiter.responder.send(Err(errno)));
-                }
+                Err(errno) => mount.respond(id, Err(errno)),
             }
         });
     }
@@ -39,7 +37,7 @@ impl Mount {
     async fn adopt(&self, directories: Vec<(NodeId, View, InodeId)>) -> Result<(), Errno> {
         for (_, view, inode) in directories {
             let described = self.cluster.client.at(instant(view)).stat_inode(inode).await;
-            let described = described.map_err(|error| match Failure::Cluster(error).errno() {
+            let described = described.map_err(|error| match errno(&error) {
                 Errno::NOENT => Errno::STALE,
                 errno => errno,
             })?;

@@ -18,24 +18,8 @@ pub(crate) struct Waiter {
     /// What it waits for, for people.
     pub what: &'static str,
     pub node: Option<NodeId>,
-    since: Instant,
+    pub since: Instant,
     until: Instant,
-}
-
-impl Waiter {
-    pub fn new(
-        responder: Responder,
-        caller: u32,
-        (what, node): (&'static str, Option<NodeId>),
-        patience: Duration,
-    ) -> Waiter {
-        let since = Instant::now();
-        Waiter { responder, caller, what, node, since, until: since + patience }
-    }
-
-    pub fn waited(&self) -> Duration {
-        self.since.elapsed()
-    }
 }
 
 /// All that wait, in the order in which they came.
@@ -47,7 +31,15 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    pub fn add(&self, id: RequestId, waiter: Waiter) {
+    pub fn add(
+        &self,
+        id: RequestId,
+        (responder, caller): (Responder, u32),
+        (what, node): (&'static str, Option<NodeId>),
+        patience: Duration,
+    ) {
+        let since = Instant::now();
+        let waiter = Waiter { responder, caller, what, node, since, until: since + patience };
         let mut waiters = self.waiters.lock();
         let was_empty = waiters.is_empty();
         waiters.insert(id, waiter);

@@ -102,7 +102,7 @@ impl Sources {
         if let Some(settled) = self.settled.get(&stage) {
             return Ok(settled.version.read(range, self.reads_ahead).await?);
         }
-        let stage = self.stages.get(&stage).ok_or(Failure::Refused(Errno::IO))?;
+        let stage = self.stages.get(&stage).ok_or(Errno::IO)?;
         stage.read(range.clone()).await.map_err(local)
     }
 
@@ -126,7 +126,7 @@ impl Sources {
                 let from = usize::try_from(from).ok()?;
                 (from + length <= bytes.len()).then(|| bytes.slice(from..from + length))
             });
-            let bytes = bytes.ok_or(Failure::Refused(Errno::IO))?;
+            let bytes = bytes.ok_or(Errno::IO)?;
             if parts.len() == 1 {
                 return Ok(bytes);
             }

@@ -163,7 +163,7 @@ impl Upload {
         match contents {
             Contents::Plan(plan) => self.write(plan, None).await,
             Contents::Stream(rest) => {
-                let mut stream = stream.ok_or(Failure::Refused(Errno::IO))?;
+                let mut stream = stream.ok_or(Errno::IO)?;
                 self.extend(&mut stream, rest).await.map(|()| stream)
             }
         }
