@@ -41,5 +41,6 @@ pub use process::mountpoint::{outside_mounts, prepare};
 pub use process::pending::PendingMount;
 pub use process::record::{Progress, Running};
 pub use process::supervisor::{LOST, keep_running, stay_alive, supervise, terminate};
-pub use process::user::{is_root_of, only_owner};
+pub use process::umount::{UmountError, umount};
+pub use process::user::{default_cache, default_log, only_owner};
 pub use process::{ServeError, serve, serve_at};

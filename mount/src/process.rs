@@ -6,6 +6,7 @@ pub(crate) mod mountpoint;
 pub(crate) mod pending;
 pub(crate) mod record;
 pub(crate) mod supervisor;
+pub(crate) mod umount;
 pub(crate) mod user;
 
 use std::collections::BTreeSet;

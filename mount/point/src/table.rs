@@ -49,6 +49,11 @@ impl Mounted {
         self.user == Some(rustix::process::geteuid().as_raw())
     }
 
+    /// As [`is_dead`](crate::is_dead). `None`: the mount belongs to another user, and the kernel does not say.
+    pub fn is_dead(&self) -> Option<bool> {
+        self.is_of_this_user().then(|| crate::is_dead(&self.mountpoint))
+    }
+
     /// All mounts that this process can see. Of several at one mountpoint, the last one is on top.
     ///
     /// # Errors

@@ -1,14 +1,14 @@
 //! Mountpoints: what may be mounted there, and what a dead mount leaves behind.
 //!
 //! Nothing here looks into a mount of ours: the answer would come from its process, which may be dead, stuck, or this one (MT-11). Only
-//! [`is_dead`] does, for processes that have no mount themselves, or none any more.
+//! [`Mounted::is_dead`] does, for processes that have no mount themselves, or none any more.
 
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use eggs_mount_point::{Mounted, Unfit, check_directory, full, is_dead, unmount};
+use eggs_mount_point::{Mounted, Unfit, check_directory, full, unmount};
 
 use crate::process::record::Running;
 
@@ -52,11 +52,11 @@ pub(crate) fn is_left_behind(mountpoint: &Path) -> Result<bool, Unfit> {
     if let Some(running) = Running::all().into_iter().find(is_other) {
         return Err(Unfit::Mounted(running.pid));
     }
-    // The kernel does not say whether processes of other users live.
-    if !mounted.is_of_this_user() {
-        return Err(Unfit::MountedByOther);
+    match mounted.is_dead() {
+        Some(true) => Ok(true),
+        Some(false) => Err(Unfit::MountedByUnknown),
+        None => Err(Unfit::MountedByOther),
     }
-    if is_dead(mountpoint) { Ok(true) } else { Err(Unfit::MountedByUnknown) }
 }
 
 /// The full path of a place that a mount process writes to. It must not be in a mount of ours, or below the new mountpoint: then the
@@ -111,7 +111,7 @@ mod tests {
         std::fs::create_dir(&path).unwrap();
         let slash = PathBuf::from(format!("{}/", path.display()));
         assert_eq!(prepare(&slash).unwrap(), path.canonicalize().unwrap());
-        assert!(!is_dead(&path));
+        assert!(!eggs_mount_point::is_dead(&path));
     }
 
     #[test]

@@ -1,12 +1,31 @@
-//! The user of this process, who may be root only in a user namespace (`unshare -Urm`).
+//! The user of this process, who may be root only in a user namespace (`unshare -Urm`), and where its mounts keep their files.
 
 use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 
 use rustix::process::geteuid;
 
 /// Whether this process runs as root, and a directory of the system belongs to that root.
-pub fn is_root_of(directory: &str) -> bool {
+pub(crate) fn is_root_of(directory: &str) -> bool {
     geteuid().is_root() && !std::fs::metadata(directory).is_ok_and(|found| found.uid() != 0)
+}
+
+/// Where this user's mounts log. `None`: the user has no home directory.
+pub fn default_log() -> Option<PathBuf> {
+    Some(folder("/var/log", "XDG_STATE_HOME", ".local/state")?.join("eggsfs/mount.log"))
+}
+
+/// Where this user's mounts keep what is not published yet.
+pub fn default_cache() -> PathBuf {
+    folder("/var/cache", "XDG_CACHE_HOME", ".cache").unwrap_or_else(std::env::temp_dir).join("eggsfs")
+}
+
+fn folder(of_root: &str, variable: &str, in_home: &str) -> Option<PathBuf> {
+    if is_root_of("/var") {
+        return Some(of_root.into());
+    }
+    let set = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    set(variable).or_else(|| Some(set("HOME")?.join(in_home)))
 }
 
 /// The lines of `uid_map` or `gid_map`: the first id in this namespace, the first one outside, and how many follow.

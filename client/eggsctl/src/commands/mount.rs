@@ -27,12 +27,6 @@ use crate::paths::{ClusterPath, quoted};
 use crate::sizes;
 use crate::times::{Typed, typed_duration};
 
-/// Where root's mounts log, and those of others, below `$XDG_STATE_HOME` or `~/.local/state`.
-const ROOT_LOG: &str = "/var/log/eggsfs/mount.log";
-const USER_LOG: &str = "eggsfs/mount.log";
-/// Where root's mounts keep what is not published yet, and those of others, below `$XDG_CACHE_HOME` or `~/.cache`.
-const ROOT_CACHE: &str = "/var/cache/eggsfs";
-const USER_CACHE: &str = "eggsfs";
 const INTERRUPTED: &str = "interrupted before it was mounted";
 
 /// Mount a directory of the cluster
@@ -72,7 +66,9 @@ pub struct Mount {
     /// How long the cluster is asked for an answer before a program gets an error
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = typed_duration)]
     grace: Duration,
-    #[arg(long, value_name = "DIR", help = format!("Where what programs write waits until it is stored in the cluster. It must not be in a mount of a cluster [default: {ROOT_CACHE}; of users other than root: $XDG_CACHE_HOME/{USER_CACHE}]"))]
+    /// Where written data waits until it is stored in the cluster. It must not be in a mount of a cluster [default: /var/cache/eggsfs for
+    /// root, otherwise $XDG_CACHE_HOME/eggsfs]
+    #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
     /// How much may wait there. Programs that write more, not in order, before they close their files are refused as if the disk were full
     #[arg(long, value_name = "SIZE", default_value = "16G", value_parser = sizes::typed)]
@@ -87,7 +83,8 @@ pub struct Mount {
     /// that programs had written is lost. Files that they had not finished do not count, since they can be undeleted
     #[arg(long)]
     foreground: bool,
-    #[arg(long, value_name = "FILE", help = format!("Where a mount in the background logs [default: {ROOT_LOG}; of users other than root: $XDG_STATE_HOME/{USER_LOG}]"))]
+    /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log for root, otherwise $XDG_STATE_HOME/eggsfs/mount.log]
+    #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
 
     /// Which of the processes in the background this is
@@ -256,7 +253,7 @@ impl Mount {
 
     /// Sends the logs of this process to the file of all mounts.
     fn begin_log(&self, context: &Context) -> Outcome<PathBuf> {
-        let path = self.log.clone().or_else(default_log);
+        let path = self.log.clone().or_else(eggs_mount::default_log);
         let path =
             path.ok_or_else(|| Failure::Usage("say with --log where to log: HOME is not set".to_owned()))?;
         // If it is gone by now, the child says so.
@@ -293,7 +290,7 @@ impl Mount {
         let pending =
             PendingMount::new(&self.mountpoint, manager, stop).map_err(|error| self.unfit(error))?;
         let mountpoint = pending.mountpoint().to_owned();
-        let cache_dir = self.cache_dir.clone().unwrap_or_else(default_cache);
+        let cache_dir = self.cache_dir.clone().unwrap_or_else(eggs_mount::default_cache);
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
             client = self.connect(context, &shuckle) => client.map_err(|error| failure("", error))?,
@@ -340,25 +337,6 @@ impl Mount {
             }
         })
     }
-}
-
-fn default_log() -> Option<PathBuf> {
-    default_place(ROOT_LOG, ("XDG_STATE_HOME", ".local/state"), USER_LOG)
-}
-
-fn default_cache() -> PathBuf {
-    let cache = default_place(ROOT_CACHE, ("XDG_CACHE_HOME", ".cache"), USER_CACHE);
-    cache.unwrap_or_else(|| std::env::temp_dir().join(USER_CACHE))
-}
-
-/// `folder`: the variable that names it, and where it is below the home directory otherwise.
-fn default_place(of_root: &str, folder: (&str, &str), of_user: &str) -> Option<PathBuf> {
-    if eggs_mount::is_root_of("/var") {
-        return Some(of_root.into());
-    }
-    let set = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let folder = set(folder.0).or_else(|| Some(set("HOME")?.join(folder.1)))?;
-    Some(folder.join(of_user))
 }
 
 fn say_ready(source: &str, mountpoint: &Path, log: Option<&Path>) -> io::Result<()> {

@@ -71,12 +71,10 @@ struct JsonMount {
 
 impl JsonMount {
     fn here(host: &str, mounted: Mounted, running: Option<&Running>) -> JsonMount {
-        let state = match running {
-            Some(_) => ALIVE,
-            None if !mounted.is_of_this_user() => UNKNOWN,
-            None if eggs_mount::is_dead(&mounted.mountpoint) => "dead",
-            // Its process is not known.
-            None => ALIVE,
+        let state = match running.map_or_else(|| mounted.is_dead(), |_| Some(false)) {
+            Some(false) => ALIVE,
+            Some(true) => "dead",
+            None => UNKNOWN,
         };
         let warnings = running.map(Running::warnings).unwrap_or_default();
         JsonMount {
