@@ -34,7 +34,7 @@ mod process;
 mod read;
 mod write;
 
-pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, unmount, users};
+pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, split_source, this_host, unmount, users};
 pub use options::{MoreOptions, Options, ReadTime, Stage};
 pub use process::manager::ServiceManager;
 pub use process::mountpoint::{outside_mounts, prepare};

@@ -91,7 +91,7 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
     }
     let mut operands = line.operands.into_iter();
     let source = operands.next().unwrap_or_default();
-    let (shuckle, path) = split(source.as_bytes());
+    let (shuckle, path) = eggs_mount::split_source(source.as_bytes());
     if let Some(shuckle) = shuckle {
         arguments.extend(["--shuckle".into(), OsStr::from_bytes(shuckle).to_owned()]);
     }
@@ -107,15 +107,6 @@ fn umount(line: Line) -> Vec<OsString> {
     arguments.push("--".into());
     arguments.extend(line.operands);
     arguments
-}
-
-/// `HOST:PORT:/PATH`, several addresses with commas, or a path alone.
-pub fn split(source: &[u8]) -> (Option<&[u8]>, &[u8]) {
-    match source.windows(2).position(|two| two == b":/") {
-        Some(colon) => (Some(&source[..colon]), &source[colon + 1..]),
-        None if source.starts_with(b"/") => (None, source),
-        None => (Some(source).filter(|source| !source.is_empty()), b"/"),
-    }
 }
 
 fn option(option: &[u8]) -> Outcome<Option<OsString>> {

@@ -18,7 +18,6 @@ use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager,
 use eggs_proto::Time;
 use tokio::io::AsyncReadExt as _;
 
-use super::mounts::this_host;
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome, posix_words};
@@ -299,7 +298,7 @@ impl Mount {
         };
         let (only_user, only_group) = eggs_mount::only_owner();
         let options = Options {
-            host: this_host(),
+            host: eggs_mount::this_host(),
             source: format!("{}:{}", shuckle.join(","), self.path),
             path: self.path.as_bytes().to_vec(),
             at: self.at.time(&client, std::slice::from_ref(&self.path)).await?,

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use eggs_client::{Client, ClientError, KnownMount, KnownMounts, MountWarnings, Options, Refusal};
-use eggs_daemon::args::HostArgs;
-use eggs_mount::{Mounted, Running};
+use eggs_mount::{Mounted, Running, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
 use serde::Serialize;
@@ -16,7 +15,6 @@ use serde::Serialize;
 use crate::cli::{JsonFlag, shuckle_address};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::mount_helper;
 use crate::output::{JsonPath, complain, json_time, table, table_text};
 use crate::paths::{escape, quoted};
 use crate::times;
@@ -135,11 +133,6 @@ impl JsonMount {
     }
 }
 
-/// The name of this host, as its mounts report it.
-pub fn this_host() -> String {
-    HostArgs { host: None }.name().unwrap_or_else(|_| "localhost".to_owned())
-}
-
 fn mounted_here() -> Outcome<Vec<JsonMount>> {
     let all = Mounted::all().map_err(|error| Failure::io("/proc", &error))?;
     let (host, running) = (this_host(), Running::all());
@@ -153,7 +146,7 @@ fn mounted_here() -> Outcome<Vec<JsonMount>> {
 /// The registry that was named, else that of a mount of this host, else the usual one.
 fn registry(context: &Context, here: &[JsonMount]) -> Vec<String> {
     let of_mount = |mount: &JsonMount| -> Option<Vec<String>> {
-        let (addresses, _) = mount_helper::split(mount.source.as_bytes());
+        let (addresses, _) = split_source(mount.source.as_bytes());
         let addresses = std::str::from_utf8(addresses?).ok()?;
         addresses.split(',').map(|address| shuckle_address(address).ok()).collect()
     };
