@@ -19,6 +19,7 @@ pub use withdrawn::withdraw;
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 
+const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Seconds; from a request served from memory to one that waits for a spinning disk.
 const BUCKETS: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -59,6 +60,13 @@ pub fn render() -> String {
     // Seconds of CPU have a fraction, and counters of the `metrics` crate are whole numbers: this one is set as a gauge.
     const CPU: &str = "# TYPE process_cpu_seconds_total ";
     withdrawn::without_unknown(&handle.render()).replace(&format!("{CPU}gauge"), &format!("{CPU}counter"))
+}
+
+/// `/metrics` alone, for a process that is not a service. The page ends with the text of `more`.
+pub fn router_with(more: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
+    install();
+    let page = move || std::future::ready(([(header::CONTENT_TYPE, TEXT_FORMAT)], render() + &more()));
+    Router::new().route("/metrics", get(page))
 }
 
 /// Moves the values that histograms have gathered into their buckets. Without it they grow until the next scrape.

@@ -18,6 +18,7 @@ use eggs_mount_core::{Call, Event, Names, NodeId, Output, Question, Request, Req
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument as _;
 
 use crate::backend::Cluster;
 use crate::backend::errors::needs_logging;
@@ -109,19 +110,19 @@ impl Mount {
     }
 
     /// Takes a request about names. It is answered now, or by a task.
-    pub fn ask(self: &Arc<Self>, request: Request, responder: Responder, caller: u32) {
+    pub fn ask(self: &Arc<Self>, request: Request, responder: Responder) {
         let id = self.next_request();
         let outputs = self.step(Event::Asked { id, request });
-        self.perform(outputs, Some((responder, caller)));
+        self.perform(outputs, Some(responder));
     }
 
     /// `asker`: of the request that these outputs are about, if it does not wait yet.
-    fn perform(self: &Arc<Self>, outputs: Vec<Output>, mut asker: Option<(Responder, u32)>) {
+    fn perform(self: &Arc<Self>, outputs: Vec<Output>, mut asker: Option<Responder>) {
         for output in outputs {
             match output {
                 Output::Reply { id, reply } => {
                     let waiting = || self.waiting.take(id).map(|waiter| waiter.responder);
-                    match (asker.take().map(|(responder, _)| responder).or_else(waiting), reply) {
+                    match (asker.take().or_else(waiting), reply) {
                         (Some(responder), reply) => responder.send(reply),
                         // It has waited for too long. What the kernel does not get, it will not give back.
                         (None, Ok(reply)) => self.report(Event::Undelivered(reply)),
@@ -191,12 +192,11 @@ impl Mount {
     pub fn wait(
         &self,
         responder: Responder,
-        caller: u32,
         (what, node): (&'static str, NodeId),
         patience: Duration,
     ) -> RequestId {
         let id = self.next_request();
-        self.waiting.add(id, (responder, caller), (what, Some(node)), patience);
+        self.waiting.add(id, responder, (what, Some(node)), patience);
         id
     }
 
@@ -204,12 +204,14 @@ impl Mount {
         self.grace * DATA_PATIENCE + LATER
     }
 
+    /// Runs `work` in the background, in the span of the request that has caused it.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_on(work, &self.runtime);
+        self.tasks.spawn_on(work.in_current_span(), &self.runtime);
     }
 
     /// Notes errors and waiting requests where `eggsctl mounts` looks. `end`: see [`Record::note`].
     pub fn note_state(&self, end: &str) {
+        metrics::gauge!("eggs_mount_waiting_requests").set(self.waiting.len() as f64);
         if let Some(record) = self.record.get() {
             let (errors, last) = self.error_log.so_far();
             record.note(self.waiting.len(), errors, last.as_deref(), end);

@@ -20,7 +20,7 @@ use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
-use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Request};
+use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request};
 use eggs_proto::{Device, SpecialFile, Time};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
@@ -31,6 +31,7 @@ use fuser::{
 };
 use tokio_util::sync::CancellationToken;
 
+use self::reply::Slot;
 use crate::dispatch::Mount;
 
 pub(crate) use connection::Connection;
@@ -92,33 +93,35 @@ fn opening(header: &fuser::Request, flags: i32) -> Opening {
 }
 
 impl Kernel {
-    fn ask(&self, header: &fuser::Request, request: Request, responder: Responder) {
+    fn ask(&self, request: Request, responder: Responder) {
+        let _span = responder.span.clone().entered();
         match self.incarnation {
-            Incarnation(0) => self.mount.ask(request, responder, header.pid()),
-            _ => self.mount.ask_after_others(request, responder, header.pid()),
+            Incarnation(0) => self.mount.ask(request, responder),
+            _ => self.mount.ask_after_others(request, responder),
         }
     }
 
-    fn ask_file(
-        &self,
-        header: &fuser::Request,
-        (ino, fh): (INodeNo, FileHandle),
-        request: FileRequest,
-        responder: Responder,
-    ) {
+    fn ask_file(&self, (ino, fh): (INodeNo, FileHandle), request: FileRequest, responder: Responder) {
         if self.incarnation.is_after(handle(fh)) {
             // What was written through it is lost, and the version that it read is not known.
             return responder.send(Err(Errno::IO));
         }
-        self.mount.ask_file((node(ino), handle(fh)), request, responder, header.pid());
+        let _span = responder.span.clone().entered();
+        self.mount.ask_file((node(ino), handle(fh)), request, responder);
     }
 
-    fn list(&self, header: &fuser::Request, fh: FileHandle, wanted: Wanted, responder: Responder) {
+    fn list(&self, fh: FileHandle, wanted: Wanted, responder: Responder) {
         if self.incarnation.is_after(handle(fh)) {
             return responder.send(Err(Errno::STALE));
         }
-        self.ask(header, Request::List { handle: handle(fh), wanted }, responder);
+        self.ask(Request::List { handle: handle(fh), wanted }, responder);
     }
+}
+
+/// Counts a request of a kind that is always refused.
+fn refused(op: &'static str, errno: Errno) -> fuser::Errno {
+    reply::count(op, Some(errno));
+    fuser::Errno::from_i32(errno.0)
 }
 
 fn room(bytes: usize) -> u32 {
@@ -137,15 +140,16 @@ impl Filesystem for Kernel {
 
     fn lookup(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let request = Request::Lookup { parent: node(parent), name: bytes(name), thread: header.pid() };
-        self.ask(header, request, Responder::Entry(reply));
+        self.ask(request, Slot::Entry(reply).of("lookup", header));
     }
 
     fn forget(&self, _: &fuser::Request, ino: INodeNo, count: u64) {
+        reply::count("forget", None);
         self.mount.report(Event::Forgotten { node: node(ino), count });
     }
 
     fn getattr(&self, header: &fuser::Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.ask(header, Request::Attributes { node: node(ino) }, Responder::Attributes(reply));
+        self.ask(Request::Attributes { node: node(ino) }, Slot::Attributes(reply).of("getattr", header));
     }
 
     fn statx(
@@ -157,7 +161,7 @@ impl Filesystem for Kernel {
         _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.ask(header, Request::Attributes { node: node(ino) }, Responder::Statx(reply));
+        self.ask(Request::Attributes { node: node(ino) }, Slot::Statx(reply).of("statx", header));
     }
 
     fn setattr(
@@ -185,23 +189,23 @@ impl Filesystem for Kernel {
         // Before fallocate(2), the kernel asks for no change at all, and means this one.
         let is_empty = size.is_none() && changes == Changes::default();
         let changes = Changes { removes_setid: removes_setid || is_empty, ..changes };
-        let (node, responder) = (node(ino), Responder::Attributes(reply));
+        let (node, responder) = (node(ino), Slot::Attributes(reply).of("setattr", header));
         let Some(size) = size else {
-            return self.ask(header, Request::SetAttributes { node, changes }, responder);
+            return self.ask(Request::SetAttributes { node, changes }, responder);
         };
         // To cut a file sets its time.
         let changes = Changes { mtime: None, ..changes };
         match fh {
-            Some(fh) => self.ask_file(header, (ino, fh), FileRequest::Resize { size, changes }, responder),
+            Some(fh) => self.ask_file((ino, fh), FileRequest::Resize { size, changes }, responder),
             None => {
                 let thread = header.pid();
-                self.ask(header, Request::Truncate { node, size, changes, thread }, responder);
+                self.ask(Request::Truncate { node, size, changes, thread }, responder);
             }
         }
     }
 
     fn readlink(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyData) {
-        self.ask(header, Request::ReadLink { node: node(ino) }, Responder::Data(reply));
+        self.ask(Request::ReadLink { node: node(ino) }, Slot::Link(reply).of("readlink", header));
     }
 
     fn mknod(
@@ -220,7 +224,7 @@ impl Filesystem for Kernel {
         let what = special.map_or(New::File, |special| New::SpecialFile(special, Device(device)));
         let (parent, name, owner) = (node(parent), bytes(name), owner(of));
         let request = Request::Make { parent, name, what, mode: mode & PERMISSIONS, owner };
-        self.ask(header, request, Responder::Entry(reply));
+        self.ask(request, Slot::Entry(reply).of("mknod", header));
     }
 
     fn mkdir(
@@ -235,17 +239,17 @@ impl Filesystem for Kernel {
     ) {
         let (parent, name, what, owner) = (node(parent), bytes(name), New::Directory, owner(of));
         let request = Request::Make { parent, name, what, mode: mode & PERMISSIONS, owner };
-        self.ask(header, request, Responder::Entry(reply));
+        self.ask(request, Slot::Entry(reply).of("mkdir", header));
     }
 
     fn unlink(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::Remove { parent: node(parent), name: bytes(name), is_directory: false };
-        self.ask(header, request, Responder::Done(reply));
+        self.ask(request, Slot::Done(reply).of("unlink", header));
     }
 
     fn rmdir(&self, header: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::Remove { parent: node(parent), name: bytes(name), is_directory: true };
-        self.ask(header, request, Responder::Done(reply));
+        self.ask(request, Slot::Done(reply).of("rmdir", header));
     }
 
     fn symlink(
@@ -260,7 +264,7 @@ impl Filesystem for Kernel {
         let what = New::Link(bytes(target.as_os_str()));
         let (parent, name, owner) = (node(parent), bytes(name), owner(of));
         let request = Request::Make { parent, name, what, mode: 0o777, owner };
-        self.ask(header, request, Responder::Entry(reply));
+        self.ask(request, Slot::Entry(reply).of("symlink", header));
     }
 
     fn rename(
@@ -274,7 +278,7 @@ impl Filesystem for Kernel {
         _: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let responder = Responder::Done(reply);
+        let responder = Slot::Done(reply).of("rename", header);
         let known = [
             (RenameFlags::empty(), Renaming::Replace),
             (RenameFlags::RENAME_NOREPLACE, Renaming::Refuse),
@@ -285,12 +289,12 @@ impl Filesystem for Kernel {
             return responder.send(Err(Errno::INVAL));
         };
         let (from, to) = ((node(parent), bytes(name)), (node(new_parent), bytes(new_name)));
-        self.ask(header, Request::Rename { from, to, how }, responder);
+        self.ask(Request::Rename { from, to, how }, responder);
     }
 
     /// A file has one name.
-    fn link(&self, _: &fuser::Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
-        Responder::Entry(reply).send(Err(Errno::PERM));
+    fn link(&self, header: &fuser::Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
+        Slot::Entry(reply).of("link", header).send(Err(Errno::PERM));
     }
 
     fn open(
@@ -302,7 +306,7 @@ impl Filesystem for Kernel {
         reply: ReplyOpen,
     ) {
         let how = Opening { removes_setid, ..opening(header, flags.0) };
-        self.ask(header, Request::Open { node: node(ino), how }, Responder::Open(reply));
+        self.ask(Request::Open { node: node(ino), how }, Slot::Open(reply).of("open", header));
     }
 
     fn read(
@@ -317,7 +321,7 @@ impl Filesystem for Kernel {
         reply: ReplyData,
     ) {
         let request = FileRequest::Read { offset, length: size };
-        self.ask_file(header, (ino, fh), request, Responder::Data(reply));
+        self.ask_file((ino, fh), request, Slot::Data(reply).of("read", header));
     }
 
     fn write(
@@ -343,11 +347,11 @@ impl Filesystem for Kernel {
             kind,
             removes_setid: flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        self.ask_file(header, (ino, fh), request, Responder::Written(reply));
+        self.ask_file((ino, fh), request, Slot::Written(reply).of("write", header));
     }
 
     fn flush(&self, header: &fuser::Request, ino: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        self.ask_file(header, (ino, fh), FileRequest::Flush, Responder::Done(reply));
+        self.ask_file((ino, fh), FileRequest::Flush, Slot::Done(reply).of("flush", header));
     }
 
     fn release(
@@ -360,15 +364,15 @@ impl Filesystem for Kernel {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, Request::Close { handle: handle(fh) }, Responder::Done(reply));
+        self.ask(Request::Close { handle: handle(fh) }, Slot::Done(reply).of("release", header));
     }
 
     fn fsync(&self, header: &fuser::Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.ask_file(header, (ino, fh), FileRequest::Sync, Responder::Done(reply));
+        self.ask_file((ino, fh), FileRequest::Sync, Slot::Done(reply).of("fsync", header));
     }
 
     fn opendir(&self, header: &fuser::Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.ask(header, Request::OpenDirectory { node: node(ino) }, Responder::Open(reply));
+        self.ask(Request::OpenDirectory { node: node(ino) }, Slot::Open(reply).of("opendir", header));
     }
 
     fn readdir(
@@ -380,7 +384,7 @@ impl Filesystem for Kernel {
         reply: ReplyDirectory,
     ) {
         let wanted = Wanted { offset, room: room(reply.remaining_capacity()), plus: false };
-        self.list(header, fh, wanted, Responder::Names(reply));
+        self.list(fh, wanted, Slot::Names(reply).of("readdir", header));
     }
 
     fn readdirplus(
@@ -392,7 +396,7 @@ impl Filesystem for Kernel {
         reply: ReplyDirectoryPlus,
     ) {
         let wanted = Wanted { offset, room: room(reply.remaining_capacity()), plus: true };
-        self.list(header, fh, wanted, Responder::NamesPlus(reply));
+        self.list(fh, wanted, Slot::NamesPlus(reply).of("readdirplus", header));
     }
 
     fn releasedir(
@@ -403,16 +407,17 @@ impl Filesystem for Kernel {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.ask(header, Request::Close { handle: handle(fh) }, Responder::Done(reply));
+        self.ask(Request::Close { handle: handle(fh) }, Slot::Done(reply).of("releasedir", header));
     }
 
     /// Names are durable before their making is answered.
-    fn fsyncdir(&self, _: &fuser::Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        reply.ok();
+    fn fsyncdir(&self, header: &fuser::Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        Slot::Done(reply).of("fsyncdir", header).send(Ok(Reply::Done));
     }
 
     fn statfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyStatfs) {
-        self.mount.ask_space(Responder::Space(reply), header.pid());
+        let responder = Slot::Space(reply).of("statfs", header);
+        responder.span.clone().in_scope(|| self.mount.ask_space(responder));
     }
 
     fn setxattr(
@@ -431,26 +436,26 @@ impl Filesystem for Kernel {
             _ => When::Always,
         };
         let (node, name, value) = (node(ino), bytes(name), Bytes::copy_from_slice(value));
-        self.ask(header, Request::SetXattr { node, name, value, when }, Responder::Done(reply));
+        self.ask(Request::SetXattr { node, name, value, when }, Slot::Done(reply).of("setxattr", header));
     }
 
     fn getxattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
-        self.ask(header, request, Responder::Xattr(reply));
+        self.ask(request, Slot::Xattr(reply).of("getxattr", header));
     }
 
     fn listxattr(&self, header: &fuser::Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.ask(header, Request::Xattrs { node: node(ino), room: size }, Responder::Xattr(reply));
+        self.ask(Request::Xattrs { node: node(ino), room: size }, Slot::Xattr(reply).of("listxattr", header));
     }
 
     fn removexattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let request = Request::RemoveXattr { node: node(ino), name: bytes(name) };
-        self.ask(header, request, Responder::Done(reply));
+        self.ask(request, Slot::Done(reply).of("removexattr", header));
     }
 
     /// The kernel checks permissions itself.
-    fn access(&self, _: &fuser::Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
-        reply.ok();
+    fn access(&self, header: &fuser::Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
+        Slot::Done(reply).of("access", header).send(Ok(Reply::Done));
     }
 
     fn create(
@@ -467,7 +472,7 @@ impl Filesystem for Kernel {
     ) {
         let (parent, name, owner, how) = (node(parent), bytes(name), owner(of), opening(header, flags));
         let request = Request::Create { parent, name, mode: mode & PERMISSIONS, owner, how };
-        self.ask(header, request, Responder::Create(reply));
+        self.ask(request, Slot::Create(reply).of("create", header));
     }
 
     /// No file is a terminal, nor has it any other control that is known here.
@@ -482,7 +487,7 @@ impl Filesystem for Kernel {
         _: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(fuser::Errno::ENOTTY);
+        reply.error(refused("ioctl", Errno::NOTTY));
     }
 
     /// Files are always ready.
@@ -496,7 +501,7 @@ impl Filesystem for Kernel {
         _: PollFlags,
         reply: ReplyPoll,
     ) {
-        reply.error(fuser::Errno::ENOSYS);
+        reply.error(refused("poll", Errno::NOSYS));
     }
 
     fn fallocate(
@@ -510,7 +515,7 @@ impl Filesystem for Kernel {
         reply: ReplyEmpty,
     ) {
         let request = FileRequest::Allocate { offset, length, mode };
-        self.ask_file(header, (ino, fh), request, Responder::Done(reply));
+        self.ask_file((ino, fh), request, Slot::Done(reply).of("fallocate", header));
     }
 
     /// The kernel asks only for data and holes.
@@ -523,11 +528,11 @@ impl Filesystem for Kernel {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let responder = Responder::Offset(reply);
+        let responder = Slot::Offset(reply).of("lseek", header);
         match (u64::try_from(offset), whence) {
             (Ok(offset), SEEK_DATA | SEEK_HOLE) => {
                 let request = FileRequest::Seek { offset, to_data: whence == SEEK_DATA };
-                self.ask_file(header, (ino, fh), request, responder);
+                self.ask_file((ino, fh), request, responder);
             }
             (Err(_), SEEK_DATA | SEEK_HOLE) => responder.send(Err(Errno::NXIO)),
             _ => responder.send(Err(Errno::INVAL)),
@@ -548,7 +553,7 @@ impl Filesystem for Kernel {
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        reply.error(fuser::Errno::ENOSYS);
+        reply.error(refused("copy_file_range", Errno::NOSYS));
     }
 
     /// The kernel says that it is not supported, then.
@@ -563,6 +568,6 @@ impl Filesystem for Kernel {
         _: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        reply.error(fuser::Errno::ENOSYS);
+        reply.error(refused("tmpfile", Errno::NOSYS));
     }
 }

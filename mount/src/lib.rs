@@ -12,6 +12,9 @@
 //! - `read`: files that are open for reading, and their read-ahead.
 //! - `write`: files that are open for writing, from staging to publication.
 //!
+//! Metrics go to the recorder of the crate `metrics`, if the program has installed one (docs/metrics.md). Each request has a `fuse` span
+//! at the level debug, and each written file a `file` span.
+//!
 //! Invariants, cited where they are kept:
 //!
 //! - **MT-7** Threads that read requests of the kernel never wait: not for the cluster, a disk, a lock that is held over either, or

@@ -17,9 +17,11 @@ use eggs_mount_core::HandleId;
 use eggs_mount_core::ahead::Ahead;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument as _;
 
 use crate::read::holes::Holes;
 
@@ -124,7 +126,10 @@ impl OpenFile {
         }
         if let Some(pieces) = self.pieces(budget, offset..end) {
             match join(pieces, offset..end).await {
-                Ok(read) => return Ok(read),
+                Ok(read) => {
+                    counter!("eggs_mount_read_ahead_hit_bytes_total").increment(read.len() as u64);
+                    return Ok(read);
+                }
                 // What went wrong ahead may be over, and may not concern this part of the piece.
                 Err(error) => tracing::debug!(%error, "a piece that was read ahead is read again"),
             }
@@ -148,7 +153,10 @@ impl OpenFile {
             if pieces.fetched.contains_key(&number) {
                 continue;
             }
-            let Ok(permit) = Arc::clone(budget).try_acquire_owned() else { break };
+            let Ok(permit) = Arc::clone(budget).try_acquire_owned() else {
+                counter!("eggs_mount_read_ahead_denied_total").increment(1);
+                break;
+            };
             pieces.fetched.insert(number, fetch(self.reader.clone(), number, permit));
         }
         let numbers = range.start / PIECE..range.end.div_ceil(PIECE);
@@ -157,8 +165,11 @@ impl OpenFile {
 }
 
 fn fetch(reader: FileReader, number: u64, permit: OwnedSemaphorePermit) -> Piece {
-    let fetching = tokio::spawn(async move { reader.read_part(number * PIECE, PIECE as usize).await });
-    let fetching = AbortOnDropHandle::new(fetching);
+    let fetching = async move {
+        let read = reader.read_part(number * PIECE, PIECE as usize).await;
+        read.inspect(|bytes| counter!("eggs_mount_read_ahead_bytes_total").increment(bytes.len() as u64))
+    };
+    let fetching = AbortOnDropHandle::new(tokio::spawn(fetching.in_current_span()));
     let piece = async move {
         let ended = |error| ClientError::Local { what: "reading ahead".to_owned(), error: Arc::new(error) };
         let read = fetching.await.map_err(|error| ended(std::io::Error::other(error)))?;

@@ -79,7 +79,8 @@ fn commands_and_settings_are_as_the_page_says() {
 const TOP_OF_METRICS: &str = "# Metrics
 
 Every service answers `/metrics` on its port, in the text format of Prometheus: `curl -s http://127.0.0.1:5000/metrics`. All parts of
-`eggsctl up` share one port. [Operating](operating.md#watch) has the few metrics to watch.
+`eggsctl up` share one port. [Operating](operating.md#watch) has the few metrics to watch. A mount answers it if it is
+started with [`--metrics`](mount.md#metrics-and-tracing).
 
 A metric is there once it has a value. Counters start at 0 when the service starts. A histogram has its buckets in `…_bucket`, and
 their sum and number in `…_sum` and `…_count`.
@@ -123,8 +124,17 @@ fn metrics_are_as_the_page_says() {
 
 /// The names of metrics in the sources of all services.
 fn exported() -> BTreeSet<String> {
-    const CRATES: [&str; 8] =
-        ["daemon", "consensus", "consensus/service", "shuckle", "shard", "crossdir", "blockd", "janitor"];
+    const CRATES: [&str; 9] = [
+        "daemon",
+        "consensus",
+        "consensus/service",
+        "shuckle",
+        "shard",
+        "crossdir",
+        "blockd",
+        "janitor",
+        "mount",
+    ];
     let is_metric = |text: &&str| {
         let prefixed = text.starts_with("eggs_") || text.starts_with("process_");
         prefixed

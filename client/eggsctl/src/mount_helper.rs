@@ -161,6 +161,7 @@ mod tests {
                 "/a /m -t fuse.eggsfs -o at=2026-12-01,noexec",
                 "eggsctl mount --at=2026-12-01 --no-exec -- /m /a",
             ),
+            ("/ /m -o metrics=127.0.0.1:9500", "eggsctl mount --metrics=127.0.0.1:9500 -- /m /"),
             ("h:5000 /m", "eggsctl mount --shuckle h:5000 -- /m /"),
             // As mount(8) says it for a line with `_netdev,user,nofail,noatime,nodiratime,dirsync,default_permissions`.
             (

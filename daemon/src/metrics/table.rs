@@ -244,4 +244,28 @@ sections! {
         Counter "eggs_janitor_collected_bytes_total" [] "bytes":
             "Bytes of the files that were removed with these names";
     }
+    "Mounts: eggsctl mount --metrics ADDRESS" {
+        Counter "eggs_mount_requests_total" ["op"] "requests":
+            "FUSE requests that were answered, by kind: lookup, getattr, read, write, flush and so on";
+        Counter "eggs_mount_request_errors_total" ["op", "errno"] "requests":
+            "Requests that were answered with an error, such as ENOENT or ETIMEDOUT";
+        Histogram "eggs_mount_request_seconds" ["op"] "seconds":
+            "Time from reading a request to answering it";
+        Gauge "eggs_mount_waiting_requests" [] "requests":
+            "Requests that wait for the cluster or a disk, counted once a second";
+        Counter "eggs_mount_read_bytes_total" [] "bytes":
+            "Bytes that the kernel has read; what programs get from the page cache does not count";
+        Counter "eggs_mount_written_bytes_total" [] "bytes":
+            "Bytes that programs have written";
+        Counter "eggs_mount_read_ahead_bytes_total" [] "bytes":
+            "Bytes that read-ahead has fetched";
+        Counter "eggs_mount_read_ahead_hit_bytes_total" [] "bytes":
+            "Bytes that were read from what read-ahead had fetched or was fetching";
+        Counter "eggs_mount_read_ahead_denied_total" [] "reads":
+            "Reads for which less was fetched ahead, because the memory for read-ahead was used up";
+        Gauge "eggs_mount_staged_bytes" ["medium"] "bytes":
+            "Written bytes that wait on this host until they are published, in memory or on disk";
+        Histogram "eggs_mount_publication_seconds" ["outcome"] "seconds":
+            "Time to store a version of a file; the outcome is published, conflict (the file was changed elsewhere first) or failed";
+    }
 }

@@ -4,28 +4,43 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Errno(pub i32);
 
-impl Errno {
-    pub const PERM: Errno = Errno(1);
-    pub const NOENT: Errno = Errno(2);
-    pub const INTR: Errno = Errno(4);
-    pub const IO: Errno = Errno(5);
-    pub const NXIO: Errno = Errno(6);
-    pub const BADF: Errno = Errno(9);
-    pub const ACCESS: Errno = Errno(13);
-    pub const BUSY: Errno = Errno(16);
-    pub const EXIST: Errno = Errno(17);
-    pub const NOTDIR: Errno = Errno(20);
-    pub const ISDIR: Errno = Errno(21);
-    pub const INVAL: Errno = Errno(22);
-    pub const FBIG: Errno = Errno(27);
-    pub const NOSPC: Errno = Errno(28);
-    pub const ROFS: Errno = Errno(30);
-    pub const RANGE: Errno = Errno(34);
-    pub const NAMETOOLONG: Errno = Errno(36);
-    pub const NOTEMPTY: Errno = Errno(39);
-    pub const LOOP: Errno = Errno(40);
-    pub const NODATA: Errno = Errno(61);
-    pub const OPNOTSUPP: Errno = Errno(95);
-    pub const TIMEDOUT: Errno = Errno(110);
-    pub const STALE: Errno = Errno(116);
+macro_rules! errnos {
+    ($($constant:ident $number:literal $name:literal,)*) => {
+        impl Errno {
+            $(pub const $constant: Errno = Errno($number);)*
+
+            /// As errno(3) calls it.
+            pub fn name(self) -> &'static str {
+                [$(($number, $name),)*].iter().find(|(number, _)| *number == self.0).map_or("other", |(_, name)| name)
+            }
+        }
+    };
+}
+
+errnos! {
+    PERM 1 "EPERM",
+    NOENT 2 "ENOENT",
+    INTR 4 "EINTR",
+    IO 5 "EIO",
+    NXIO 6 "ENXIO",
+    BADF 9 "EBADF",
+    ACCESS 13 "EACCES",
+    BUSY 16 "EBUSY",
+    EXIST 17 "EEXIST",
+    NOTDIR 20 "ENOTDIR",
+    ISDIR 21 "EISDIR",
+    INVAL 22 "EINVAL",
+    NOTTY 25 "ENOTTY",
+    FBIG 27 "EFBIG",
+    NOSPC 28 "ENOSPC",
+    ROFS 30 "EROFS",
+    RANGE 34 "ERANGE",
+    NAMETOOLONG 36 "ENAMETOOLONG",
+    NOSYS 38 "ENOSYS",
+    NOTEMPTY 39 "ENOTEMPTY",
+    LOOP 40 "ELOOP",
+    NODATA 61 "ENODATA",
+    OPNOTSUPP 95 "EOPNOTSUPP",
+    TIMEDOUT 110 "ETIMEDOUT",
+    STALE 116 "ESTALE",
 }

@@ -16,18 +16,12 @@ use crate::read::holes::Holes;
 use crate::write::file::WritableFile;
 
 impl Mount {
-    /// Takes a request about the contents of a file that is open under a handle. `caller`: the thread that waits for the answer.
-    pub fn ask_file(
-        self: &Arc<Self>,
-        open: (NodeId, HandleId),
-        request: FileRequest,
-        responder: Responder,
-        caller: u32,
-    ) {
+    /// Takes a request about the contents of a file that is open under a handle.
+    pub fn ask_file(self: &Arc<Self>, open: (NodeId, HandleId), request: FileRequest, responder: Responder) {
         match (self.writable.get(open.0), request) {
-            (Some(file), request) => self.ask_writer(file, open, request, responder, caller),
+            (Some(file), request) => self.ask_writer(file, open, request, responder),
             (None, request @ (FileRequest::Read { .. } | FileRequest::Seek { .. })) => {
-                self.ask_reader(open, request, responder, caller);
+                self.ask_reader(open, request, responder);
             }
             // Nothing was written, unless the file was cut off.
             (None, FileRequest::Flush | FileRequest::Sync) => {
@@ -45,10 +39,9 @@ impl Mount {
         (node, handle): (NodeId, HandleId),
         request: FileRequest,
         responder: Responder,
-        caller: u32,
     ) {
-        let (what, stores) = (request.about(), request.stores());
-        let id = self.wait(responder, caller, (what, node), WRITE_PATIENCE);
+        let (what, stores, caller) = (request.about(), request.stores(), responder.caller);
+        let id = self.wait(responder, (what, node), WRITE_PATIENCE);
         let mount = Arc::clone(self);
         self.spawn(async move {
             // The file may have lost its name when there is an answer.
@@ -119,10 +112,9 @@ impl Mount {
         (node, handle): (NodeId, HandleId),
         request: FileRequest,
         responder: Responder,
-        caller: u32,
     ) {
         let Some(file) = self.files.get(handle) else { return responder.send(Err(Errno::BADF)) };
-        let id = self.wait(responder, caller, (request.about(), node), self.data_patience());
+        let id = self.wait(responder, (request.about(), node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             let read = match request {
@@ -141,8 +133,8 @@ impl Mount {
     }
 
     /// How much room there is.
-    pub fn ask_space(self: &Arc<Self>, responder: Responder, caller: u32) {
-        let id = self.wait(responder, caller, ("statfs", NodeId::ROOT), self.data_patience());
+    pub fn ask_space(self: &Arc<Self>, responder: Responder) {
+        let id = self.wait(responder, ("statfs", NodeId::ROOT), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             let space = mount.space.get(&mount.cluster.client).await;

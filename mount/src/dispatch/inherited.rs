@@ -21,10 +21,10 @@ const SEARCHED_FOR: Duration = Duration::from_secs(3);
 
 impl Mount {
     /// As [`Mount::ask`], for a process that has taken over a connection.
-    pub fn ask_after_others(self: &Arc<Self>, request: Request, responder: Responder, caller: u32) {
+    pub fn ask_after_others(self: &Arc<Self>, request: Request, responder: Responder) {
         let unknown = self.names().unknown_directories(&request);
-        let Some(&(node, ..)) = unknown.first() else { return self.ask(request, responder, caller) };
-        let id = self.wait(responder, caller, (request.about().0, node), self.data_patience());
+        let Some(&(node, ..)) = unknown.first() else { return self.ask(request, responder) };
+        let id = self.wait(responder, (request.about().0, node), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             match mount.adopt(unknown).await {

@@ -13,12 +13,9 @@ use crate::kernel::Responder;
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub responder: Responder,
-    /// The thread that waits, as /proc calls it; 0: none does, or it cannot be seen from here.
-    pub caller: u32,
     /// What it waits for, for people.
     pub what: &'static str,
     pub node: Option<NodeId>,
-    pub since: Instant,
     until: Instant,
 }
 
@@ -34,12 +31,11 @@ impl Waiting {
     pub fn add(
         &self,
         id: RequestId,
-        (responder, caller): (Responder, u32),
+        responder: Responder,
         (what, node): (&'static str, Option<NodeId>),
         patience: Duration,
     ) {
-        let since = Instant::now();
-        let waiter = Waiter { responder, caller, what, node, since, until: since + patience };
+        let waiter = Waiter { responder, what, node, until: Instant::now() + patience };
         let mut waiters = self.waiters.lock();
         let was_empty = waiters.is_empty();
         waiters.insert(id, waiter);
@@ -76,8 +72,11 @@ impl Waiting {
     /// Requests that have waited for longer than `patience`, and the threads that wait for them.
     pub fn for_long(&self, now: Instant, patience: Duration) -> Vec<(RequestId, u32)> {
         let waiters = self.waiters.lock();
-        let long =
-            waiters.iter().take_while(|(_, waiter)| now.saturating_duration_since(waiter.since) > patience);
-        long.filter(|(_, waiter)| waiter.caller != 0).map(|(&id, waiter)| (id, waiter.caller)).collect()
+        let long = waiters
+            .iter()
+            .take_while(|(_, waiter)| now.saturating_duration_since(waiter.responder.received_at) > patience);
+        long.filter(|(_, waiter)| waiter.responder.caller != 0)
+            .map(|(&id, waiter)| (id, waiter.responder.caller))
+            .collect()
     }
 }

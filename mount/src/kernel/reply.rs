@@ -1,8 +1,8 @@
-//! Replies to the kernel. One that is dropped is answered EIO, and logged, by `fuser` (MT-9).
+//! Replies to the kernel, and the metrics of requests. A reply that is dropped is answered EIO, and logged, by `fuser` (MT-9).
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use eggs_client::system_time;
 use eggs_mount_core::request::{Entry, Named, Opened, Shown};
@@ -14,6 +14,8 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs,
     ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
 };
+use metrics::{counter, histogram};
+use tracing::Span;
 
 /// stat(2) counts in these blocks.
 const STAT_BLOCK: u64 = 512;
@@ -24,11 +26,49 @@ const FILE_BLOCK: u32 = 128 << 10;
 
 /// The way back to a request of the kernel.
 #[derive(Debug)]
-pub(crate) enum Responder {
+pub(crate) struct Responder {
+    slot: Slot,
+    /// The kind of request, as libfuse calls it.
+    op: &'static str,
+    /// The thread that waits, as /proc calls it; 0: none does, or it cannot be seen from here.
+    pub caller: u32,
+    pub received_at: Instant,
+    /// The tasks that work on the request run in it.
+    pub(super) span: Span,
+}
+
+impl Responder {
+    /// Answers the request. It is counted first, so a program that has its answer finds it in the metrics.
+    pub fn send(self, reply: Result<Reply, Errno>) {
+        let (op, took) = (self.op, self.received_at.elapsed());
+        let errno = if let Ok(Reply::Missing(_)) = reply {
+            Some(Errno::NOENT)
+        } else {
+            reply.as_ref().err().copied()
+        };
+        count(op, errno);
+        histogram!("eggs_mount_request_seconds", "op" => op).record(took);
+        tracing::trace!(parent: &self.span, errno = errno.map(Errno::name), ?took, "answered");
+        self.slot.send(reply);
+    }
+}
+
+/// Counts a request.
+pub(super) fn count(op: &'static str, errno: Option<Errno>) {
+    counter!("eggs_mount_requests_total", "op" => op).increment(1);
+    if let Some(errno) = errno {
+        counter!("eggs_mount_request_errors_total", "op" => op, "errno" => errno.name()).increment(1);
+    }
+}
+
+/// What `fuser` takes the reply in.
+#[derive(Debug)]
+pub(super) enum Slot {
     Entry(ReplyEntry),
     Attributes(ReplyAttr),
     Statx(ReplyStatx),
     Data(ReplyData),
+    Link(ReplyData),
     Open(ReplyOpen),
     Create(ReplyCreate),
     Written(ReplyWrite),
@@ -40,52 +80,64 @@ pub(crate) enum Responder {
     Xattr(ReplyXattr),
 }
 
-impl Responder {
-    /// Answers the request.
-    pub fn send(self, reply: Result<Reply, Errno>) {
+impl Slot {
+    /// Of a request that has just been read.
+    pub fn of(self, op: &'static str, header: &fuser::Request) -> Responder {
+        let span = tracing::debug_span!("fuse", op, id = header.unique().0, pid = header.pid());
+        Responder { slot: self, op, caller: header.pid(), received_at: Instant::now(), span }
+    }
+
+    fn send(self, reply: Result<Reply, Errno>) {
         match (self, reply) {
-            (responder, Err(errno)) => responder.refuse(errno),
-            (Responder::Entry(to), Ok(Reply::Entry(entry))) => {
+            (slot, Err(errno)) => slot.refuse(errno),
+            (Slot::Entry(to), Ok(Reply::Entry(entry))) => {
                 let Entry { shown, believed } = entry;
                 to.entry_with_ttls(&shown.believed, &believed, &attributes(&shown), generation(&shown));
             }
-            (Responder::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
+            (Slot::Entry(to), Ok(Reply::Missing(believed))) if !believed.is_zero() => {
                 // No node at all: the kernel believes that there is none.
                 let nothing = nothing(NodeId(0), InodeType::File);
                 to.entry_with_ttls(&Duration::ZERO, &believed, &nothing, Generation(0));
             }
-            (Responder::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
-            (Responder::Attributes(to), Ok(Reply::Attributes(shown))) => {
+            (Slot::Entry(to), Ok(Reply::Missing(_))) => to.error(fuser::Errno::ENOENT),
+            (Slot::Attributes(to), Ok(Reply::Attributes(shown))) => {
                 to.attr(&shown.believed, &attributes(&shown));
             }
-            (Responder::Statx(to), Ok(Reply::Attributes(shown))) => {
+            (Slot::Statx(to), Ok(Reply::Attributes(shown))) => {
                 let btime = Some(time(shown.attributes.born_at));
                 to.statx(&shown.believed, &StatxAttr { btime, ..StatxAttr::from(attributes(&shown)) });
             }
-            (Responder::Data(to), Ok(Reply::Data(data))) => to.data(&data),
-            (Responder::Open(to), Ok(Reply::Opened(opened))) => {
+            (Slot::Data(to), Ok(Reply::Data(data))) => {
+                counter!("eggs_mount_read_bytes_total").increment(data.len() as u64);
+                to.data(&data);
+            }
+            (Slot::Link(to), Ok(Reply::Data(target))) => to.data(&target),
+            (Slot::Open(to), Ok(Reply::Opened(opened))) => {
                 to.opened(FileHandle(opened.handle.0), flags(opened));
             }
-            (Responder::Create(to), Ok(Reply::Created(Entry { shown, .. }, opened))) => {
+            (Slot::Create(to), Ok(Reply::Created(Entry { shown, .. }, opened))) => {
                 let handle = FileHandle(opened.handle.0);
                 to.created(&shown.believed, &attributes(&shown), generation(&shown), handle, flags(opened));
             }
-            (Responder::Written(to), Ok(Reply::Written(bytes))) => to.written(bytes),
-            (Responder::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
-            (Responder::Done(to), Ok(Reply::Done)) => to.ok(),
-            (Responder::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
-            (Responder::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
-            (Responder::Space(to), Ok(Reply::Space { capacity, free, available })) => {
+            (Slot::Written(to), Ok(Reply::Written(bytes))) => {
+                counter!("eggs_mount_written_bytes_total").increment(bytes.into());
+                to.written(bytes);
+            }
+            (Slot::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
+            (Slot::Done(to), Ok(Reply::Done)) => to.ok(),
+            (Slot::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
+            (Slot::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
+            (Slot::Space(to), Ok(Reply::Space { capacity, free, available })) => {
                 let blocks = |bytes: u64| bytes / u64::from(BLOCK);
                 // Files take no place of their own, so their number has no limit to tell.
                 let names = NAME_BYTES_MAX as u32;
                 to.statfs(blocks(capacity), blocks(free), blocks(available), 0, 0, BLOCK, names, BLOCK);
             }
-            (Responder::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
-            (Responder::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
-            (responder, Ok(reply)) => {
-                tracing::error!(?reply, ?responder, "a reply of another kind than was asked for");
-                responder.refuse(Errno::IO);
+            (Slot::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
+            (Slot::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
+            (slot, Ok(reply)) => {
+                tracing::error!(?reply, ?slot, "a reply of another kind than was asked for");
+                slot.refuse(Errno::IO);
             }
         }
     }
@@ -93,19 +145,19 @@ impl Responder {
     fn refuse(self, errno: Errno) {
         let errno = fuser::Errno::from_i32(errno.0);
         match self {
-            Responder::Entry(to) => to.error(errno),
-            Responder::Attributes(to) => to.error(errno),
-            Responder::Statx(to) => to.error(errno),
-            Responder::Data(to) => to.error(errno),
-            Responder::Open(to) => to.error(errno),
-            Responder::Create(to) => to.error(errno),
-            Responder::Written(to) => to.error(errno),
-            Responder::Offset(to) => to.error(errno),
-            Responder::Done(to) => to.error(errno),
-            Responder::Names(to) => to.error(errno),
-            Responder::NamesPlus(to) => to.error(errno),
-            Responder::Space(to) => to.error(errno),
-            Responder::Xattr(to) => to.error(errno),
+            Slot::Entry(to) => to.error(errno),
+            Slot::Attributes(to) => to.error(errno),
+            Slot::Statx(to) => to.error(errno),
+            Slot::Data(to) | Slot::Link(to) => to.error(errno),
+            Slot::Open(to) => to.error(errno),
+            Slot::Create(to) => to.error(errno),
+            Slot::Written(to) => to.error(errno),
+            Slot::Offset(to) => to.error(errno),
+            Slot::Done(to) => to.error(errno),
+            Slot::Names(to) => to.error(errno),
+            Slot::NamesPlus(to) => to.error(errno),
+            Slot::Space(to) => to.error(errno),
+            Slot::Xattr(to) => to.error(errno),
         }
     }
 }

@@ -92,6 +92,11 @@ impl PendingMount {
         &self.mountpoint
     }
 
+    /// Whether this process replaces another one of the same mount.
+    pub fn is_restart(&self) -> bool {
+        self.former.is_some()
+    }
+
     /// Whether the mount was unmounted after its former process had died. systemd starts a process only if it wants a mount.
     fn was_unmounted(&self) -> bool {
         let has_ended = self.former.as_ref().is_some_and(|former| !former.is_alive());

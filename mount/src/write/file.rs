@@ -27,6 +27,7 @@ use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId};
 use eggs_proto::InodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use crate::write::shared::{Activity, Shared};
 use crate::write::task::Task;
@@ -126,7 +127,9 @@ impl WritableFile {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let moved = shared.moved();
         let task = Task::new(shared, (node, place), found, reader, (on_change, path_of, moved.clone()));
-        shared.tasks.spawn(Box::pin(task.run(received)));
+        // The task outlives the request that opens the file.
+        let span = tracing::debug_span!(parent: None, "file", node = node.0);
+        shared.tasks.spawn(Box::pin(task.run(received)).instrument(span));
         WritableFile { requests, moved, grace: shared.options.grace }
     }
 

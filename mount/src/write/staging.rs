@@ -52,6 +52,10 @@ enum Storage {
     File(Arc<File>),
 }
 
+fn staged(medium: &'static str) -> metrics::Gauge {
+    metrics::gauge!("eggs_mount_staged_bytes", "medium" => medium)
+}
+
 /// Adds to a counter, unless that goes beyond its limit.
 fn charge(counter: &AtomicU64, bytes: u64, limit: u64) -> bool {
     let add = |used: u64| used.checked_add(bytes).filter(|&used| used <= limit);
@@ -79,6 +83,11 @@ impl Staging {
 
     pub fn is_half_full(&self) -> bool {
         self.on_disk.load(Ordering::Relaxed) > self.limit / 2
+    }
+
+    fn free_memory(&self, bytes: &[u8]) {
+        self.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
+        staged("memory").decrement(bytes.len() as f64);
     }
 
     /// A file without a name, so that nothing is left of it when the process ends.
@@ -146,6 +155,7 @@ impl Stage {
                 return false;
             }
             bytes.resize(end, 0);
+            staged("memory").increment(more as f64);
         }
         bytes[from..end].copy_from_slice(data);
         true
@@ -160,7 +170,7 @@ impl Stage {
         let file = Arc::new(self.staging.file()?);
         self.write_to(&file, start, &bytes)?;
         *self.storage.lock() = Storage::File(Arc::clone(&file));
-        self.staging.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
+        self.staging.free_memory(&bytes);
         Ok(file)
     }
 
@@ -176,6 +186,7 @@ impl Stage {
         self.on_disk.store(now, Ordering::Relaxed);
         total.fetch_add(now, Ordering::Relaxed);
         total.fetch_sub(before + most, Ordering::Relaxed);
+        staged("disk").increment(now as f64 - before as f64);
         written
     }
 
@@ -203,12 +214,12 @@ fn part(bytes: &[u8], start: u64, range: &Range<u64>) -> io::Result<Bytes> {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        self.staging.on_disk.fetch_sub(self.on_disk.load(Ordering::Relaxed), Ordering::Relaxed);
+        let on_disk = *self.on_disk.get_mut();
+        self.staging.on_disk.fetch_sub(on_disk, Ordering::Relaxed);
+        staged("disk").decrement(on_disk as f64);
         let nothing = Storage::Memory { start: 0, bytes: Vec::new() };
         match std::mem::replace(&mut *self.storage.lock(), nothing) {
-            Storage::Memory { bytes, .. } => {
-                self.staging.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
-            }
+            Storage::Memory { bytes, .. } => self.staging.free_memory(&bytes),
             Storage::File(file) => {
                 // To free the blocks of a long file takes long.
                 if let Ok(runtime) = Handle::try_current() {

@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument as _;
 
 use self::contents::Blocked;
 use super::file::{Command, FileState, NameChange, OnChange, PathOf, ReplyTo, Write};
@@ -54,6 +55,7 @@ fn reply<T>(answer: ReplyTo<T>, result: Result<T, Errno>) {
 struct Publishing {
     ended: AbortOnDropHandle<UploadOutcome>,
     is_stream: bool,
+    began_at: Instant,
 }
 
 /// Waits for ever if nothing is being published.
@@ -349,13 +351,14 @@ impl Task {
     fn publish(&mut self, publication: Publication) {
         let is_stream = publication.contents.is_stream();
         let stream = if is_stream { self.stream.take() } else { None };
-        let publishing = self.shared.tasks.spawn(Box::pin(self.upload().publish(publication, stream)));
-        self.publication = Some(Publishing { ended: AbortOnDropHandle::new(publishing), is_stream });
+        let publishing = Box::pin(self.upload().publish(publication, stream)).in_current_span();
+        let ended = AbortOnDropHandle::new(self.shared.tasks.spawn(publishing));
+        self.publication = Some(Publishing { ended, is_stream, began_at: Instant::now() });
         self.is_touched = false;
     }
 
     async fn end_publication(&mut self, ended: Result<UploadOutcome, JoinError>) {
-        let is_stream = self.publication.take().is_some_and(|publishing| publishing.is_stream);
+        let Some(Publishing { is_stream, began_at, .. }) = self.publication.take() else { return };
         let UploadOutcome { event, published_at, stream } = ended.unwrap_or_else(|error| {
             tracing::error!(%error, "a publication ended early");
             UploadOutcome::with(if is_stream {
@@ -364,6 +367,13 @@ impl Task {
                 Event::Refused(Errno::IO)
             })
         });
+        let outcome = match event {
+            Event::Published(_) => "published",
+            Event::Changed(_) => "conflict",
+            _ => "failed",
+        };
+        metrics::histogram!("eggs_mount_publication_seconds", "outcome" => outcome)
+            .record(began_at.elapsed());
         if is_stream {
             self.stream = stream;
         }

@@ -6,6 +6,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,6 +15,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use eggs_client::{Client, ClientError};
 use eggs_daemon::CancellationToken;
+use eggs_daemon::server::{self, BindError};
 use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
 use eggs_proto::Time;
 use tokio::io::AsyncReadExt as _;
@@ -85,6 +87,9 @@ pub struct Mount {
     /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log for root, otherwise $XDG_STATE_HOME/eggsfs/mount.log]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
+    /// Serve Prometheus metrics at /metrics on this address, such as 127.0.0.1:9500. They need no login
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
 
     /// Which of the processes in the background this is
     #[arg(long, hide = true, value_enum, conflicts_with = "foreground")]
@@ -211,11 +216,12 @@ impl Mount {
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;
         let cache_dir = self.cache_dir.as_deref().map(std::path::absolute).transpose()?;
-        let values: [(&str, Option<OsString>); 6] = [
+        let values: [(&str, Option<OsString>); 7] = [
             ("--timeout", global.typed_timeout.map(|timeout| milliseconds(timeout).into())),
             ("--at", at.map(Into::into)),
             ("--uid", self.uid.map(|uid| uid.to_string().into())),
             ("--gid", self.gid.map(|gid| gid.to_string().into())),
+            ("--metrics", self.metrics.map(|address| address.to_string().into())),
             ("--log", log.map(PathBuf::into_os_string)),
             ("--cache-dir", cache_dir.map(PathBuf::into_os_string)),
         ];
@@ -279,6 +285,14 @@ impl Mount {
         })
     }
 
+    async fn serve_metrics(&self, client: Client, stop: CancellationToken) -> Result<(), BindError> {
+        let Some(address) = self.metrics else { return Ok(()) };
+        let listener = server::bind(address).await?;
+        let router = eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus());
+        tokio::spawn(server::serve(listener, router, stop));
+        Ok(())
+    }
+
     /// Has the mount, until it is unmounted. `log`: of a process in the background.
     async fn serve(&self, context: &Context, stop: &CancellationToken, log: Option<&Path>) -> Outcome {
         // Half a mount would let programs wait for ever.
@@ -296,6 +310,14 @@ impl Mount {
             () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
             () = pending.unmounted() => return Ok(()),
         };
+        // It goes on after `stop`, while the mount stores what programs have written.
+        let metrics = CancellationToken::new();
+        let _until_the_end = metrics.drop_guard_ref();
+        match self.serve_metrics(client.clone(), metrics.clone()).await {
+            // Programs wait for this process, and need no metrics.
+            Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
+            served => served.map_err(|error| Failure::refused("--metrics", error))?,
+        }
         let (only_user, only_group) = eggs_mount::only_owner();
         let options = Options {
             host: eggs_mount::this_host(),
