@@ -241,7 +241,7 @@ impl Mount {
             if !leads_nowhere(&error) {
                 return error.into();
             }
-            self.error_log.note("look-up", "the mounted directory", error);
+            self.error_log.note("lookup", "the mounted directory", error);
             Failure::Refused(Errno::STALE)
         })
     }

@@ -60,7 +60,7 @@ pub enum ServeError {
     #[error("{0}")]
     Stage(io::Error),
     /// The kernel has cut the connection, and goes on showing a mount that answers nobody. Whoever looks after it should mount again.
-    #[error("the kernel has cut it off")]
+    #[error("the kernel has aborted the connection")]
     CutOff,
     /// The mount has ended, and something that programs have written could not be stored: the names of the files.
     #[error("not stored: {0}")]
@@ -264,13 +264,13 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
         let paths = mount.writable.nodes().into_iter().map(|node| mount.path(node));
         // A file that has no name any more is shown so, and has nothing to store.
         lost = paths.filter(|path| path != "/").collect();
-        tracing::warn!("calls to the cluster are left undone");
+        tracing::warn!("exiting with unfinished calls to the cluster");
     }
     lost.extend(mount.writable.lost().iter().map(|file| mount.names().path_at(file)));
     lost.sort_unstable();
     lost.dedup();
     for path in &lost {
-        tracing::error!(%path, "what programs have written is not published, and lost");
+        tracing::error!(%path, "written data was not published and is lost");
     }
     lost
 }
@@ -289,7 +289,7 @@ async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Dura
     let is_idle = || mount.waiting.len() == 0 && mount.names().open_files().next().is_none();
     let idle = until(|| !is_used && session.connection.is_alive() && is_idle());
     if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_err() {
-        tracing::warn!("programs still use the mount; they lose it now");
+        tracing::warn!("the grace time is over; disconnecting programs that still use the mount");
     }
 }
 

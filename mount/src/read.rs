@@ -131,7 +131,7 @@ impl OpenFile {
                     return Ok(read);
                 }
                 // What went wrong ahead may be over, and may not concern this part of the piece.
-                Err(error) => tracing::debug!(%error, "a piece that was read ahead is read again"),
+                Err(error) => tracing::debug!(%error, "read-ahead failed; reading again"),
             }
         }
         self.reader.read_part(offset, (end - offset) as usize).await

@@ -108,7 +108,7 @@ impl WritableFiles {
         let files: Vec<WritableFile> = self.files.lock().values().map(|(_, file)| file.clone()).collect();
         for file in files {
             if let Err(errno) = file.cut_off().await {
-                tracing::debug!(errno = errno.0, "a file does not answer");
+                tracing::debug!(errno = errno.0, "cannot cut off an open file");
             }
         }
     }
@@ -209,7 +209,7 @@ impl Mount {
         if let Some(file) = self.writable.get(node)
             && let Err(errno) = file.follow(from, to.clone()).await
         {
-            tracing::debug!(errno = errno.0, "a file stays at its version");
+            tracing::debug!(errno = errno.0, "cannot move an open file to its newest version");
         }
     }
 

@@ -30,7 +30,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("mand", "there are no mandatory locks"),
     ("remount", "unmount it, and mount it again with other options"),
     ("strictatime", "reading a file never changes its access time"),
-    ("sync", "what is written is durable after close and fsync, and not before"),
+    ("sync", "writes are durable only after close or fsync"),
 ];
 
 /// What mount(8) or umount(8) says.
@@ -119,7 +119,7 @@ fn option(option: &[u8]) -> Outcome<Option<OsString>> {
         return Ok(None);
     }
     if let Some((name, reason)) = REFUSED.iter().find(|(refused, _)| refused.as_bytes() == name) {
-        return Err(Failure::Usage(format!("the option {name} is not possible: {reason}")));
+        return Err(Failure::Usage(format!("option '{name}' is not supported: {reason}")));
     }
     let renamed = RENAMED.iter().find(|(theirs, _)| theirs.as_bytes() == name);
     let name: Vec<u8> = match renamed {

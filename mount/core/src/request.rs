@@ -127,7 +127,7 @@ impl Request {
     /// What it is, for people, and what it is about.
     pub fn about(&self) -> (&'static str, Option<(NodeId, Option<&Bytes>)>) {
         match self {
-            Request::Lookup { parent, name, .. } => ("look-up", Some((*parent, Some(name)))),
+            Request::Lookup { parent, name, .. } => ("lookup", Some((*parent, Some(name)))),
             Request::Attributes { node } => ("stat", Some((*node, None))),
             Request::SetAttributes { node, .. } => ("change of attributes", Some((*node, None))),
             Request::ReadLink { node } => ("readlink", Some((*node, None))),

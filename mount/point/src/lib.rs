@@ -30,7 +30,7 @@ const DEAD_WITHIN: Duration = Duration::from_secs(5);
 pub enum Unfit {
     #[error("not a directory")]
     NotDirectory,
-    #[error("the directory is not empty, and a mount would hide what is in it")]
+    #[error("the directory is not empty; a mount would hide its contents")]
     NotEmpty,
     #[error("process {0} has mounted something there; `eggsctl umount` it first")]
     Mounted(u32),
@@ -40,7 +40,7 @@ pub enum Unfit {
     #[error("a live process has mounted something there; `eggsctl umount` it first")]
     MountedByUnknown,
     #[error(
-        "systemd would mount there when a program looks, and the mount process would wait for itself: leave x-systemd.automount out"
+        "x-systemd.automount is not supported, because the mount process would wait for itself; remove that option"
     )]
     Automount,
     #[error("{0}")]
@@ -138,7 +138,7 @@ fn unmount_as_user(mountpoint: &Path, lazy: bool) -> io::Result<()> {
 
 /// Why a user who may not mount can neither mount nor unmount.
 fn without_helper() -> io::Error {
-    io::Error::other(format!("{HELPER} is not installed (package fuse3), and only root can do without it"))
+    io::Error::other(format!("{HELPER} is not installed (package fuse3); users other than root need it"))
 }
 
 /// What the crate `fuser` says if it cannot mount, for people.
@@ -148,7 +148,9 @@ pub fn explained(error: io::Error) -> io::Error {
         (io::ErrorKind::NotFound, Some(_)) => io::Error::other("this host has no /dev/fuse"),
         (io::ErrorKind::NotFound, None) => without_helper(),
         // The mountpoint could be read. What mount(2) refuses is tried with fusermount3, or comes without a number.
-        (io::ErrorKind::PermissionDenied, Some(_)) => io::Error::other("not allowed to open /dev/fuse"),
+        (io::ErrorKind::PermissionDenied, Some(_)) => {
+            io::Error::other("cannot open /dev/fuse: permission denied")
+        }
         (_, Some(_)) => error,
         // fusermount3 ends its lines.
         (kind, None) => io::Error::new(kind, error.to_string().trim().to_owned()),

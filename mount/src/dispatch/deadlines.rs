@@ -95,7 +95,7 @@ fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
     match std::thread::Builder::new().name("eggs-watch".to_owned()).spawn(look) {
         Ok(_) => Some(sender),
         Err(error) => {
-            tracing::warn!(%error, "killed programs wait until their requests are answered");
+            tracing::warn!(%error, "cannot start a thread, so killed programs wait until their requests are answered");
             None
         }
     }

@@ -45,7 +45,7 @@ impl Mount {
                 let searched =
                     tokio::time::timeout(SEARCHED_FOR, self.adopt_in_place(described.clone())).await;
                 if !matches!(searched, Ok(Ok(()))) {
-                    tracing::warn!(%inode, ?searched, "the path of a directory that programs use is not known");
+                    tracing::warn!(%inode, ?searched, "cannot find the path of a directory that is in use");
                 }
             }
             self.names().adopt(found(described), None);

@@ -116,7 +116,7 @@ impl Connection {
         let Ok(mut clone) = self.clone_device(libc::O_NONBLOCK) else { return };
         let mut request = vec![0; REQUEST_BYTES_MAX];
         let count = (0..REFUSED_MAX).take_while(|_| clone.read(&mut request).is_ok()).count();
-        tracing::warn!(count, "no process answers for the mount, so programs get errors");
+        tracing::warn!(count, "no process serves the mount, so requests are refused");
     }
 
     /// Mounts a connection that only copies of its mount have kept alive. It takes Linux 5.15, and the right to call mount(2).

@@ -75,7 +75,7 @@ pub(crate) fn terms(cluster: ClusterId, options: &Options) -> String {
 pub(super) fn negotiate(config: &mut KernelConfig) -> Offer {
     for wanted in WANTED {
         if let Err(refused) = config.add_capabilities(wanted) {
-            tracing::debug!(?refused, "the kernel does without");
+            tracing::debug!(?refused, "the kernel lacks a capability");
         }
     }
     // Both are within the limits that fuser checks.

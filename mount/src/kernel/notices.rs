@@ -36,7 +36,9 @@ impl Notices {
         };
         match std::thread::Builder::new().name("eggs-notices".to_owned()).spawn(tell) {
             Ok(_) => drop(self.kernel.set(sender)),
-            Err(error) => tracing::warn!(%error, "the kernel will keep more names than it needs"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start the thread that invalidates the kernel's cache");
+            }
         }
     }
 

@@ -136,7 +136,7 @@ impl Slot {
             (Slot::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
             (Slot::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),
             (slot, Ok(reply)) => {
-                tracing::error!(?reply, ?slot, "a reply of another kind than was asked for");
+                tracing::error!(?reply, ?slot, "the reply does not match the request");
                 slot.refuse(Errno::IO);
             }
         }

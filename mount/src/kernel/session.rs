@@ -54,7 +54,8 @@ impl Session {
             offer: Arc::clone(&offer),
         };
         let session = fuser::Session::new(kernel, mountpoint, &config(options))?;
-        let mounted = Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
+        let mounted =
+            Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted immediately"))?;
         let (device, offer) =
             (session.as_fd().try_clone_to_owned()?, offer.get().copied().unwrap_or_default());
         let connection = Connection::new(device, offer, mounted.device(), terms)?;

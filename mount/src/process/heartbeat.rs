@@ -36,7 +36,7 @@ pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: 
         () = unmounted.cancelled() => {}
     }
     if let Err(error) = mount.cluster.client.report_mount(first, true).await {
-        tracing::debug!(%error, "the registry was not told that the mount has ended");
+        tracing::debug!(%error, "cannot report the unmount to the registry");
     }
 }
 
@@ -49,7 +49,7 @@ async fn record_warnings(mount: &Mount) {
     {
         let warnings = changes.borrow_and_update().clone();
         if let Err(error) = record.warn(&warnings) {
-            tracing::debug!(%error, "the warnings of the mount are not written");
+            tracing::debug!(%error, "cannot write the warnings of the mount");
         }
     }
     std::future::pending::<()>().await;
@@ -68,7 +68,7 @@ async fn at_intervals(mount: &Mount, first: &MountReport) {
         };
         let reported = mount.cluster.client.report_mount_with(report, warnings, false).await;
         if let (true, Err(error)) = (is_listed, &reported) {
-            tracing::info!(%error, "the registry does not list this mount");
+            tracing::info!(%error, "cannot report this mount to the registry");
         }
         is_listed = reported.is_ok();
         tokio::select! {

@@ -103,7 +103,7 @@ impl ServiceManager {
             None => Ok(()),
         };
         if let Err(error) = sent {
-            tracing::debug!(%error, message, "the service manager of this process does not listen");
+            tracing::debug!(%error, message, "cannot notify the service manager");
         }
     }
 

@@ -30,7 +30,7 @@ pub fn prepare(mountpoint: &Path) -> Result<PathBuf, Unfit> {
 pub(crate) fn clear(mountpoint: &Path, mut was_mounted: bool) -> Result<(), Unfit> {
     // Several may lie on each other.
     while is_left_behind(mountpoint)? {
-        tracing::warn!(mountpoint = %mountpoint.display(), "removing the mount of a process that has died");
+        tracing::warn!(mountpoint = %mountpoint.display(), "removing the mount of a dead process");
         unmount(mountpoint, true)?;
         was_mounted = true;
     }
@@ -91,7 +91,7 @@ pub(crate) fn widen_read_ahead(mountpoint: &Path) {
     let Ok(Some(mounted)) = Mounted::at(mountpoint) else { return };
     let setting = Path::new("/sys/class/bdi").join(mounted.device()).join("read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, KIB) {
-        tracing::debug!(setting = %setting.display(), %error, "the kernel reads ahead as much as usual");
+        tracing::debug!(setting = %setting.display(), %error, "cannot raise the kernel's read-ahead");
     }
 }
 

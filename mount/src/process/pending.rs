@@ -34,7 +34,7 @@ pub struct PendingMount {
 fn record(mountpoint: &Path, connection: &Connection) -> Option<Record> {
     Record::create(mountpoint, &connection.number)
         .inspect_err(
-            |error| tracing::warn!(%error, "`eggsctl mounts` and `umount` will not know this process"),
+            |error| tracing::warn!(%error, "`eggsctl mounts` and `umount` will not find this process"),
         )
         .ok()
 }

@@ -119,7 +119,7 @@ impl Record {
     /// not.
     pub fn note(&self, waiting: usize, errors: u64, last_error: Option<&str>, end: &str) {
         if let Err(error) = self.write(waiting, errors, last_error, end) {
-            tracing::debug!(%error, "the record of the mount is not written");
+            tracing::debug!(%error, "cannot write the record of the mount");
         }
     }
 

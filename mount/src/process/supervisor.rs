@@ -76,7 +76,7 @@ pub async fn keep_running(
         if status.success() || status.code() == Some(LOST.into()) || process.is_stopping {
             return Ok(status);
         }
-        tracing::error!(%status, "the mount process ended; starting another one");
+        tracing::error!(%status, "the mount process exited; restarting it");
         match stop.run_until_cancelled(supervisor.replace(&mut starts)).await {
             Some(next) => process = next,
             None => return Ok(status),
@@ -131,7 +131,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                 starts.push_back(Instant::now());
                 match self.start(Stdio::null) {
                     Ok(process) => return process,
-                    Err(error) => tracing::error!(%error, "no mount process can be started"),
+                    Err(error) => tracing::error!(%error, "cannot start a mount process"),
                 }
             }
             self.connection.iter().for_each(Connection::refuse_unread);
@@ -159,7 +159,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                 () = tokio::time::sleep(hung_after(self.grace) / REPORTS) => {
                     missed += 1;
                     if missed == REPORTS && process.has_reported {
-                        tracing::error!("the mount process does not answer, and is killed");
+                        tracing::error!("the mount process does not respond; killing it");
                         let _ = process.child.start_kill();
                     } else if missed >= REPORTS {
                         // It takes long to begin or to die.
@@ -198,7 +198,7 @@ pub fn stay_alive() {
 pub fn terminate(child: &Child) {
     let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     if let Some(Err(error)) = pid.map(|pid| kill_process(pid, Signal::TERM)) {
-        tracing::warn!(%error, "the mount process cannot be asked to end");
+        tracing::warn!(%error, "cannot send SIGTERM to the mount process");
     }
 }
 

@@ -80,7 +80,7 @@ impl Closers {
         }
         let seen = match self.is_proc_ours {
             true => timeout(PATIENCE, self.ask(question)).await.ok().flatten(),
-            false => Some(Err(io::Error::other("/proc is not that of this pid namespace"))),
+            false => Some(Err(io::Error::other("/proc belongs to another pid namespace"))),
         };
         if let Some(Err(error)) = &seen
             && !has_ended(question.thread)
@@ -139,7 +139,7 @@ impl Closers {
         match thread::Builder::new().name("eggs-closer".to_owned()).spawn(work) {
             Ok(_) => Some(sender),
             Err(error) => {
-                tracing::warn!(%error, "killed writers cannot be distinguished from others");
+                tracing::warn!(%error, "cannot start a thread to read /proc, so killed writers are not detected");
                 None
             }
         }

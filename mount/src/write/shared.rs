@@ -160,7 +160,7 @@ impl Shared {
         let begun = Instant::now();
         while !self.client.publishes_on_condition().await {
             if begun.elapsed() > NEW_CLUSTER.min(self.options.grace) {
-                tracing::warn!("files cannot be written before all hosts are upgraded");
+                tracing::warn!("files cannot be written until all hosts are upgraded");
                 return Err(Errno::ROFS);
             }
             sleep(LOOK_AGAIN).await;

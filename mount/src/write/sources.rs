@@ -64,7 +64,7 @@ impl Drop for Settled {
         let (client, death) = (self.version.client.clone(), self.death.clone());
         let purge = async move {
             if let Err(error) = client.purge(&death).await {
-                tracing::debug!(%error, "unfinished contents stay in the dead map");
+                tracing::debug!(%error, "cannot purge a temporary version");
             }
         };
         self.tasks.spawn_on(purge, &self.runtime);
@@ -88,7 +88,7 @@ impl Sources {
         let versions: Vec<InodeId> = settled.chain([self.base.inode]).collect();
         for version in versions {
             if let Err(error) = self.base.client.hold_files(&[version]).await {
-                tracing::debug!(%version, %error, "an open file is not held, so it may be collected");
+                tracing::debug!(%version, %error, "cannot hold an open file, so it may be collected");
             }
         }
     }

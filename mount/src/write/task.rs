@@ -412,7 +412,7 @@ impl Task {
             }
             Err(error) => {
                 let file = String::from_utf8_lossy(&self.place.name);
-                tracing::error!(%file, %error, "what was written is lost");
+                tracing::error!(%file, %error, "written data is lost");
                 Event::StreamLost(errno(&error))
             }
         }
@@ -537,7 +537,7 @@ impl Task {
         };
         if let Err(error) = removed {
             let file = String::from_utf8_lossy(&self.place.name);
-            tracing::warn!(%file, %error, "its writer was killed; it stays, and is empty");
+            tracing::warn!(%file, %error, "cannot remove the empty file of a killed writer");
         }
         // Somebody may have looked the name up meanwhile.
         self.must_reread = true;

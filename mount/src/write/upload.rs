@@ -193,7 +193,7 @@ impl Upload {
                 Err(failure) => failure,
             };
             if publication.contents.is_stream() {
-                tracing::error!(file = %self.name(), %error, "what was written is lost");
+                tracing::error!(file = %self.name(), %error, "written data is lost");
                 return UploadOutcome::with(Event::StreamLost(error.errno()));
             }
             // Its directory is gone, or the version that it was made on.
@@ -243,7 +243,7 @@ impl Upload {
         let Some(changes) = given.changes(&self.given) else { return false };
         while let Err(error) = self.shared.client.set_attributes_inode(version, changes.clone()).await {
             if !is_passing(&error) {
-                tracing::warn!(file = %self.name(), %error, "published with old attributes");
+                tracing::warn!(file = %self.name(), %error, "published, but with outdated attributes");
                 break;
             }
             self.wait(&error).await;
@@ -312,11 +312,11 @@ impl Upload {
         match buried {
             Ok(death) => {
                 let path = format!("{directory}{}", String::from_utf8_lossy(&death.name));
-                tracing::warn!(file = %self.name(), path, "not published; what was written can be undeleted");
+                tracing::warn!(file = %self.name(), path, "not published; the written data can be restored with undelete");
                 self.shared.keep(&place, &path);
             }
             Err(error) => {
-                tracing::error!(directory, file = %self.name(), %error, "not published; what was written is gone");
+                tracing::error!(directory, file = %self.name(), %error, "not published; the written data is lost");
                 self.shared.warnings.send_modify(|warnings| warnings.unfinished_count += 1);
             }
         }

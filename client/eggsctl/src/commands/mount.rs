@@ -32,23 +32,23 @@ const INTERRUPTED: &str = "interrupted before it was mounted";
 
 /// Mount a directory of the cluster
 ///
-/// Programs read and write the files as any others. Returns when the mount is ready; `eggsctl umount` ends it. If its process dies or hangs,
+/// Programs use its files like any others. Returns when the mount is ready; `eggsctl umount` unmounts it. If its process dies or hangs,
 /// another one takes over. Below MOUNTPOINT, .eggs/at/TIME has the tree as it was then, .eggs/snapshots the snapshots, and .eggs/dead
 /// what was deleted.
 ///
-/// Users other than root need fusermount3 (of the package fuse3). In /etc/fstab a mount is a line like
+/// Users other than root need fusermount3 (package fuse3). In /etc/fstab a mount is a line like
 /// `127.0.0.1:5000:/PATH MOUNTPOINT eggsfs _netdev,allow_other 0 0`.
 #[derive(Debug, Args)]
 pub struct Mount {
-    /// An empty directory of this host
+    /// An empty directory on this host
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
-    /// The directory of the cluster
+    /// The directory of the cluster to mount
     #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
     path: ClusterPath,
     #[command(flatten)]
     at: AtArg,
-    /// Change nothing through this mount
+    /// Mount read-only
     #[arg(long)]
     read_only: bool,
     /// Let other users use it, as far as the permissions of the files allow. Users other than root may do so only if
@@ -61,27 +61,27 @@ pub struct Mount {
     /// Show everything as owned by this group
     #[arg(long, value_name = "GID")]
     gid: Option<u32>,
-    /// How long to use names and attributes before the cluster is asked again
+    /// How long names and attributes are cached
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration_or_none)]
     meta_ttl: Duration,
-    /// How long the cluster is asked for an answer before a program gets an error
+    /// How long a program waits for a cluster that does not answer before it gets an error
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = typed_duration)]
     grace: Duration,
     /// Where written data waits until it is stored in the cluster. It must not be in a mount of a cluster [default: /var/cache/eggsfs for
     /// root, otherwise $XDG_CACHE_HOME/eggsfs]
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
-    /// How much may wait there. Programs that write more, not in order, before they close their files are refused as if the disk were full
+    /// How much data may wait there. A program that writes more out of order before it closes its file gets "no space left on device"
     #[arg(long, value_name = "SIZE", default_value = "16G", value_parser = sizes::typed)]
     staging_size: u64,
-    /// A program that is killed while it writes a new file leaves no file, instead of what it has written. Not for databases
+    /// Discard a new file if its writer is killed, instead of keeping the part that was written. Not for databases
     #[arg(long)]
     whole_files: bool,
-    /// Run no programs from it
+    /// Do not allow programs to be run from the mount
     #[arg(long)]
     no_exec: bool,
-    /// Stay in the foreground, and end with the mount: for systemd and containers. Exit code 4 says that it was unmounted, and that something
-    /// that programs had written is lost. Files that they had not finished do not count, since they can be undeleted
+    /// Stay in the foreground until it is unmounted: for systemd and containers. Exit code 4 means that written data was lost at the
+    /// unmount. Unfinished files do not count, since they can be undeleted
     #[arg(long)]
     foreground: bool,
     /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log for root, otherwise $XDG_STATE_HOME/eggsfs/mount.log]
@@ -260,7 +260,7 @@ impl Mount {
     fn begin_log(&self, context: &Context) -> Outcome<PathBuf> {
         let path = self.log.clone().or_else(eggs_mount::default_log);
         let path =
-            path.ok_or_else(|| Failure::Usage("say with --log where to log: HOME is not set".to_owned()))?;
+            path.ok_or_else(|| Failure::Usage("HOME is not set; name a log file with --log".to_owned()))?;
         // If it is gone by now, the child says so.
         let mountpoint = eggs_mount::full(&self.mountpoint).unwrap_or_else(|_| self.mountpoint.clone());
         eggs_mount::outside_mounts(&path, &mountpoint)
@@ -336,7 +336,7 @@ impl Mount {
         };
         let ready = || {
             if let Err(error) = say_ready(&options.source, &mountpoint, log) {
-                tracing::warn!(%error, "standard output is not left");
+                tracing::warn!(%error, "cannot detach from the terminal");
             }
             eggs_daemon::systemd::ready();
         };
@@ -348,7 +348,7 @@ impl Mount {
             ServeError::Cluster(error) => failure(&self.path, error),
             ServeError::Kernel(error) => Failure::refused(mountpoint.display(), posix_words(&error)),
             ServeError::Stage(error) => {
-                let reason = format!("cannot keep there what programs write: {}", posix_words(&error));
+                let reason = format!("cannot be used as the cache directory: {}", posix_words(&error));
                 Failure::refused(cache_dir.display(), reason)
             }
             ServeError::CutOff => Failure::refused(mountpoint.display(), error),

@@ -19,7 +19,7 @@ use crate::output::{JsonPath, complain, json_time, table, table_text};
 use crate::paths::{escape, quoted};
 use crate::times;
 
-/// How long the registry is asked at most: people also look at their mounts when the cluster is away.
+/// How long the registry is asked at most: people also look at their mounts when the cluster is down.
 const ASK_MAX: Duration = Duration::from_secs(3);
 const ALIVE: &str = "alive";
 const AWAY: &str = "away";
@@ -34,7 +34,7 @@ pub(super) const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, i
 /// The mounts of this host are listed even if the cluster does not answer.
 #[derive(Debug, Args)]
 pub struct Mounts {
-    /// List only those of this host, and do not ask the cluster
+    /// List only the mounts of this host, without asking the cluster
     #[arg(long)]
     here: bool,
     #[command(flatten)]
@@ -120,7 +120,8 @@ impl JsonMount {
         let unfinished = (self.unfinished_count > 0).then(|| {
             let (count, commands) =
                 (self.unfinished_count, self.unfinished.iter().map(undelete).collect::<String>());
-            format!("files that were not published: {count}; the mount's log names them{commands}")
+            let files = if count == 1 { "file was" } else { "files were" };
+            format!("{count} {files} not published; see the mount's log{commands}")
         });
         let error = self.last_error.as_ref().map(|error| escape(error.as_bytes()));
         let closers = self.closers_unknown.then(|| format!("{CLOSERS_UNKNOWN}; {CLOSERS_ADVICE}"));
@@ -194,7 +195,7 @@ impl Mounts {
                     outcome = Err(failure("", error));
                 }
                 Err(ClientError::Refused { .. }) => complain(&format!(
-                    "eggsctl: {}: the registry runs an earlier version, which does not know the mounts of other hosts",
+                    "eggsctl: {}: the registry runs an earlier version, which cannot list the mounts of other hosts",
                     context.command
                 )),
                 Err(error) => outcome = Err(failure("", error)),
@@ -223,7 +224,7 @@ fn text(mounts: &[JsonMount], now: Time) -> String {
             escape(mount.mountpoint.path.as_bytes()),
             escape(mount.source.as_bytes()),
             match mount.state {
-                AWAY => format!("{AWAY}, {}", times::last_seen(Time(mount.last_seen_ns), now)),
+                AWAY => format!("unreachable, {}", times::last_seen(Time(mount.last_seen_ns), now)),
                 state => state.to_owned(),
             },
             mount.version.as_ref().map_or_else(|| "-".to_owned(), |version| escape(version.as_bytes())),
@@ -283,11 +284,11 @@ mod tests {
         add(&mut mounts, vec![heard("a", "/mnt", true), heard("b", "/m\x1b", false)]);
         assert_eq!(
             text(&mounts, Time(1060 * SECOND)),
-            "HOST  MOUNTPOINT  SOURCE            STATE                    VERSION  PROCESS  WAITING  ERRORS\n\
-             a     /mnt        127.0.0.1:5000:/  alive                    -              7        0       1\n\
-             b     /m\\x1b      a:5000:/          away, last seen 60s ago  0.1.0          8        0       0\n\
+            "HOST  MOUNTPOINT  SOURCE            STATE                           VERSION  PROCESS  WAITING  ERRORS\n\
+             a     /mnt        127.0.0.1:5000:/  alive                           -              7        0       1\n\
+             b     /m\\x1b      a:5000:/          unreachable, last seen 60s ago  0.1.0          8        0       0\n\
              a:/mnt: stat of /a: no answer\n\
-             a:/mnt: files that were not published: 3; the mount's log names them\n  eggsctl undelete '/a b.unfinished'"
+             a:/mnt: 3 files were not published; see the mount's log\n  eggsctl undelete '/a b.unfinished'"
         );
     }
 

@@ -8,17 +8,17 @@ use eggs_mount::UmountError;
 use crate::context::Context;
 use crate::failure::{Failure, Operands, Outcome, posix_words};
 
-/// End mounts of `eggsctl mount`
+/// Unmount what `eggsctl mount` has mounted
 ///
-/// Returns when all that programs have written is stored, and fails if something could not be. fusermount3 -u does not wait for that, and
-/// umount(8) only where it finds this program as /sbin/umount.fuse.eggsfs. Bind mounts, and copies of the mount in other mount namespaces,
+/// Returns when all written data is stored, and fails if some could not be. fusermount3 -u does not wait for that, and
+/// umount(8) waits only if it finds this program as /sbin/umount.fuse.eggsfs. Bind mounts, and copies of the mount in other mount namespaces,
 /// go on working until they are unmounted, too.
 #[derive(Debug, Args)]
 pub struct Umount {
-    /// Also if programs use it. They may continue for a while, and other programs no longer find the mount
+    /// Unmount even if programs use it. They may continue for a while, but others no longer find the mount
     #[arg(short, long)]
     lazy: bool,
-    /// Where something is mounted
+    /// The mountpoints to unmount
     #[arg(value_name = "MOUNTPOINT", required = true)]
     mountpoints: Vec<PathBuf>,
 }
