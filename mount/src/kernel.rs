@@ -29,6 +29,7 @@ use fuser::{
     ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxMask, TimeOrNow,
     WriteFlags,
 };
+use libc::{O_APPEND, O_EXCL, O_TRUNC, SEEK_DATA, SEEK_HOLE, XATTR_CREATE, XATTR_REPLACE};
 use tokio_util::sync::CancellationToken;
 
 use self::reply::Slot;
@@ -40,13 +41,6 @@ pub(crate) use reply::Responder;
 pub(crate) use session::{Notifier, Session};
 
 const PERMISSIONS: u32 = 0o7777;
-const O_TRUNC: i32 = 0o1000;
-const O_APPEND: i32 = 0o2000;
-const O_EXCL: i32 = 0o200;
-const SEEK_DATA: i32 = 3;
-const SEEK_HOLE: i32 = 4;
-const XATTR_CREATE: i32 = 1;
-const XATTR_REPLACE: i32 = 2;
 
 /// What the kernel sends its requests to.
 pub(crate) struct Kernel {

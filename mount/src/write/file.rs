@@ -25,6 +25,7 @@ use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId};
 use eggs_proto::InodeId;
+use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
@@ -191,15 +192,12 @@ impl WritableFile {
 
     /// fallocate(2). Nothing is reserved.
     pub async fn allocate(&self, handle: HandleId, offset: u64, length: u64, mode: i32) -> Result<(), Errno> {
-        const KEEP_SIZE: i32 = 1;
-        const PUNCH_HOLE: i32 = 2;
-        const ZERO_RANGE: i32 = 16;
         let end = offset.checked_add(length).ok_or(Errno::FBIG)?;
-        let keeps_size = mode & KEEP_SIZE != 0;
-        match mode & !KEEP_SIZE {
+        let keeps_size = mode & FALLOC_FL_KEEP_SIZE != 0;
+        match mode & !FALLOC_FL_KEEP_SIZE {
             0 if keeps_size => Ok(()),
             0 => self.ask(|answer| Command::Resize { handle, size: end, only_longer: true, answer }).await,
-            PUNCH_HOLE | ZERO_RANGE => {
+            FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => {
                 self.ask(|answer| Command::Zero { handle, range: offset..end, keeps_size, answer }).await
             }
             _ => Err(Errno::OPNOTSUPP),
