@@ -65,7 +65,7 @@ pub fn render() -> String {
 /// `/metrics` alone, for a process that is not a service. The page ends with the text of `more`.
 pub fn router_with(more: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
     install();
-    let page = move || std::future::ready(([(header::CONTENT_TYPE, TEXT_FORMAT)], render() + &more()));
+    let page = move || ready(([(header::CONTENT_TYPE, TEXT_FORMAT)], render() + &more()));
     Router::new().route("/metrics", get(page))
 }
 
@@ -80,8 +80,7 @@ pub(crate) fn upkeep() {
 pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     install();
     let health = Arc::new(health);
-    let metrics =
-        || async { ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], render()) };
+    let metrics = || async { ([(header::CONTENT_TYPE, TEXT_FORMAT)], render()) };
     let healthz = move || {
         ready(match health() {
             Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
