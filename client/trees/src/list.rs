@@ -2,14 +2,13 @@
 
 use std::cmp::Reverse;
 
-use bytes::Bytes;
 use eggs_client::{ClientError, Entry, ListOptions, View, system_time};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::run::Run;
-use crate::{ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees, walk};
+use crate::{ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees, walk};
 
 /// Symbolic links read at the same time.
 const LINKS_AT_ONCE: usize = 16;
@@ -89,18 +88,6 @@ impl ListingOptions {
         let is_then = |at| since.is_none_or(|since| since <= at) && until.is_none_or(|until| at < until);
         (entry.owned || !self.only_deleted) && entry.died_at.is_none_or(is_then)
     }
-}
-
-/// One entry of a listing.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct ListedEntry {
-    pub path: TreePath,
-    pub entry: Entry,
-    /// The target of a symbolic link, if [details](ListingOptions::details) were asked for.
-    pub link: Option<Bytes>,
-    /// Whether this is the path that was given, and not an entry in it.
-    pub is_itself: bool,
 }
 
 impl Trees {

@@ -9,8 +9,6 @@
 //! # Ok(()) }
 //! ```
 
-pub(crate) mod text;
-
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
@@ -23,7 +21,7 @@ use eggs_proto::retention::{self, Word};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
-use self::text::{KINDS, Parsed};
+use crate::policy_text::{self as text, KINDS, Parsed};
 use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{ClusterPath, Collectable, Error, Result, Trees};

@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 
 pub use self::preview::Collectable;
 pub(crate) use self::preview::collect_and_estimate;
-use crate::policy::text::value_text;
+use crate::policy_text::value_text;
 use crate::{ClusterPath, Error, Result, Trees};
 
 /// How long the cluster keeps something that was deleted, as policies and snapshots are now.

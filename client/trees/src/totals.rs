@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use eggs_client::{ListOptions, Metadata, View};
+use eggs_client::{ListOptions, View};
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -10,38 +10,7 @@ use parking_lot::Mutex;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Event, Failed, Result, TreePath, Trees};
-
-/// How much there is in a tree, or how much of it an operation has reported.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Totals {
-    /// The sizes of files as they are read, without redundancy.
-    pub bytes: u64,
-    /// Everything but directories and symbolic links.
-    pub files: u64,
-    pub links: u64,
-    pub directories: u64,
-}
-
-impl Totals {
-    pub(crate) fn count(&mut self, inode: InodeId, metadata: Option<&Metadata>) {
-        self.bytes += metadata.filter(|found| found.is_file()).map_or(0, |found| found.size);
-        match inode {
-            _ if inode.is_directory() => self.directories += 1,
-            _ if inode.is_symlink() => self.links += 1,
-            _ => self.files += 1,
-        }
-    }
-
-    /// Adds a directory with its contents.
-    fn add_directory(&mut self, below: Totals) {
-        self.bytes += below.bytes;
-        self.files += below.files;
-        self.links += below.links;
-        self.directories += below.directories + 1;
-    }
-}
+use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
 
 /// Options of [`Trees::totals`].
 #[derive(Debug, Clone, Default)]

@@ -13,7 +13,7 @@ use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Word};
 
 /// All kinds, with their names.
-pub(super) const KINDS: [(&str, PolicyKind); 4] = [
+pub(crate) const KINDS: [(&str, PolicyKind); 4] = [
     ("snapshot", PolicyKind::PolicySnapshot),
     ("span", PolicyKind::PolicySpan),
     ("block", PolicyKind::PolicyBlock),
@@ -22,7 +22,7 @@ pub(super) const KINDS: [(&str, PolicyKind); 4] = [
 
 /// One policy to be set.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Parsed {
+pub(crate) enum Parsed {
     Stored {
         kind: PolicyKind,
         value: Policies,
@@ -32,7 +32,7 @@ pub(super) enum Parsed {
 }
 
 /// Parses `span=…`, `block=…`, `stripe=…`, `snapshot=…`, or a word on how long the past is kept.
-pub(super) fn parse(text: &str) -> Result<Parsed, String> {
+pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     let (name, rest) =
         text.split_once('=').ok_or("KIND=RULES is expected, as in span=64K:mirror3,64M:4+2")?;
     if let Some(word) = word(name) {
@@ -53,7 +53,7 @@ pub(super) fn parse(text: &str) -> Result<Parsed, String> {
 }
 
 /// Finds a word on how long the past is kept.
-pub(super) fn word(name: &str) -> Option<Word> {
+pub(crate) fn word(name: &str) -> Option<Word> {
     Word::ALL.into_iter().find(|word| word.name() == name)
 }
 
@@ -77,7 +77,7 @@ fn kept(word: Word, text: &str) -> Result<Kept, String> {
 }
 
 /// The text of a word, without its name, as [`parse`] reads it. `None` if the word is unset.
-pub(super) fn word_text(policies: &Policies, word: Word) -> Option<String> {
+pub(crate) fn word_text(policies: &Policies, word: Word) -> Option<String> {
     let kept = policies.retention.as_ref()?.kept?;
     word.of(&kept).map(|value| value_text(word, value))
 }
@@ -91,7 +91,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
     }
 }
 
-pub(super) fn kind(name: &str) -> Result<PolicyKind, String> {
+pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
         format!("unknown policy '{name}'; use span, block, stripe, keep, versions, daily, weekly or snapshot")
@@ -195,7 +195,7 @@ fn size_of(text: &str) -> Result<u32, String> {
 }
 
 /// What [`parse`] reads, without the name.
-pub(super) fn text(policies: &Policies, kind: PolicyKind) -> String {
+pub(crate) fn text(policies: &Policies, kind: PolicyKind) -> String {
     let text = match kind {
         PolicyKind::PolicySpan => policies.span.as_ref().map(|policy| {
             let rule = |rule: &SpanRule| {
@@ -217,7 +217,7 @@ pub(super) fn text(policies: &Policies, kind: PolicyKind) -> String {
 }
 
 /// How long the past is kept, in the form of version 0.1.0.
-pub(super) fn snapshot_of(policies: &Policies) -> Option<SnapshotPolicy> {
+pub(crate) fn snapshot_of(policies: &Policies) -> Option<SnapshotPolicy> {
     let kept = policies.retention.as_ref().and_then(|retention| retention.kept);
     kept.and_then(|kept| retention::to_snapshot(&kept)).or(policies.snapshot)
 }
