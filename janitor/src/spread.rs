@@ -26,7 +26,7 @@ const REST: u32 = 3;
 /// … The pause is no longer than this, since a shard that was only silent needs no rest.
 const REST_MAX: Duration = Duration::from_secs(5);
 /// Ends the task's state while a round is owed, since a registry of 0.2.0 passes on the state but not `round_owed`.
-/// `eggs_shuckle_core::safety` looks for these words.
+/// `eggs_shuckle_core::released` looks for these words.
 const OWED: &str = " (must read all files)";
 
 pub(crate) async fn run(context: &Context) {

@@ -14,8 +14,7 @@ use eggs_proto::{GroupId, StoreId, Time, pb};
 use pb::registry_request::Op;
 
 use crate::health::Health;
-use crate::summary::{Reason, State};
-use crate::validate;
+use crate::{Kind, Reason, validate};
 
 /// A store that is silent for this long is away, so no shorter silence looks like a cut.
 const CUT_AFTER: Duration = STALE_AFTER;
@@ -128,5 +127,5 @@ pub fn words(map: &pb::ClusterMapReply) -> Option<String> {
 }
 
 pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
-    words(map).map(|words| Reason::new(State::Degraded, words))
+    words(map).map(|words| Reason::degraded(Kind::NetworkCut, words))
 }

@@ -300,8 +300,9 @@ fn what_is_due_is_said_until_it_is_done() {
     assert_eq!(registry.texts(), ["emptying disk b:/disks/01: it waits for the janitor"]);
     registry.beat(7, vec![repair(1)], vec![]);
     assert_eq!(registry.texts(), ["emptying disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
-    let is_planned =
-        |registry: &Registry| crate::repairs::reasons(&registry.map()).iter().any(|reason| reason.is_planned);
+    let is_planned = |registry: &Registry| {
+        crate::repairs::reasons(&registry.map()).iter().any(|reason| reason.kind.is_planned())
+    };
     assert!(is_planned(&registry));
     registry.ok(decommission(1, NO_READ));
     let lost = pb::JanitorTask { spans_lost: 3, state: "waits".into(), ..repair(1) };

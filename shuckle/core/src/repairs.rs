@@ -8,9 +8,10 @@ use eggs_proto::{Time, flags, pb};
 use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskSpread};
 
 use crate::away::{is_away, place};
-use crate::safety::{Spans, is_round_owed};
-use crate::summary::{Reason, State};
+use crate::released::is_round_owed;
+use crate::safety::Spans;
 use crate::troubles::duration;
+use crate::{Kind, Reason};
 
 /// The progress of a disk that should be emptied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,58 +44,57 @@ pub fn emptying(map: &pb::ClusterMapReply) -> Vec<(&pb::BlockServiceInfo, Emptyi
 
 /// The worst first.
 pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
-    let degraded = |text| Reason::new(State::Degraded, text);
-    let lost = lost(map).map(|lost| format!("{lost}: `eggsctl verify -r /` says which files that is"));
-    let at_risk = at_risk(map).map(|files| {
+    let mut reasons = Vec::new();
+    let mut found = |kind, text| reasons.push(Reason::degraded(kind, text));
+    if let Some(lost) = lost(map) {
+        found(Kind::DataLost, format!("{lost}: `eggsctl verify -r /` says which files that is"));
+    }
+    if let Some(files) = at_risk(map) {
         let help = match map.block_services.iter().any(is_away) {
             true => "`eggsctl doctor` says what to do",
             false => "they are repaired first, and `eggsctl repairs --watch` says how far that is",
         };
-        format!("{files}: take no other disk away; {help}")
-    });
+        found(Kind::NoRedundancy, format!("{files}: take no other disk away; {help}"));
+    }
     let emptying = emptying(map);
-    let going = emptying.iter().filter_map(|(info, state)| {
+    for (info, state) in &emptying {
         let how_far = match state {
             Emptying::Going(task) => progress(task),
             Emptying::Waiting if map.janitor.is_some() => "it waits for the janitor".to_owned(),
-            _ => return None,
+            _ => continue,
         };
-        let text = format!("{} {}: {how_far}", verb(info), place(info));
-        // The repair of a disk that cannot be read is not planned.
-        Some(Reason { is_planned: flags::readable(info.flags), ..degraded(text) })
-    });
-    let mut reasons: Vec<Reason> = lost.into_iter().chain(at_risk).map(degraded).chain(going).collect();
-    let mut texts = Vec::new();
+        match flags::readable(info.flags) {
+            true => found(Kind::DrainingDisk, format!("emptying disk {}: {how_far}", place(info))),
+            false => found(Kind::RepairingDisk, format!("repairing disk {}: {how_far}", place(info))),
+        }
+    }
     let waiting = emptying.iter().any(|(_, state)| *state == Emptying::Waiting);
     match &map.janitor {
         Some(janitor) if !janitor.alive => {
-            let silent = Time(map.now).since(Time(janitor.last_seen)).as_secs();
-            texts.push(format!(
-                "the janitor (host {}) was not heard of for {}: nothing is repaired, checked or erased",
-                janitor.host,
-                duration(silent)
-            ));
+            let (host, silent) =
+                (&janitor.host, duration(Time(map.now).since(Time(janitor.last_seen)).as_secs()));
+            let text = format!("the janitor (host {host}) was not heard of for {silent}");
+            found(Kind::NoJanitor, format!("{text}: nothing is repaired, checked or erased"));
         }
         None if waiting && !map.listening => {
-            texts.push("disks wait to be emptied, and no janitor runs (eggs-janitor)".to_owned());
+            found(Kind::NoJanitor, "disks wait to be emptied, and no janitor runs (eggs-janitor)".to_owned());
         }
         _ => {}
     }
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-    let missing = tasks.clone().map(|task| task.snapshots_missing).max().filter(|&missing| missing > 0);
-    texts.extend(missing.map(|missing| {
+    if let Some(missing @ 1..) = tasks.clone().map(|task| task.snapshots_missing).max() {
         let one = "snapshot that a policy asks for was";
         let missing = count(missing, one, "snapshots that policies ask for were");
-        format!("{missing} not made: there are too many. `eggsctl snapshot ls` lists them")
-    }));
-    texts.extend(
-        collection_behind(map).map(|behind| format!("{behind}: `eggsctl gc status` shows how much is due")),
-    );
+        let text = format!("{missing} not made: there are too many. `eggsctl snapshot ls` lists them");
+        found(Kind::SnapshotsMissing, text);
+    }
+    if let Some(behind) = collection_behind(map) {
+        found(Kind::CollectionBehind, format!("{behind}: `eggsctl gc status` shows how much is due"));
+    }
     // Work that the janitor could not do, or that waits for decisions of people.
     let stuck =
         tasks.filter(|task| task.about == 0 && task.kind() == JanitorTaskRepair && !task.state.is_empty());
-    texts.extend(stuck.map(|task| format!("repair: {}", task.state)));
-    reasons.extend(texts.into_iter().map(degraded));
+    stuck.for_each(|task| found(Kind::RepairStuck, format!("repair: {}", task.state)));
     reasons
 }
 
@@ -144,10 +144,6 @@ pub fn files_at_risk(map: &pb::ClusterMapReply) -> Option<pb::FilesAtRisk> {
     let being_repaired =
         emptying(map).iter().any(|(info, state)| !flags::readable(info.flags) && *state != Emptying::Empty);
     (being_repaired || map.block_services.iter().any(is_away)).then_some(found)
-}
-
-fn verb(info: &pb::BlockServiceInfo) -> &'static str {
-    if flags::readable(info.flags) { "emptying disk" } else { "repairing disk" }
 }
 
 /// `12 % of 3.1 TiB, 20 min left`.

@@ -10,8 +10,9 @@ use std::fmt;
 use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb};
 
+use crate::released::is_round_owed;
 use crate::repairs::{Emptying, count, emptying};
-use crate::summary::{Reason, State};
+use crate::{Kind, Reason};
 
 /// Failure domains named one by one; more are counted.
 const NAMED_MAX: usize = 4;
@@ -127,7 +128,9 @@ pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
 /// Why no host should be stopped. What is only not known is left out beside `others`, which are mostly its cause.
 pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Reason> {
     let janitor = map.janitor.as_ref().filter(|janitor| janitor.alive);
-    let text = match (exposed(map), &map.spans) {
+    let exposed = exposed(map);
+    let kind = if exposed.is_some() { Kind::Exposed } else { Kind::SpreadUnknown };
+    let text = match (exposed, &map.spans) {
         (Some(exposed), _) if janitor.is_some() => {
             format!("{exposed}. Stop no host until the janitor has spread them: `eggsctl repairs --watch`")
         }
@@ -141,16 +144,7 @@ pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Rea
         }
         _ => return None,
     };
-    Some(Reason::new(State::Degraded, text))
-}
-
-/// Whether the janitor has yet to finish a round of spreading, below level 3.
-///
-/// With older daemons only the task's text says so. A registry of 0.2.0 drops `round_owed`. A janitor of 0.2.0 never sets it, and its
-/// bytes do not help: after one failed move they stay short of their total until the next round, an hour later.
-pub(crate) fn is_round_owed(task: &pb::JanitorTask) -> bool {
-    let says = |words| task.kind() == pb::JanitorTaskKind::JanitorTaskSpread && task.state.contains(words);
-    task.round_owed || says("must read all files") || says("can be spread now")
+    Some(Reason::degraded(kind, text))
 }
 
 /// `20 files would be lost with eggs1, 20 with eggs2`.

@@ -11,7 +11,7 @@ use eggs_proto::{GroupId, Time, TransactionId, flags, pb};
 
 use crate::health::Health;
 use crate::troubles::{HostSummary, Picture};
-use crate::{away, repairs, safety, unreachable};
+use crate::{Kind, away, repairs, safety, unreachable};
 
 /// A class of disks with less than one part in this many free is nearly full.
 const NEARLY_FULL_PARTS: u64 = 10;
@@ -49,15 +49,14 @@ impl fmt::Display for State {
 /// Why the state is not `Healthy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reason {
+    pub kind: Kind,
     pub state: State,
     pub text: String,
-    /// Whether people have asked for it: a host or a disk is being emptied.
-    pub is_planned: bool,
 }
 
 impl Reason {
-    pub fn new(state: State, text: String) -> Reason {
-        Reason { state, text, is_planned: false }
+    pub(crate) fn degraded(kind: Kind, text: String) -> Reason {
+        Reason { kind, state: State::Degraded, text }
     }
 }
 
@@ -141,10 +140,10 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     reasons.extend(safety::reason(map, &reasons));
     let hosts = picture.hosts();
     let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
-    if is_new && reasons.iter().all(|reason| reason.is_planned) {
+    if is_new && reasons.iter().all(|reason| reason.kind.is_planned()) {
         let text =
             "the registry has a new leader, which does not know yet whether all hosts reach each other";
-        reasons.push(Reason::new(State::Degraded, text.to_owned()));
+        reasons.push(Reason::degraded(Kind::NewLeader, text.to_owned()));
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.state));
     Summary {
@@ -177,7 +176,7 @@ fn transaction_reason(map: &pb::ClusterMapReply) -> Option<Reason> {
         age(first).as_secs(),
         first.step
     );
-    Some(Reason::new(State::Degraded, text))
+    Some(Reason::degraded(Kind::SlowTransaction, text))
 }
 
 fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
@@ -185,44 +184,46 @@ fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
     let mut reasons = Vec::new();
     if services.is_empty() {
         let text = "no disk has registered: only small files can be stored".to_owned();
-        reasons.push(Reason::new(State::Degraded, text));
+        reasons.push(Reason::degraded(Kind::NoDisks, text));
     } else if total.disks_alive == 0 {
         let text = "no disk is alive: no data can be read or written".to_owned();
-        reasons.push(Reason::new(State::Unavailable, text));
+        reasons.push(Reason { kind: Kind::NoDisks, state: State::Unavailable, text });
     } else if total.disks_writable == 0 {
-        reasons.push(Reason::new(State::Degraded, "no disk can be written to".to_owned()));
+        reasons.push(Reason::degraded(Kind::NoDisks, "no disk can be written to".to_owned()));
     }
-    let mut about = |select: &dyn Fn(&pb::BlockServiceInfo) -> bool, what: &str| {
+    let mut about = |kind, select: &dyn Fn(&pb::BlockServiceInfo) -> bool, what: &str| {
         let selected: Vec<&pb::BlockServiceInfo> = services.iter().filter(|info| select(info)).collect();
         if !selected.is_empty() {
             let outlook =
                 away::outlook(map, &selected).map(|outlook| format!("; {outlook}")).unwrap_or_default();
-            let text = format!("{}: {}{outlook}", disks(selected.len(), what), name_disks(&selected));
-            reasons.push(Reason::new(State::Degraded, text));
+            let disks = repairs::count(selected.len() as u64, "disk", "disks");
+            let text = format!("{disks} {what}: {}{outlook}", name_disks(&selected));
+            reasons.push(Reason::degraded(kind, text));
         }
     };
     // Disks that were given up are left out: their repair has its own reason.
     let missed = |info: &pb::BlockServiceInfo| info.flags & flags::DECOMMISSIONED == 0;
-    about(&|info| info.flags & flags::LOST != 0 && missed(info), "lost");
-    about(&|info| info.flags & (flags::STALE | flags::LOST) == flags::STALE && missed(info), "not heard of");
+    about(Kind::DisksLost, &|info| info.flags & flags::LOST != 0 && missed(info), "lost");
     about(
+        Kind::DisksDown,
+        &|info| info.flags & (flags::STALE | flags::LOST) == flags::STALE && missed(info),
+        "not heard of",
+    );
+    about(
+        Kind::DiskErrors,
         &|info| info.io_errors > 0 && info.flags & flags::LOST == 0 && missed(info),
         "with input/output errors",
     );
-    about(&|info| info.read_only && flags::writable(info.flags), "read-only");
+    about(Kind::DisksReadOnly, &|info| info.read_only && flags::writable(info.flags), "read-only");
     let reported = services.iter().fold(0u64, |sum, info| sum.saturating_add(info.reported_blocks));
     if reported > 0 {
         let on: Vec<&pb::BlockServiceInfo> =
             services.iter().filter(|info| info.reported_blocks > 0).collect();
-        let blocks = if reported == 1 { "1 block was".to_owned() } else { format!("{reported} blocks were") };
+        let blocks = repairs::count(reported, "block was", "blocks were");
         let text = format!("{blocks} reported missing or corrupt, on {}", name_disks(&on));
-        reasons.push(Reason::new(State::Degraded, text));
+        reasons.push(Reason::degraded(Kind::BadBlocks, text));
     }
     reasons
-}
-
-fn disks(count: usize, what: &str) -> String {
-    if count == 1 { format!("1 disk {what}") } else { format!("{count} disks {what}") }
 }
 
 fn name_disks(services: &[&pb::BlockServiceInfo]) -> String {
@@ -244,7 +245,7 @@ fn class_reasons(classes: &BTreeMap<u32, Capacity>) -> Vec<Reason> {
     full.map(|(&class, space)| {
         let left = u128::from(space.available_bytes) * 100 / u128::from(space.capacity_bytes.max(1));
         let text = format!("{} disks are nearly full: {left} % is left", class_name(class));
-        Reason::new(State::Degraded, text)
+        Reason::degraded(Kind::NearlyFull, text)
     })
     .collect()
 }

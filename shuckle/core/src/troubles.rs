@@ -7,6 +7,7 @@ use eggs_proto::limits::{CLOCK_LEAD_MAX, CLOCK_OFFSET_MAX, SHARDS};
 use eggs_proto::{GroupId, StoreId, Time, pb};
 use pb::StoreKind;
 
+use crate::Kind;
 use crate::repairs::count;
 use crate::schema::{groups_of, kind_name, kind_of};
 use crate::summary::{Reason, State};
@@ -157,11 +158,11 @@ impl<'a> Picture<'a> {
             if clock_off(host.clock_offset) {
                 let off = host.clock_offset / 1_000_000;
                 let text = format!("the clock of host {} is off by {off:+} ms: it does not lead", host.name);
-                reasons.push(Reason::new(State::Degraded, text));
+                reasons.push(Reason::degraded(Kind::ClockOff, text));
             }
             if let Some(drain) = host.drain() {
                 let text = format!("draining host {}: {drain}", host.name);
-                reasons.push(Reason { is_planned: true, ..Reason::new(State::Degraded, text) });
+                reasons.push(Reason::degraded(Kind::DrainingHost, text));
             }
         }
         reasons
@@ -177,7 +178,7 @@ impl<'a> Picture<'a> {
                 "the cluster's time is {:.1} s ahead of its hosts' clocks, until they have caught up: a wrong clock has moved it",
                 lead.as_secs_f64()
             );
-            Reason::new(State::Degraded, text)
+            Reason::degraded(Kind::ClockAhead, text)
         })
     }
 
@@ -206,7 +207,7 @@ impl<'a> Picture<'a> {
             (0, _) => "no coordinator has registered".to_owned(),
             (some, _) => format!("{what} for {wanted} hosts, {some} registered ({})", names(&alive)),
         };
-        Some(Reason::new(state, format!("{waits}: {cannot}")))
+        Some(Reason { kind: Kind::NotCreated, state, text: format!("{waits}: {cannot}") })
     }
 
     /// One reason for all groups with the same problem and the same missing stores.
@@ -234,14 +235,14 @@ impl<'a> Picture<'a> {
         for (hosts, groups) in lost {
             let text =
                 format!("quorum lost: {} cannot work without {}", name_groups(&groups), missing(&hosts));
-            reasons.push(Reason::new(worst(&groups), text));
+            reasons.push(Reason { kind: Kind::QuorumLost, state: worst(&groups), text });
         }
         if !headless.is_empty() {
             let text = match headless.iter().filter(|group| group.shard().is_some()).count() {
                 all if all == usize::from(SHARDS) => "no shard has a live leader".to_owned(),
                 _ => format!("no live leader: {}", name_groups(&headless)),
             };
-            reasons.push(Reason::new(worst(&headless), text));
+            reasons.push(Reason { kind: Kind::NoLeader, state: worst(&headless), text });
         }
         for (hosts, groups) in fewer {
             let (groups, wanted) = (name_groups(&groups), self.map.replicas);
@@ -249,7 +250,7 @@ impl<'a> Picture<'a> {
                 false => format!("under-replicated: {groups}, without {}", missing(&hosts)),
                 true => format!("under-replicated: {groups} with fewer than {wanted} replicas"),
             };
-            reasons.push(Reason::new(State::Degraded, text));
+            reasons.push(Reason::degraded(Kind::UnderReplicated, text));
         }
     }
 
@@ -265,7 +266,7 @@ impl<'a> Picture<'a> {
             } else if !info.problem.is_empty() && !clock_off(info.clock_offset) {
                 // A wrong clock is reported once for the host.
                 let text = format!("{} on host {}: {}", kind_name(info.kind()), info.host, info.problem);
-                reasons.push(Reason::new(State::Degraded, text));
+                reasons.push(Reason::degraded(Kind::StoreProblem, text));
             }
         }
         for (host, (kinds, seen)) in dead {
@@ -274,7 +275,7 @@ impl<'a> Picture<'a> {
                 seen => format!("for {}", duration(now.since(Time(seen)).as_secs())),
             };
             let text = format!("host {host} not heard of {since}: {}", kinds.join(", "));
-            reasons.push(Reason::new(State::Degraded, text));
+            reasons.push(Reason::degraded(Kind::HostDown, text));
         }
     }
 }

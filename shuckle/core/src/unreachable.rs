@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use eggs_proto::address::{host, is_local};
 use eggs_proto::{flags, pb};
 
-use crate::summary::{Reason, State};
+use crate::{Kind, Reason};
 
 /// Addresses named one by one.
 const NAMED_MAX: usize = 4;
@@ -32,7 +32,7 @@ pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
     let text = format!(
         "only their own host can reach the daemons at {named}: start them with --listen and an address of that host"
     );
-    Some(Reason::new(State::Degraded, text))
+    Some(Reason::degraded(Kind::LocalAddress, text))
 }
 
 #[cfg(test)]

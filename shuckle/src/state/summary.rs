@@ -4,7 +4,7 @@ use eggs_proto::policy::class_name;
 use eggs_proto::{GroupId, TransactionId, pb};
 use eggs_shuckle_core::safety::Safety;
 use eggs_shuckle_core::summary::summarize;
-use eggs_shuckle_core::{Capacity, State};
+use eggs_shuckle_core::{Capacity, Kind, State};
 use serde::Serialize;
 
 use super::disks::BlockServiceCounts;
@@ -71,6 +71,7 @@ pub struct Health {
 
 #[derive(Debug, Serialize)]
 pub struct Reason {
+    pub kind: Kind,
     pub state: &'static str,
     pub text: String,
     /// True if the reason is about lost disks.
@@ -162,7 +163,10 @@ impl Known {
             health: match &self.trouble {
                 None => health(summary.state, summary.reasons),
                 // Earlier problems say nothing about the present.
-                Some(text) => health(State::Unavailable, vec![unavailable(text.clone())]),
+                Some(text) => {
+                    let (kind, state, text) = (Kind::NoLeader, State::Unavailable, text.clone());
+                    health(state, vec![eggs_shuckle_core::Reason { kind, state, text }])
+                }
             },
             can_lose: self.trouble.is_none().then(|| Safety::of(map).into()),
             access: self.access(),
@@ -222,20 +226,11 @@ fn health(state: State, reasons: Vec<eggs_shuckle_core::Reason>) -> Health {
     };
     let reason = |reason: eggs_shuckle_core::Reason| Reason {
         state: reason.state.as_str(),
-        lost: is_about_lost_disks(&reason.text),
+        kind: reason.kind,
+        lost: reason.kind == Kind::DisksLost,
         text: reason.text,
     };
     Health { state: state.as_str(), level, reasons: reasons.into_iter().map(reason).collect() }
-}
-
-fn unavailable(text: String) -> eggs_shuckle_core::Reason {
-    eggs_shuckle_core::Reason::new(State::Unavailable, text)
-}
-
-/// "1 disk lost: …", "3 disks lost: …".
-fn is_about_lost_disks(text: &str) -> bool {
-    let mut words = text.split(' ').skip(1);
-    matches!(words.next(), Some("disk" | "disks")) && words.next() == Some("lost:")
 }
 
 #[cfg(test)]

@@ -4,6 +4,9 @@ import { counted, span } from "./words.js";
 import { $, element, text, withCommands } from "./elements.js";
 import { ALIKE_MAX, fillParts, gather, ROWS_MAX } from "./rows.js";
 
+// These kinds have a reason for each disk. Many of them become one row.
+const PER_DISK = { draining_disk: "emptying", repairing_disk: "repairing" };
+
 // Hosts of an earlier version say nothing of it.
 function whoGetsIn(access) {
   if (access?.users === undefined) return "";
@@ -32,11 +35,10 @@ export function showHealth(state) {
   const reasons = state.health.reasons;
   $("problems").hidden = reasons.length === 0;
   $("problems").dataset.level = word;
-  // There is a reason for each disk that is being emptied. Many of them become one row.
-  const parts = gather(reasons, (reason) => /^(emptying|repairing) disk /.exec(reason.text)?.[1] ?? null, ALIKE_MAX + 1);
+  const parts = gather(reasons, (reason) => PER_DISK[reason.kind] ?? null, ALIKE_MAX + 1);
   fillParts($("reasons"), parts, ROWS_MAX, (reason) => reason.text, (reason) => {
-    const item = element("li", reason.text.includes("no redundancy left") ? "lost" : "", ...withCommands(reason.text));
+    const item = element("li", reason.kind === "no_redundancy" ? "lost" : "", ...withCommands(reason.text));
     item.dataset.level = reason.state;
     return item;
-  }, (all, button) => element("li", "", button(`${all[0].text.split(" ")[0]} ${counted(all.length, "disk")}`)));
+  }, (all, button) => element("li", "", button(`${PER_DISK[all[0].kind]} ${counted(all.length, "disk")}`)));
 }

@@ -172,7 +172,9 @@ fn clocks_problems_and_drains_are_said() {
             "draining host c: 258 replicas still to move, 258 of them wait for another live host that can take them"
         ]
     );
-    assert!(registry.summary().reasons.iter().map(|reason| reason.is_planned).eq([false, false, true]));
+    assert!(
+        registry.summary().reasons.iter().map(|reason| reason.kind.is_planned()).eq([false, false, true])
+    );
     registry.ok(&Beat::new(14, StoreShard, "d").op());
     let hosts = registry.summary().hosts;
     assert_eq!((hosts[2].name.as_str(), hosts[2].to_move, hosts[2].stuck), ("c", 258, 2));

@@ -56,7 +56,7 @@ pub fn find(map: &ClusterMapReply, policies: &Policies, probed: &Probed, shuckle
     found.extend(settings(map, policies));
     // Problems that the registry knows and that none of the checks has named. What people do on purpose must not hide them.
     if found.iter().all(|finding| finding.is_note) {
-        let reasons = summarize(map).reasons.into_iter().filter(|reason| !reason.is_planned);
+        let reasons = summarize(map).reasons.into_iter().filter(|reason| !reason.kind.is_planned());
         found.extend(reasons.map(|reason| {
             problem("health", reason.text, "docs/operating.md says what its messages mean and what to do")
         }));

@@ -1,0 +1,80 @@
+//! The kinds of findings. Programs go by them; the texts are for people, and change.
+
+use serde::Serialize;
+
+/// What a [`Reason`](crate::Reason) of the registry, or a finding of `eggsctl doctor`, is about. JSON has the name in snake case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Kind {
+    HostDown,
+    /// A host is down and has lost its votes, as after `eggsctl recover`.
+    HostWithoutVote,
+    ServiceDown,
+    /// A store reports a problem of its own.
+    StoreProblem,
+    DrainingHost,
+    DrainedHost,
+    ClockOff,
+    /// The cluster's time is ahead of the clocks of its hosts.
+    ClockAhead,
+    /// Two hosts run, and do not reach each other.
+    NetworkCut,
+    /// A daemon has registered a loopback address.
+    LocalAddress,
+    /// The machine that asks does not reach a service.
+    NotReached,
+    /// Groups wait for enough hosts.
+    NotCreated,
+    QuorumLost,
+    NoLeader,
+    /// The leader of the registry does not know the state of the cluster yet.
+    NewLeader,
+    UnderReplicated,
+    SingleReplica,
+    SlowTransaction,
+    RootUnreadable,
+    /// No disk can be written to.
+    NoDisks,
+    DisksLost,
+    DisksDown,
+    /// A host answers, and all of its disks are lost.
+    HostReplaced,
+    DiskErrors,
+    DisksReadOnly,
+    BadBlocks,
+    DrainingDisk,
+    DrainedDisk,
+    RepairingDisk,
+    RepairStuck,
+    DataLost,
+    NoRedundancy,
+    /// Files would be lost with one failure domain.
+    Exposed,
+    /// Files may be exposed: they are still being counted.
+    SpreadUnknown,
+    /// A policy needs more disks than there are, so its files cannot be written.
+    TooFewDisks,
+    TooFewDomains,
+    NearlyFull,
+    MetadataFull,
+    UnfinishedFiles,
+    CollectionBehind,
+    CollectionPaused,
+    SnapshotsMissing,
+    NoJanitor,
+    MixedVersions,
+    EarlierVersion,
+    /// The cluster answers everybody.
+    Open,
+    /// A mount cannot tell which process closes a file.
+    ClosersUnknown,
+    WriteFailed,
+}
+
+impl Kind {
+    /// Whether people have asked for it.
+    pub fn is_planned(self) -> bool {
+        matches!(self, Kind::DrainingHost | Kind::DrainingDisk)
+    }
+}
