@@ -7,7 +7,7 @@
 //!
 //! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use eggs_replica::{Joined, Shell, ShellOptions, Unanswered};
 use eggs_shuckle_core::{
     Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, bind_to_secret, operation_name,
 };
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Extensions, Request, Status};
 
@@ -182,7 +183,7 @@ impl Registry {
         let changed = changes::object(&op);
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
         if passed_on && matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
-            let mut health = self.inner.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = self.inner.health.lock();
             health.passed_on(&op, self.inner.stopwatch.now());
         }
         let answer = match op {
@@ -307,7 +308,7 @@ impl Registry {
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         move |views, _| {
             let view = views.get(GROUP)?;
-            let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = health.lock();
             let before = health.map_builds();
             let map = health.shared_map(view, &op, stopwatch.now());
             metrics::counter!("eggs_shuckle_map_builds_total").increment(health.map_builds() - before);
@@ -330,7 +331,7 @@ impl Registry {
         let WriteId { session, sequence } = self.in_log(write, &op).await?;
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let prepare = move |view: &dyn Table, time: Time| {
-            let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = health.lock();
             let step = match &op {
                 Op::Join(op) => eggs_shuckle_core::let_in(view, op, time),
                 op => health.request(view, op, stopwatch.now()),
@@ -385,7 +386,7 @@ impl Registry {
     /// request.
     pub(crate) fn role(health: &Mutex<Health>, role: Role, begin: impl FnOnce() -> Health) {
         if matches!(role, Role::Leader { .. }) {
-            *health.lock().unwrap_or_else(PoisonError::into_inner) = begin();
+            *health.lock() = begin();
         }
     }
 
@@ -402,7 +403,7 @@ impl Registry {
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let epoch = self.inner.secret.gate().access().epoch;
         let prepare = move |view: &dyn Table, _: Time| {
-            let mut health = health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = health.lock();
             health.saw_epoch(epoch);
             match health.next_command(view, stopwatch.now()) {
                 Ok(Some(command)) => Ok(command.encode_to_vec().into()),

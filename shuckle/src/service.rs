@@ -2,8 +2,8 @@
 
 use eggs_daemon::BoxFuture;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -22,6 +22,7 @@ use eggs_proto::pb::registry_service_server::{RegistryService, RegistryServiceSe
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, StoreId, pb};
 use eggs_replica::{Reported, StartError, Store};
 use eggs_shuckle_core::RegistryMachine;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::joining::{Greeting, Peers, Verdict, judge};
