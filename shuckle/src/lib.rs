@@ -2,7 +2,7 @@
 //! also serves the dashboard.
 //!
 //! `eggs-shuckle-core` makes all decisions. Here [`service`] opens, runs and stops the registry, `joining` finds out
-//! whether it founds a cluster or joins one, [`registry`] answers requests, [`state`] makes JSON and metrics from the
+//! whether it founds a cluster or joins one, [`registry`] answers requests, [`state`] makes metrics from the
 //! cluster map, and [`web`] serves the page and the API. `last_known` reads the data of a registry that does not run.
 //!
 //! Invariants:

@@ -466,7 +466,6 @@ impl Registry {
             uptime: self.inner.stopwatch.now().since(self.inner.started),
             leads: self.leads(),
             leader: self.leader(),
-            now: Time(map.now),
             map,
             mounts: Vec::new(),
             trouble,

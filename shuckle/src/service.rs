@@ -498,7 +498,7 @@ impl Service {
             // Only the leader shows these, so that a query over all hosts finds one value, and the present one.
             let pause = match self.registry.known_here().await {
                 Some(known) => {
-                    known.record();
+                    crate::state::record(&known);
                     is_shown = true;
                     GAUGES_INTERVAL
                 }

@@ -1,86 +1,96 @@
-//! The cluster's state as JSON, for `/api/v1/…` and the dashboard, and as metrics.
-//!
-//! Ids are hexadecimal text, because numbers of JavaScript end at 2^53. Ages are milliseconds before the answer was
-//! made, so the clock of the reader does not matter.
+//! The cluster's state, whose model is in `eggs-report-core`, and the metrics that are made from it.
 
-mod disks;
-mod groups;
-mod hosts;
-mod metrics;
-mod mounts;
-mod safety;
-mod summary;
-mod upkeep;
+use eggs_proto::pb;
+pub use eggs_report_core::*;
+#[doc(hidden)]
+pub use eggs_report_core::{Disk as BlockService, Maintenance as Upkeep};
+use eggs_shuckle_core::repairs::{self, Emptying};
+use eggs_shuckle_core::{away, safety};
 
-use std::time::Duration;
+#[doc(hidden)]
+pub type KnownHost = Host<u32>;
 
-use eggs_proto::{ClusterId, GroupId, Time, pb};
-use serde::Serialize;
-
-pub use self::disks::{BlockService, BlockServiceCounts, DiskState};
-pub use self::groups::{Group, GroupState, Member, ShardCounts};
-pub use self::hosts::{KnownHost, Store};
-pub use self::mounts::Mount;
-pub use self::safety::{CanLose, Exposed};
-pub use self::summary::{
-    Access, Class, Crossdir, FailureDomain, Health, Leader, Reason, Space, Summary, Transaction,
-};
-pub use self::upkeep::{Collection, Job, Task, UnderSpread, Upkeep};
-
-/// The cluster as it is known at one moment.
-#[derive(Debug, Clone)]
-pub struct Known {
-    pub cluster: ClusterId,
-    /// When the cluster was founded; unset if that is not known here yet.
-    pub created_at: Time,
-    /// Since this shuckle started.
-    pub uptime: Duration,
-    /// This shuckle leads the registry.
-    pub leads: bool,
-    /// HOST:PORT of the leader, if another shuckle leads.
-    pub leader: String,
-    /// The time of the map.
-    pub now: Time,
-    pub map: pb::ClusterMapReply,
-    pub mounts: Vec<pb::MountInfo>,
-    /// Why the map is out of date.
-    pub trouble: Option<String>,
-}
-
-/// In nanoseconds.
-const MILLISECOND: u64 = 1_000_000;
-
-#[derive(Debug, Serialize)]
-pub struct Cluster {
-    #[serde(flatten)]
-    pub summary: Summary,
-    pub shards: Vec<Group>,
-    /// The coordinator's group and the registry's.
-    pub groups: Vec<Group>,
-    pub stores: Vec<Store>,
-    pub block_services: Vec<BlockService>,
-    pub janitor: Upkeep,
-    pub mounts: Vec<Mount>,
-}
-
-impl Known {
-    pub fn cluster(&self) -> Cluster {
-        Cluster {
-            summary: self.summary(),
-            shards: self.shards(),
-            groups: self.groups(&[GroupId::CROSSDIR, GroupId::SHUCKLE]),
-            stores: self.stores(),
-            block_services: self.block_services(),
-            janitor: self.upkeep(),
-            mounts: self.mounts(),
+/// Writes the state to the metrics of the process.
+pub(crate) fn record(known: &Known) {
+    record_damage(&known.map);
+    let summary = known.summary();
+    record_safety(&safety::Safety::of(&known.map));
+    let shards = summary.shard_counts;
+    for (state, count) in [
+        ("alive", shards.alive),
+        ("degraded", shards.degraded),
+        ("stale", shards.stale),
+        ("missing", shards.missing),
+    ] {
+        metrics::gauge!("eggs_shuckle_shards", "state" => state).set(count as f64);
+    }
+    let disks = summary.block_service_counts;
+    for (state, count) in [
+        ("ok", disks.ok),
+        ("restricted", disks.restricted),
+        ("failing", disks.failing),
+        ("stale", disks.stale),
+        ("lost", disks.lost),
+    ] {
+        metrics::gauge!("eggs_shuckle_block_services", "state" => state).set(count as f64);
+    }
+    for class in summary.classes {
+        for (name, value) in [
+            ("eggs_shuckle_capacity_bytes", class.space.capacity_bytes),
+            ("eggs_shuckle_available_bytes", class.space.available_bytes),
+            ("eggs_shuckle_used_bytes", class.space.used_bytes),
+            ("eggs_shuckle_blocks", class.space.blocks),
+        ] {
+            metrics::gauge!(name, "class" => class.name.clone()).set(value as f64);
         }
     }
-
-    fn age(&self, seen: u64) -> Option<u64> {
-        (seen != 0).then(|| milliseconds(self.now, Time(seen)))
+    let alive = known.mounts.iter().filter(|info| info.alive).count();
+    for (state, count) in [("alive", alive), ("away", known.mounts.len() - alive)] {
+        metrics::gauge!("eggs_shuckle_mounts", "state" => state).set(count as f64);
     }
+    metrics::gauge!("eggs_shuckle_crossdir_alive").set(f64::from(u8::from(summary.crossdir.alive)));
+    metrics::gauge!("eggs_shuckle_transactions").set(f64::from(summary.crossdir.transactions));
+    let late = repairs::collection(&known.map).map_or(0, |task| task.seconds_late);
+    metrics::gauge!("eggs_shuckle_collection_late_seconds").set(late as f64);
+    metrics::gauge!("eggs_shuckle_health").set(f64::from(summary.health.level));
 }
 
-fn milliseconds(now: Time, then: Time) -> u64 {
-    u64::try_from(now.since(then).as_millis()).unwrap_or(u64::MAX)
+/// What janitors have found. They listen on loopback, where a monitoring system does not reach them.
+fn record_damage(map: &pb::ClusterMapReply) {
+    let at_risk = repairs::files_at_risk(map).unwrap_or_default();
+    let left = repairs::emptying(map).into_iter().map(|(info, state)| match state {
+        Emptying::Empty => 0,
+        Emptying::Going(task) if task.bytes_total > 0 => task.bytes_total.saturating_sub(task.bytes_done),
+        Emptying::Going(_) | Emptying::Waiting => info.used_bytes,
+    });
+    let undecided = map.block_services.iter().filter(|info| away::awaits_decision(info)).count();
+    for (name, value) in [
+        ("eggs_shuckle_lost_spans", repairs::lost_spans(map)),
+        ("eggs_shuckle_files_without_redundancy", at_risk.files),
+        ("eggs_shuckle_unreadable_files", at_risk.unreadable),
+        ("eggs_shuckle_repair_bytes", left.fold(0, u64::saturating_add)),
+        ("eggs_shuckle_disks_awaiting_decision", undecided as u64),
+    ] {
+        // Until a janitor has reported to this leader, 0 would be a guess.
+        metrics::gauge!(name).set(if map.janitor.is_some() { value as f64 } else { f64::NAN });
+    }
+    let reported = map.block_services.iter().map(|info| info.reported_blocks as f64).fold(0.0, |a, b| a + b);
+    metrics::gauge!("eggs_shuckle_reported_blocks").set(reported);
+    let is_alive = map.janitor.as_ref().is_some_and(|janitor| janitor.alive);
+    metrics::gauge!("eggs_shuckle_janitor_alive").set(f64::from(u8::from(is_alive)));
+}
+
+/// What the cluster can lose now. What is not known is NaN.
+fn record_safety(safety: &safety::Safety) {
+    let spare = safety.spare.ok();
+    for (what, spare) in
+        [("hosts", spare.map(|spare| spare.hosts)), ("disks", spare.and_then(|spare| spare.disks))]
+    {
+        metrics::gauge!("eggs_shuckle_can_lose", "what" => what).set(spare.map_or(f64::NAN, f64::from));
+    }
+    let Some(safety::Spans { all, crowded, exposed, .. }) = safety.spans else { return };
+    let well = all.saturating_sub(crowded).saturating_sub(exposed);
+    for (spread, spans) in [("well", well), ("crowded", crowded), ("exposed", exposed)] {
+        metrics::gauge!("eggs_shuckle_spans", "spread" => spread).set(spans as f64);
+    }
 }

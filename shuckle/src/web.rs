@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::registry::Registry;
-use crate::state::Known;
+use crate::state::{Disk, Known, Maintenance, Store};
 
 const PAGE: &str = include_str!("web/index.html");
 const STYLE: &str = include_str!("web/style.css");
@@ -55,12 +55,15 @@ fn api() -> Router<Registry> {
         .route("/cluster", get(|registry| answer(registry, Known::cluster)))
         .route("/status", get(|registry| answer(registry, Known::summary)))
         .route("/summary", get(|registry| answer(registry, Known::summary)))
-        .route("/stores", get(|registry| answer(registry, |known| json!({ "stores": known.stores() }))))
+        .route(
+            "/stores",
+            get(|registry| answer(registry, |known| json!({ "stores": Store::all(&known.map) }))),
+        )
         .route("/hosts", get(|registry| answer(registry, |known| json!({ "hosts": known.summary().hosts }))))
         .route("/shards", get(|registry| answer(registry, |known| json!({ "shards": known.shards() }))))
         .route(
             "/block-services",
-            get(|registry| answer(registry, |known| json!({ "block_services": known.block_services() }))),
+            get(|registry| answer(registry, |known| json!({ "block_services": Disk::all(&known.map) }))),
         )
         .route(
             "/transactions",
@@ -71,7 +74,7 @@ fn api() -> Router<Registry> {
                 })
             }),
         )
-        .route("/janitor", get(|registry| answer(registry, Known::upkeep)))
+        .route("/janitor", get(|registry| answer(registry, |known| Maintenance::of(&known.map))))
         .route("/mounts", get(|registry| answer(registry, |known| json!({ "mounts": known.mounts() }))))
         .route("/version", get(|| async { Json(json!({ "version": eggs_daemon::VERSION, "api": 1 })) }))
 }

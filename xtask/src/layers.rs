@@ -37,6 +37,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-client", &["eggs-proto", "eggs-wire-core", "eggs-wire", "eggs-client-core"]),
     ("eggs-trees", &["eggs-proto", "eggs-client", "eggs-glob", "eggs-janitor-core", "eggs-mount-point"]),
     ("eggs-janitor-core", &["eggs-proto", "eggs-client-core"]),
+    ("eggs-report-core", &["eggs-proto", "eggs-shuckle-core"]),
+    ("eggs-report", &["eggs-proto", "eggs-client", "eggs-trees", "eggs-shuckle-core", "eggs-report-core"]),
     ("eggs-janitor", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-janitor-core"]),
     ("eggs-mount-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-mount-point", &[]),
@@ -47,6 +49,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-shard", &SERVICE_OF_SHARD),
     ("eggs-crossdir", &SERVICE_OF_CROSSDIR),
     ("eggs-shuckle", &SERVICE_OF_SHUCKLE),
+    ("eggs-shuckle", &["eggs-report-core"]),
     ("eggs-blockd", &["eggs-proto", "eggs-daemon", "eggs-blockd-core"]),
     (
         "eggs-embedded",
@@ -69,6 +72,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-proto",
             "eggs-client",
             "eggs-trees",
+            "eggs-report",
             "eggs-daemon",
             "eggs-embedded",
             "eggs-mount",
@@ -130,6 +134,7 @@ const PURE: &[&str] = &[
     "eggs-wire-core",
     "eggs-client-core",
     "eggs-janitor-core",
+    "eggs-report-core",
     "eggs-mount-core",
     "eggs-chaos-core",
 ];
@@ -191,7 +196,8 @@ pub fn check() -> Result<()> {
 }
 
 fn wrong(packages: &[Package]) -> Vec<String> {
-    let rules: BTreeMap<&str, &[&str]> = MAY_IMPORT.iter().copied().collect();
+    let mut rules: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    MAY_IMPORT.iter().for_each(|(name, imports)| rules.entry(name).or_default().extend(*imports));
     let mut wrong = Vec::new();
     for package in packages {
         let name = package.name.as_str();

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use eggs_client::{
     Client, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options, Refusal, Replace,
 };
+use eggs_report::view::is_closed;
 use eggs_trees::{Event, Trees};
 
-use crate::commands::close::is_closed;
 use crate::failure::{Failure, Outcome, was_denied};
 use crate::global::{Global, SecretArgs, data_directory};
 use crate::output::{Out, complain};

@@ -5,16 +5,19 @@
 //! and `stderr`, `interrupt` (Ctrl-C). `mount_helper` is the program under the names that mount(8) and umount(8) call.
 
 mod cli;
+mod cluster;
 mod command_line;
 mod commands;
 mod context;
 mod copies;
 mod destination;
 mod failure;
+#[cfg(test)]
+#[path = "../../../report/core/tests/fixture/mod.rs"]
+mod fixture;
 mod global;
 mod interrupt;
 mod logs;
-mod members;
 mod modes;
 mod moment;
 mod mount_helper;
@@ -26,7 +29,6 @@ mod prompt;
 mod spans;
 mod stderr;
 mod times;
-mod unfinished;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -104,7 +106,7 @@ async fn run(command: Command, context: &Context) -> u8 {
     output::take_bar();
     if failure::is_cluster_full() {
         output::complain(&format!("eggsctl: {}: {}", context.command, commands::gc::ADVICE));
-        unfinished::explain(context).await;
+        cluster::explain_unfinished(context).await;
     }
     context.explain_refusal();
     context.close(CLOSE_TIMEOUT).await;

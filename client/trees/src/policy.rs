@@ -128,7 +128,7 @@ pub struct PoliciesChanged {
     /// The policies as they are now.
     pub policies: DirectoryPolicies,
     /// If the change was about how new files are stored: the [`shortages`] of the cluster, usually none.
-    pub shortages: Option<Vec<String>>,
+    pub shortages: Option<Vec<Shortage>>,
     /// If it was about how long the past is kept: an estimate of what is due when it takes effect.
     pub collectable: Option<Collectable>,
 }
@@ -230,8 +230,22 @@ pub fn json(policies: &Policies) -> Value {
     })
 }
 
-/// A sentence for each layout in `policies` for which there are too few disks or failure domains.
-pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<String> {
+/// A layout for which there are too few disks or failure domains. It displays as a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortage {
+    /// Whether such files cannot be written. Otherwise they are only less safe.
+    pub prevents_writes: bool,
+    text: String,
+}
+
+impl std::fmt::Display for Shortage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// What the layouts in `policies` need, and these disks do not have.
+pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortage> {
     let (Some(span), Some(block)) = (&policies.span, &policies.block) else { return Vec::new() };
     let mut warnings = Vec::new();
     for rule in span.rules.iter().filter(|rule| rule.data > 0) {
@@ -247,10 +261,11 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<String>
         let needed = (rule.data + rule.parity) as usize;
         let (layout, class) = (layout_name(rule.data, rule.parity), class_name(class));
         if usable.len() < needed {
-            warnings.push(format!(
+            let text = format!(
                 "{layout} needs {needed} {class} disks, there are {}: such files can neither be written nor moved to other disks",
                 usable.len()
-            ));
+            );
+            warnings.push(Shortage { prevents_writes: true, text });
         } else if domains.len() < needed {
             let shape = Shape { data: rule.data, parity: rule.parity, ..Default::default() };
             let what =
@@ -258,10 +273,11 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<String>
                     true => "crowded, which does no harm",
                     false => "exposed, and be lost with one domain",
                 };
-            warnings.push(format!(
+            let text = format!(
                 "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",
                 domains.len()
-            ));
+            );
+            warnings.push(Shortage { prevents_writes: false, text });
         }
     }
     warnings.dedup();
@@ -312,12 +328,12 @@ mod tests {
     #[test]
     fn too_few_disks_or_domains_are_warned_of() {
         let policies = eggs_proto::policy::defaults();
-        assert_eq!(shortages(&policies, &disks(6, 6)), Vec::<String>::new());
+        assert_eq!(shortages(&policies, &disks(6, 6)), []);
         let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };
-        assert!(few.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
+        assert!(few.prevents_writes && few.text.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
         let [near] = &shortages(&policies, &disks(8, 4))[..] else { panic!() };
-        assert!(near.contains("will be crowded"), "{near}");
-        assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.contains("will be exposed")));
+        assert!(near.text.contains("will be crowded"), "{near}");
+        assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.text.contains("will be exposed")));
         let mut broken = disks(6, 6);
         broken[0].flags = flags::NO_WRITE;
         assert_eq!(shortages(&policies, &broken).len(), 1);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use eggs_proto::{address, flags, pb};
+use eggs_report::view::is_closed;
 use eggs_shuckle_core::hosts;
 
 use crate::cli::SecretArgs;
@@ -12,23 +13,10 @@ use crate::failure::{Failure, Outcome};
 use crate::output::count;
 use crate::prompt;
 
-/// What `status` and `doctor` say of an open cluster.
-pub const OPEN: &str = "this cluster is open: everybody who reaches it can read, change and delete files";
-
 /// Said at the end, because only people know whether others could listen. Replacing the secret takes more than this command: see
 /// docs/adr/0035.
 const SECRET_WAS_SENT: &str = "earlier versions sent the cluster's secret unencrypted: if others may have read it, replace it \
                                (docs/operating.md, \"A new secret\")";
-
-/// What closes the cluster at these addresses, to type as it is.
-pub fn typed(shuckle: &[String]) -> String {
-    format!("eggsctl close --shuckle {}", shuckle.join(","))
-}
-
-/// [`OPEN`], and what to type.
-pub fn advice(shuckle: &[String]) -> String {
-    format!("{OPEN}. `{}` closes it", typed(shuckle))
-}
 
 /// Close an open cluster for good
 ///
@@ -43,10 +31,6 @@ pub struct Close {
     yes: bool,
     #[command(flatten)]
     secret: SecretArgs,
-}
-
-pub fn is_closed(map: &pb::ClusterMapReply) -> bool {
-    map.access.as_ref().is_some_and(|access| access.closed)
 }
 
 impl Close {

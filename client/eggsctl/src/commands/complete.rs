@@ -13,9 +13,9 @@ use clap::Args;
 use eggs_client::{Client, Entry, ListOptions, Options, Result};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, address, pb};
+use eggs_report::disks::is_on;
 
 use self::line::{Asked, Kind, asked, words};
-use super::disk::is_on;
 use crate::cli::shuckle_address;
 use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};

@@ -1,19 +1,15 @@
 //! `disk`: lists disks, empties them, gives them up and sets their flags.
 
 use clap::{Args, Subcommand};
-use eggs_client::Client;
-use eggs_proto::{BlockServiceId, flags, pb};
-use eggs_shuckle_core::repairs::{Emptying, emptying, progress};
-use serde::Serialize;
+use eggs_proto::{flags, pb};
+use eggs_report::{disks, heard_map};
+use eggs_trees::policy::shortages;
 
 use crate::cli::{JsonFlag, SecretArgs};
-use crate::commands::df::{JsonDisk, disk_table, in_order};
+use crate::cluster::{self, disk_table, sort_disks};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::members::heard_map;
 use crate::output::complain;
-use crate::progress::Line;
-use eggs_trees::policy::shortages;
 
 /// List disks, empty them, and give them up
 #[derive(Debug, Args)]
@@ -119,18 +115,6 @@ fn flag(text: &str) -> Result<u32, String> {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct JsonListed {
-    #[serde(flatten)]
-    disk: JsonDisk,
-    /// Only for a disk that should be emptied: "empty", "going" or "waiting".
-    #[serde(skip_serializing_if = "Option::is_none")]
-    emptying: Option<&'static str>,
-    /// The progress in words.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    progress: Option<String>,
-}
-
 impl Disk {
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
@@ -138,24 +122,16 @@ impl Disk {
                 let map = heard_map(context.client().await?).await?;
                 print(context, map, &[], list.json.json)
             }
-            DiskCommand::Drain(drain) => {
-                let set = flags::DECOMMISSIONED;
-                if drain.undo {
-                    return drain
-                        .chosen
-                        .change(context, 0, flags::DECOMMISSIONED | flags::NO_READ, |_, _| Ok(()))
-                        .await;
-                }
-                drain.chosen.change(context, set, 0, |_, _| Ok(())).await?;
-                drain.chosen.wait(context, drain.wait).await
+            DiskCommand::Drain(DiskDrain { chosen, undo: true, .. }) => {
+                chosen.change(context, 0, flags::DECOMMISSIONED | flags::NO_READ, false).await.map(drop)
             }
-            DiskCommand::Decommission(given_up) => {
-                let yes = given_up.yes;
-                let set = flags::DECOMMISSIONED | flags::NO_READ;
-                let judge =
-                    |map: &pb::ClusterMapReply, ids: &[u64]| if yes { Ok(()) } else { risk(map, ids) };
-                given_up.chosen.change(context, set, 0, judge).await?;
-                given_up.chosen.wait(context, given_up.wait).await
+            DiskCommand::Drain(DiskDrain { chosen, wait, .. }) => {
+                let ids = chosen.change(context, flags::DECOMMISSIONED, 0, false).await?;
+                until_empty(context, &ids, wait).await
+            }
+            DiskCommand::Decommission(DiskDecommission { chosen, yes, wait }) => {
+                let ids = chosen.change(context, flags::DECOMMISSIONED | flags::NO_READ, 0, !yes).await?;
+                until_empty(context, &ids, wait).await
             }
             DiskCommand::Forget(chosen) => chosen.forget(context).await,
             DiskCommand::SetFlags(typed) => {
@@ -167,25 +143,21 @@ impl Disk {
                 if set & clear != 0 {
                     return Err(Failure::Usage("a flag cannot be both set and cleared".to_owned()));
                 }
-                typed.chosen.change(context, set, clear, |_, _| Ok(())).await
+                typed.chosen.change(context, set, clear, false).await.map(drop)
             }
         }
     }
 }
 
 impl Chosen {
-    /// Sets and clears flags, unless `judge` finds it too dangerous.
-    async fn change(
-        &self,
-        context: &Context,
-        set: u32,
-        clear: u32,
-        judge: impl FnOnce(&pb::ClusterMapReply, &[u64]) -> Outcome,
-    ) -> Outcome {
+    /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may lose files.
+    async fn change(&self, context: &Context, set: u32, clear: u32, is_careful: bool) -> Outcome<Vec<u64>> {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
-        judge(&map, &ids)?;
+        if is_careful {
+            disks::check_removal(&map, &ids)?;
+        }
         client.set_flags(&ids, set, clear).await.map_err(|error| failure("", error))?;
         let map = client.cluster_map().await.map_err(|error| failure("", error))?;
         let takes_away = set & (flags::DECOMMISSIONED | flags::NO_WRITE) != 0;
@@ -197,7 +169,7 @@ impl Chosen {
         for warning in warnings {
             complain(&format!("warning: {warning}"));
         }
-        Ok(())
+        Ok(ids)
     }
 
     async fn forget(&self, context: &Context) -> Outcome {
@@ -205,150 +177,40 @@ impl Chosen {
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
         client.forget_block_services(&ids).await.map_err(|error| failure("", error))?;
-        let forgotten: Vec<JsonDisk> =
-            map.block_services.iter().filter(|info| ids.contains(&info.id)).map(JsonDisk::of).collect();
-        let mut out = context.out();
-        if self.json.json {
-            out.json(&forgotten)?;
-        }
-        out.finish()
+        if self.json.json { print(context, map, &ids, true) } else { Ok(()) }
     }
 
     fn ids(&self, map: &pb::ClusterMapReply) -> Outcome<Vec<u64>> {
-        let mut ids: Vec<u64> = self.disks.iter().map(|typed| find(map, typed)).collect::<Outcome<_>>()?;
+        let mut ids =
+            self.disks.iter().map(|typed| disks::find(map, typed)).collect::<Result<Vec<_>, _>>()?;
         if let Some(host) = &self.host {
-            let there = map.block_services.iter().filter(|info| is_on(info, host)).map(|info| info.id);
-            let before = ids.len();
-            ids.extend(there);
-            if ids.len() == before {
-                return Err(Failure::refused(
-                    host,
-                    "no disk is on a host of this name; `eggsctl disk ls` lists them",
-                ));
-            }
+            ids.extend(disks::on_host(map, host)?);
         }
         Ok(ids)
     }
-
-    async fn wait(&self, context: &Context, wait: bool) -> Outcome {
-        if !wait {
-            return Ok(());
-        }
-        let client: &Client = context.client().await?;
-        let map = client.cluster_map().await.map_err(|error| failure("", error))?;
-        let ids = self.ids(&map)?;
-        let (mut line, mut left) = (Line::start(), String::new());
-        let timeout = context.global.wait_timeout();
-        let done = client.wait_for(timeout, |map| match not_empty(map, &ids) {
-            None => Some(()),
-            Some(words) => {
-                left = words;
-                line.say(&left);
-                None
-            }
-        });
-        match done.await.map_err(|error| failure("", error))? {
-            Some(()) => Ok(()),
-            None => {
-                let seconds = timeout.as_secs_f64();
-                let reason = format!("not empty after {seconds:.0} s: {left}; the cluster continues");
-                Err(Failure::refused("", reason))
-            }
-        }
-    }
 }
 
-/// Names the first disk that is not empty, with its progress.
-fn not_empty(map: &pb::ClusterMapReply, ids: &[u64]) -> Option<String> {
-    let mut waited = emptying(map).into_iter().filter(|(info, _)| ids.contains(&info.id));
-    let (info, state) = waited.find(|(_, state)| *state != Emptying::Empty)?;
-    Some(format!("{}: {}", info.path, words(info, &state)))
-}
-
-fn words(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> String {
-    match state {
-        Emptying::Empty if info.flags & (flags::STALE | flags::LOST) != 0 => {
-            "gone, and nothing of it is missed: `eggsctl disk forget` takes it off this list".to_owned()
-        }
-        Emptying::Empty => "empty: it can be taken away".to_owned(),
-        Emptying::Going(task) => progress(task),
-        Emptying::Waiting => "it waits for the janitor".to_owned(),
-    }
-}
-
-/// A disk by its id or its folder.
-fn find(map: &pb::ClusterMapReply, typed: &str) -> Outcome<u64> {
-    let number = typed.strip_prefix("0x").unwrap_or(typed);
-    let id = u64::from_str_radix(number, 16).ok();
-    // Folders may have colons too.
-    let on_host = typed.split_once(":/").map(|(host, _)| (host, &typed[host.len() + 1..]));
-    let fits = |info: &&pb::BlockServiceInfo| {
-        Some(info.id) == id
-            || info.path == typed
-            || on_host.is_some_and(|(host, folder)| info.path == folder && is_on(info, host))
-    };
-    let mut found = map.block_services.iter().filter(fits);
-    match (found.next(), found.next()) {
-        (Some(info), None) => Ok(info.id),
-        (Some(_), Some(_)) => {
-            Err(Failure::refused(typed, "several disks have this folder: say the id, or HOST:/FOLDER"))
-        }
-        (None, _) => Err(Failure::refused(typed, "no such disk; `eggsctl disk ls` lists them")),
-    }
-}
-
-pub fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
-    info.host == host || info.failure_domain == host || eggs_proto::address::host(&info.address) == host
-}
-
-/// Refuses if giving up these disks may lose files.
-fn risk(map: &pb::ClusterMapReply, ids: &[u64]) -> Outcome {
-    let asked = |info: &&pb::BlockServiceInfo| ids.contains(&info.id);
-    if let Some(alive) = map.block_services.iter().filter(asked).find(|info| flags::readable(info.flags)) {
-        let reason = "it can be read: `eggsctl disk drain` moves its blocks and keeps all files safe; --yes gives it up";
-        return Err(Failure::refused(&alive.path, reason));
-    }
-    let states = emptying(map);
-    let gone = states.iter().filter(|(info, state)| {
-        *state != Emptying::Empty && !flags::readable(info.flags) && !ids.contains(&info.id)
-    });
-    let gone = gone.count() + ids.len();
-    if gone > 1 {
-        let reason = format!(
-            "{gone} disks would be given up at the same time: files with less parity would be lost if one of them can come back; --yes does it"
-        );
-        return Err(Failure::refused("", reason));
+async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {
+    if wait {
+        cluster::wait(context, context.client().await?).until_empty(ids).await?;
     }
     Ok(())
 }
 
 /// Prints these disks, or all if `ids` is empty.
-fn print(context: &Context, map: pb::ClusterMapReply, ids: &[u64], json: bool) -> Outcome {
-    let states: Vec<(u64, Emptying<'_>)> =
-        emptying(&map).into_iter().map(|(info, state)| (info.id, state)).collect();
-    let state_of = |id: u64| states.iter().find(|(of, _)| *of == id).map(|(_, state)| state);
-    let mut disks: Vec<pb::BlockServiceInfo> =
-        map.block_services.iter().filter(|info| ids.is_empty() || ids.contains(&info.id)).cloned().collect();
-    in_order(&mut disks);
-    let mut out = context.out();
+fn print(context: &Context, mut map: pb::ClusterMapReply, ids: &[u64], json: bool) -> Outcome {
+    map.block_services.retain(|info| ids.is_empty() || ids.contains(&info.id));
+    sort_disks(&mut map);
+    let (disks, mut out) = (eggs_report::Disk::all(&map), context.out());
     if json {
-        let listed = |info: &pb::BlockServiceInfo| JsonListed {
-            disk: JsonDisk::of(info),
-            emptying: state_of(info.id).map(|state| match state {
-                Emptying::Empty => "empty",
-                Emptying::Going(_) => "going",
-                Emptying::Waiting => "waiting",
-            }),
-            progress: state_of(info.id).map(|state| words(info, state)),
-        };
-        out.json(&disks.iter().map(listed).collect::<Vec<_>>())?;
+        out.json(&disks)?;
     } else if disks.is_empty() {
         out.line("no disks have registered yet")?;
     } else {
-        out.line(disk_table(&disks, eggs_proto::Time(map.now)))?;
-        for disk in &disks {
-            if let Some(words) = state_of(disk.id).map(|state| words(disk, state)) {
-                out.line(format_args!("{}: {words}", BlockServiceId(disk.id)))?;
+        out.line(disk_table(&map.block_services, eggs_proto::Time(map.now)))?;
+        for disk in disks {
+            if let Some(progress) = disk.progress {
+                out.line(format_args!("{}: {progress}", disk.id))?;
             }
         }
     }
@@ -358,45 +220,6 @@ fn print(context: &Context, map: pb::ClusterMapReply, ids: &[u64], json: bool) -
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn map(flags: &[u32]) -> pb::ClusterMapReply {
-        let info = |(id, &flags): (u64, &u32)| pb::BlockServiceInfo {
-            id,
-            flags,
-            path: format!("/disks/{id}"),
-            ..pb::BlockServiceInfo::default()
-        };
-        pb::ClusterMapReply { block_services: (0xa0..).zip(flags).map(info).collect(), ..Default::default() }
-    }
-
-    #[test]
-    fn disks_are_found_by_id_and_folder() {
-        let mut map = map(&[0, 0]);
-        assert_eq!(find(&map, "0x00000000000000a1").unwrap(), 0xa1);
-        assert_eq!(find(&map, "a1").unwrap(), 0xa1);
-        assert_eq!(find(&map, "/disks/160").unwrap(), 0xa0);
-        assert!(find(&map, "/disks/9").is_err());
-        map.block_services[1].path = "/disks/160".to_owned();
-        assert!(find(&map, "/disks/160").is_err(), "two have it");
-        map.block_services[0].failure_domain = "one".to_owned();
-        map.block_services[1].address = "other:5003".to_owned();
-        assert_eq!(find(&map, "one:/disks/160").unwrap(), 0xa0);
-        assert_eq!(find(&map, "other:/disks/160").unwrap(), 0xa1);
-        assert!(find(&map, "third:/disks/160").is_err());
-        map.block_services[1].path = "/mnt/pci:/3b".to_owned();
-        assert_eq!(find(&map, "/mnt/pci:/3b").unwrap(), 0xa1);
-    }
-
-    #[test]
-    fn what_may_lose_data_needs_yes() {
-        assert!(risk(&map(&[0, 0]), &[0xa0]).is_err(), "it can be read");
-        assert!(risk(&map(&[flags::LOST, 0]), &[0xa0]).is_ok());
-        assert!(risk(&map(&[flags::LOST, flags::STALE]), &[0xa0, 0xa1]).is_err(), "two at once");
-        assert!(
-            risk(&map(&[flags::LOST, flags::LOST | flags::DECOMMISSIONED]), &[0xa0]).is_err(),
-            "a second one"
-        );
-    }
 
     #[test]
     fn flags_are_typed_as_they_are_printed() {

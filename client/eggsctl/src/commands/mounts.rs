@@ -10,6 +10,7 @@ use eggs_client::{Client, ClientError, KnownMount, KnownMounts, MountWarnings, O
 use eggs_mount::{Mounted, Running, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
+use eggs_report::doctor::{CLOSERS_ADVICE, CLOSERS_UNKNOWN};
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, shuckle_address};
@@ -24,10 +25,6 @@ const ASK_MAX: Duration = Duration::from_secs(3);
 const ALIVE: &str = "alive";
 const AWAY: &str = "away";
 const UNKNOWN: &str = "unknown";
-/// What [`MountWarnings::closers_unknown`] means, and what helps.
-pub(super) const CLOSERS_UNKNOWN: &str =
-    "cannot tell who closes files, so a killed program may replace older contents with half a file";
-pub(super) const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/mount.md, \"In containers\")";
 
 /// List what is mounted on all hosts
 ///

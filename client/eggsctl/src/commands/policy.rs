@@ -123,7 +123,7 @@ impl Policy {
         let mut out = context.out();
         if json.json {
             let mut document = document(&path, &changed.policies, &former);
-            document["warnings"] = json!(changed.shortages.unwrap_or_default());
+            document["warnings"] = changed.shortages.iter().flatten().map(ToString::to_string).collect();
             if let Some(estimate) = &changed.collectable {
                 document["collects"] = json_estimate(estimate);
             }

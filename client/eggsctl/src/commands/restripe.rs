@@ -1,17 +1,15 @@
 //! `restripe`: rewrites files as the policies are now.
 
 use clap::{Args, Subcommand};
-use eggs_client::Client;
 use eggs_proto::pb;
+use eggs_report::{Job, heard_map};
 
 use crate::cli::{JsonFlag, SecretArgs};
-use crate::commands::repairs::JsonJob;
+use crate::cluster;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::members::heard_map;
 use crate::output::{size, table, table_text};
 use crate::paths::{ClusterPath, escape};
-use crate::progress::Line;
 
 /// Rewrite the files below a directory as its policies are now
 ///
@@ -87,36 +85,16 @@ impl Restripe {
         let words = escape(path.as_bytes());
         let mut job = client.put_restripe(found.inode(), &words).await.map_err(on_path)?;
         if self.wait {
-            job = wait(context, client, job).await?;
+            job = cluster::wait(context, client).until_done(job).await?;
         }
         print(context, &[job], self.json.json)
-    }
-}
-
-async fn wait(context: &Context, client: &Client, job: pb::Job) -> Outcome<pb::Job> {
-    let (mut line, timeout) = (Line::start(), context.global.wait_timeout());
-    let mut last = job.clone();
-    let done = client.wait_for(timeout, |map| {
-        // The job was cancelled, or is done and was forgotten among many others.
-        let Some(now) = map.jobs.iter().find(|now| now.id == job.id) else { return Some(last.clone()) };
-        last = now.clone();
-        let progress = now.progress.clone().unwrap_or_default();
-        line.say(&format!("{}: {} files, {}", now.path, progress.files_done, size(progress.bytes_done)));
-        progress.done.then(|| now.clone())
-    });
-    match done.await.map_err(|error| failure(&job.path, error))? {
-        Some(job) => Ok(job),
-        None => {
-            let reason = format!("not done after {:.0} s; the cluster continues", timeout.as_secs_f64());
-            Err(Failure::refused(&job.path, reason))
-        }
     }
 }
 
 fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
     let mut out = context.out();
     if json {
-        out.json(&jobs.iter().map(JsonJob::of).collect::<Vec<_>>())?;
+        out.json(&jobs.iter().map(Job::of).collect::<Vec<_>>())?;
     } else if jobs.is_empty() {
         out.line("no jobs")?;
     } else {

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use eggs_proto::pb;
+use eggs_report::heard_map;
 use pb::JanitorTaskKind::JanitorTaskScrub;
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::members::heard_map;
 use crate::output::count;
 
 /// Show the progress and the findings of scrub, the regular check of all files

@@ -9,7 +9,7 @@ use clap::Args;
 use eggs_client::Invitation;
 
 use crate::cli::SecretArgs;
-use crate::commands::close;
+use crate::cluster::close_advice;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{complain, hex};
@@ -39,7 +39,7 @@ impl HostInvite {
         out.line(invitation.to_line())?;
         out.finish()?;
         if !client.is_closed() {
-            complain(&close::advice(&context.global.shuckle()));
+            complain(&close_advice(&context.global.shuckle()));
         }
         if io::stdout().is_terminal() {
             complain(

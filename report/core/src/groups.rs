@@ -1,15 +1,15 @@
-//! Groups of replicas: the shards, the coordinator, the registry.
-
-use std::collections::BTreeMap;
+//! Groups of replicas as the HTTP API has them: the shards, the coordinator, the registry.
 
 use eggs_proto::{GroupId, StoreId, pb};
 use eggs_shuckle_core::groups_of;
 use pb::StoreKind;
 use serde::Serialize;
 
-use super::Known;
+use crate::view::View;
+use crate::{Known, age};
 
 #[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
 pub struct ShardCounts {
     /// Groups with a live leader.
     pub alive: usize,
@@ -19,7 +19,7 @@ pub struct ShardCounts {
     pub missing: usize,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GroupState {
     Alive,
@@ -27,11 +27,13 @@ pub enum GroupState {
     Degraded,
     /// It has no known leader.
     Stale,
-    /// Not founded yet.
+    /// Not created yet.
+    #[default]
     Missing,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
 pub struct Group {
     /// The number of the shard; 256 for the coordinator, 257 for the registry.
     pub shard: u32,
@@ -54,30 +56,25 @@ pub struct Group {
 
 /// The role of a store in a group.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Member {
     pub store: String,
     /// "leader", "voter", "learner".
     pub role: &'static str,
     pub alive: bool,
     /// It will be removed.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub leaving: bool,
     /// How many entries it is behind.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub lag: u64,
     /// The progress of a snapshot that is sent to it, in percent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<u64>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-fn is_false(value: &bool) -> bool {
-    !value
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-fn is_zero(value: &u64) -> bool {
-    *value == 0
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Known {
@@ -86,19 +83,16 @@ impl Known {
         self.groups(&groups_of(StoreKind::StoreShard).collect::<Vec<_>>())
     }
 
-    pub(super) fn groups(&self, groups: &[GroupId]) -> Vec<Group> {
-        let places: BTreeMap<u32, &pb::GroupPlace> =
-            self.map.groups.iter().map(|place| (place.group, place)).collect();
-        let stores: BTreeMap<u64, &pb::StoreInfo> =
-            self.map.stores.iter().map(|info| (info.id, info)).collect();
-        let group = |&id: &GroupId| match places.get(&u32::from(id.0)) {
-            Some(place) => self.group(place, &stores),
-            None => missing(u32::from(id.0)),
+    pub(crate) fn groups(&self, groups: &[GroupId]) -> Vec<Group> {
+        let view = View::new(&self.map);
+        let group = |&id: &GroupId| match view.group(id) {
+            Some(place) => self.group(place, &view),
+            None => Group { shard: id.0.into(), ..Group::default() },
         };
         groups.iter().map(group).collect()
     }
 
-    fn group(&self, place: &pb::GroupPlace, stores: &BTreeMap<u64, &pb::StoreInfo>) -> Group {
+    fn group(&self, place: &pb::GroupPlace, view: &View<'_>) -> Group {
         let replica = |id: u64, learner: bool| {
             let progress = place.progress.iter().find(|progress| progress.store == id);
             // A leader that has not heard of the store yet does not know its progress.
@@ -111,7 +105,7 @@ impl Known {
                     (false, true) => "learner",
                     (false, false) => "voter",
                 },
-                alive: stores.get(&id).is_some_and(|info| info.alive),
+                alive: view.is_alive(id),
                 leaving: !place.wanted.is_empty() && !place.wanted.contains(&id),
                 lag: matched.map_or(0, |matched| place.applied_index.saturating_sub(matched)),
                 snapshot: snapshot.map(|of| of.snapshot_sent.saturating_mul(100) / of.snapshot_total),
@@ -136,12 +130,12 @@ impl Known {
                 (true, false) => GroupState::Degraded,
                 (false, _) => GroupState::Stale,
             },
-            address: stores.get(&place.leader).map(|info| info.address.clone()).unwrap_or_default(),
+            address: view.store(place.leader).map(|info| info.address.clone()).unwrap_or_default(),
             leader: (place.leader != 0).then(|| StoreId(place.leader).to_string()),
             preferred: (place.preferred != 0).then(|| StoreId(place.preferred).to_string()),
             replicas,
             coming,
-            last_seen_ms_ago: self.age(place.last_seen),
+            last_seen_ms_ago: age(&self.map, place.last_seen),
             term: place.term,
             applied_index: place.applied_index,
             log_bytes: place.log_bytes,
@@ -149,7 +143,7 @@ impl Known {
         }
     }
 
-    pub(super) fn shard_counts(&self) -> ShardCounts {
+    pub(crate) fn shard_counts(&self) -> ShardCounts {
         let mut counts = ShardCounts::default();
         for shard in self.shards() {
             match shard.state {
@@ -163,22 +157,5 @@ impl Known {
             }
         }
         counts
-    }
-}
-
-fn missing(shard: u32) -> Group {
-    Group {
-        shard,
-        state: GroupState::Missing,
-        address: String::new(),
-        leader: None,
-        preferred: None,
-        replicas: Vec::new(),
-        coming: Vec::new(),
-        last_seen_ms_ago: None,
-        term: 0,
-        applied_index: 0,
-        log_bytes: 0,
-        weight: 0,
     }
 }

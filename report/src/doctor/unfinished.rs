@@ -1,13 +1,10 @@
-//! Large files that were begun and are not finished. They take space until the cluster gives them up, or until
+//! Large files that were begun and are not finished. They take space until they expire, or until
 //! `rm --unfinished`.
 
 use eggs_proto::Time;
-use eggs_trees::{RESUMED_BYTES_MIN, UnfinishedFile};
-
-use crate::context::Context;
-use crate::output::{complain, size};
-use crate::paths::escape;
-use crate::times;
+use eggs_shuckle_core::repairs::bytes as size;
+use eggs_trees::UnfinishedFile;
+use eggs_trees::path::escape;
 
 const NAMED_MAX: usize = 6;
 
@@ -31,14 +28,6 @@ pub fn named(mut files: Vec<UnfinishedFile>, bytes_min: u64, now: Time) -> Optio
         what += &format!(" and {more} more");
     }
     Some(what)
-}
-
-/// Says after a refusal for lack of space which unfinished files take some.
-pub async fn explain(context: &Context) {
-    let Ok(trees) = context.trees().await else { return };
-    if let Some(what) = named(trees.unfinished_files().await, RESUMED_BYTES_MIN, times::now()) {
-        complain(&format!("eggsctl: {}: {what}; {ADVICE}", context.command));
-    }
 }
 
 #[cfg(test)]

@@ -3,17 +3,18 @@
 use eggs_proto::pb;
 use serde::Serialize;
 
-use super::Known;
+use crate::{Known, age};
 
 /// A directory of the cluster that programs of a host use as one of their own.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Mount {
     pub host: String,
     pub mountpoint: String,
     /// `HOST:PORT:/PATH`.
     pub source: String,
     pub read_only: bool,
-    /// False if it was not heard of for a while.
+    /// False if it has not reported for a while.
     pub alive: bool,
     pub last_seen_ms_ago: Option<u64>,
     pub process: u32,
@@ -36,7 +37,7 @@ impl Known {
                 source: mount.source,
                 read_only: mount.read_only,
                 alive: info.alive,
-                last_seen_ms_ago: self.age(info.last_seen),
+                last_seen_ms_ago: age(&self.map, info.last_seen),
                 process: mount.process,
                 version: mount.version,
                 waiting: mount.waiting,

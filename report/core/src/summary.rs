@@ -3,16 +3,14 @@
 use eggs_proto::policy::class_name;
 use eggs_proto::{GroupId, TransactionId, pb};
 use eggs_shuckle_core::safety::Safety;
-use eggs_shuckle_core::summary::summarize;
-use eggs_shuckle_core::{Capacity, Kind, State};
+use eggs_shuckle_core::{Capacity, Kind, State, summarize};
 use serde::Serialize;
 
-use super::disks::BlockServiceCounts;
-use super::groups::ShardCounts;
-use super::hosts::{KnownHost, host};
-use super::{CanLose, Known, MILLISECOND};
+use crate::{BlockServiceCounts, CanLose, Host, Known, MILLISECOND, ShardCounts};
 
+/// What `/api/v1/status` answers.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Summary {
     pub version: &'static str,
     pub cluster_id: String,
@@ -27,7 +25,7 @@ pub struct Summary {
     pub can_lose: Option<CanLose>,
     pub access: Access,
     pub registry: Leader,
-    pub hosts: Vec<KnownHost>,
+    pub hosts: Vec<Host<u32>>,
     pub shard_counts: ShardCounts,
     pub block_service_counts: BlockServiceCounts,
     pub total: Space,
@@ -36,20 +34,22 @@ pub struct Summary {
     pub crossdir: Crossdir,
 }
 
-/// Who gets in.
+/// Who gets in. In [`Status`](crate::Status), `closed` is always known, and the counts are null if the registry is of an earlier version.
 #[derive(Debug, Serialize)]
-pub struct Access {
+#[non_exhaustive]
+pub struct Access<Closed = Option<bool>, Count = u32> {
     /// False if the cluster answers everybody. Null if that is not known here, and there is no leader to ask.
-    pub closed: Option<bool>,
-    pub users: u32,
+    pub closed: Closed,
+    pub users: Count,
     /// Of new hosts, that can still be used.
-    pub invitations: u32,
+    pub invitations: Count,
     /// Connections over which programs on other hosts ask the leader of the registry in plain text.
-    pub plain_connections: u32,
+    pub plain_connections: Count,
 }
 
 /// The leader of the registry.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Leader {
     /// True if this shuckle leads.
     pub here: bool,
@@ -60,6 +60,7 @@ pub struct Leader {
 }
 
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Health {
     /// "healthy", "degraded" (something needs attention) or "unavailable".
     pub state: &'static str,
@@ -69,7 +70,9 @@ pub struct Health {
     pub reasons: Vec<Reason>,
 }
 
+/// Why the cluster is not healthy.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Reason {
     pub kind: Kind,
     pub state: &'static str,
@@ -79,6 +82,7 @@ pub struct Reason {
 }
 
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Class {
     pub storage_class: u32,
     pub name: String,
@@ -87,6 +91,7 @@ pub struct Class {
 }
 
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct FailureDomain {
     pub name: String,
     #[serde(flatten)]
@@ -95,9 +100,10 @@ pub struct FailureDomain {
 
 /// Disks and their space. A lost or stale disk counts as a full one of the size of what it holds.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Space {
     pub block_services: u32,
-    /// Disks that are heard of and not lost.
+    /// Disks that are neither down nor lost.
     pub alive: u32,
     /// Disks that take new blocks.
     pub writable: u32,
@@ -122,6 +128,7 @@ impl From<Capacity> for Space {
 }
 
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Crossdir {
     /// Empty if none has registered.
     pub address: String,
@@ -132,6 +139,7 @@ pub struct Crossdir {
 }
 
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Transaction {
     pub transaction: String,
     pub kind: String,
@@ -154,7 +162,7 @@ impl Known {
         let domain = |(name, capacity): (String, Capacity)| FailureDomain { name, space: capacity.into() };
         let coordinator = self.groups(&[GroupId::CROSSDIR]).into_iter().next();
         Summary {
-            version: eggs_daemon::VERSION,
+            version: env!("CARGO_PKG_VERSION"),
             cluster_id: self.cluster.to_string(),
             created_at_ns: self.created_at.0,
             created_at_ms: self.created_at.0 / MILLISECOND,
@@ -175,7 +183,7 @@ impl Known {
                 leader: self.leader.clone(),
                 trouble: self.trouble.clone().unwrap_or_default(),
             },
-            hosts: summary.hosts.into_iter().map(host).collect(),
+            hosts: summary.hosts.into_iter().map(|host| Host::of(host.stores, host)).collect(),
             shard_counts: self.shard_counts(),
             block_service_counts: self.block_service_counts(),
             total: summary.total.into(),
@@ -218,7 +226,7 @@ fn transaction(info: &pb::TransactionInfo, now: u64) -> Transaction {
     }
 }
 
-fn health(state: State, reasons: Vec<eggs_shuckle_core::Reason>) -> Health {
+pub(crate) fn health(state: State, reasons: Vec<eggs_shuckle_core::Reason>) -> Health {
     let level = match state {
         State::Healthy => 0,
         State::Degraded => 1,
@@ -251,7 +259,6 @@ mod tests {
                 uptime: Duration::ZERO,
                 leads: false,
                 leader: String::new(),
-                now: Time::ZERO,
                 map: pb::ClusterMapReply { access, ..Default::default() },
                 mounts: Vec::new(),
                 trouble: trouble.map(str::to_owned),

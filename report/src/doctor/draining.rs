@@ -2,10 +2,10 @@
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply};
 use eggs_proto::{BlockServiceId, flags};
-use eggs_shuckle_core::hosts;
 use eggs_shuckle_core::repairs::{Emptying, emptying, progress};
+use eggs_shuckle_core::{Kind, hosts};
 
-use super::findings::{Finding, named, note, problem};
+use super::finding::{Finding, named, note, problem};
 
 /// What is being emptied is a problem, as in `eggsctl status`. What is empty is a note.
 pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
@@ -13,16 +13,14 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     for host in hosts(map).into_iter().filter(|host| host.draining) {
         let (name, undo) = (&host.name, format!("`eggsctl drain {} --undo`", host.name));
         found.push(match host.drain() {
-            Some(left) => problem(
-                "hosts",
+            Some(left) => problem(Kind::DrainingHost,
                 format!("{name} is being drained: {left}"),
                 format!(
                     "`eggsctl drain` moves its replicas to other hosts, and its disks take no new blocks. Replicas that wait need \
                      another host: add one, or let {name} take part again: {undo}"
                 ),
             ),
-            None => note(
-                "hosts",
+            None => note(Kind::DrainedHost,
                 format!("{name} was drained: it gets no replicas, and its disks take no new blocks"),
                 format!(
                     "take it away (docs/operating.md, \"Remove a host or a disk\"), or let it take part again: {undo}"
@@ -35,8 +33,7 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let (empty, going): (Vec<_>, Vec<_>) = disks.partition(|(_, state)| *state == Emptying::Empty);
     if !going.is_empty() {
         let disks: Vec<String> = going.iter().map(|(disk, state)| going_words(disk, state)).collect();
-        found.push(problem(
-            "disks",
+        found.push(problem(Kind::DrainingDisk,
             format!("being emptied: {}", named(disks.iter().map(String::as_str))),
             "`eggsctl disk drain` has their blocks moved to other disks, and `eggsctl repairs --watch` says how far it is. \
              `eggsctl disk drain --undo ID` lets a disk take part again",
@@ -45,7 +42,7 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     if !empty.is_empty() {
         let disks: Vec<String> = empty.iter().map(|(disk, _)| name(disk)).collect();
         found.push(note(
-            "disks",
+            Kind::DrainedDisk,
             format!("emptied, and without new blocks: {}", named(disks.iter().map(String::as_str))),
             "take them away (docs/operating.md, \"Remove a host or a disk\"), or let them take part again: \
              `eggsctl disk drain --undo ID`",
@@ -68,7 +65,7 @@ fn going_words(disk: &BlockServiceInfo, state: &Emptying<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::tests::map;
+    use crate::fixture::map;
 
     #[test]
     fn hosts_and_disks_that_are_drained_come_with_the_way_back() {

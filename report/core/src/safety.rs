@@ -1,9 +1,11 @@
-//! What the cluster can lose now, as JSON and as metrics.
+//! What the cluster can lose now.
 
 use eggs_shuckle_core::safety;
 use serde::Serialize;
 
+/// What may fail now without the loss of a file.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct CanLose {
     /// "any 1 host or 2 disks".
     pub text: String,
@@ -15,6 +17,7 @@ pub struct CanLose {
 }
 
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Exposed {
     pub failure_domain: String,
     /// They would be lost with it.
@@ -32,20 +35,5 @@ impl From<safety::Safety> for CanLose {
             disks: spare.and_then(|spare| spare.disks),
             exposed: exposed.collect(),
         }
-    }
-}
-
-/// Writes the answer to the metrics of the process. What is not known is NaN.
-pub(super) fn record(safety: &safety::Safety) {
-    let spare = safety.spare.ok();
-    for (what, spare) in
-        [("hosts", spare.map(|spare| spare.hosts)), ("disks", spare.and_then(|spare| spare.disks))]
-    {
-        metrics::gauge!("eggs_shuckle_can_lose", "what" => what).set(spare.map_or(f64::NAN, f64::from));
-    }
-    let Some(safety::Spans { all, crowded, exposed, .. }) = safety.spans else { return };
-    let well = all.saturating_sub(crowded).saturating_sub(exposed);
-    for (spread, spans) in [("well", well), ("crowded", crowded), ("exposed", exposed)] {
-        metrics::gauge!("eggs_shuckle_spans", "spread" => spread).set(spans as f64);
     }
 }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use eggs_client::{Client, ListOptions};
 use eggs_proto::pb::{BlockServiceInfo, Policies};
 use eggs_proto::{InodeId, InodeType, policy};
+use eggs_shuckle_core::Kind;
+use eggs_trees::path::escape;
+use eggs_trees::policy::shortages;
 use futures_util::StreamExt as _;
 use tokio::time::Instant;
 
-use super::findings::{Finding, keeps_from_writing, named, problem};
-use crate::paths::escape;
-use eggs_trees::policy::shortages;
+use super::finding::{Finding, named, problem};
 
 /// How long the search may take.
 const SEARCH_MAX: Duration = Duration::from_secs(3);
@@ -27,7 +28,7 @@ const NAMES_MAX: u32 = 1000;
 const AT_ONCE: usize = 16;
 
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct PolicyDirectory {
     pub directory: InodeId,
     /// Without the slash at the end, so that of `/` is empty.
     path: Vec<u8>,
@@ -37,9 +38,14 @@ pub struct Place {
     has_own: bool,
 }
 
-impl Place {
-    pub fn root(policies: &Policies) -> Place {
-        Place { directory: InodeId::ROOT, path: Vec::new(), policies: policies.clone(), has_own: false }
+impl PolicyDirectory {
+    pub fn root(policies: &Policies) -> PolicyDirectory {
+        PolicyDirectory {
+            directory: InodeId::ROOT,
+            path: Vec::new(),
+            policies: policies.clone(),
+            has_own: false,
+        }
     }
 
     /// Its path, for people.
@@ -49,9 +55,9 @@ impl Place {
 }
 
 /// The directories below `/` that have policies of their own on how files are stored. `root`: the policies of `/`.
-pub async fn search(client: &Client, root: &Policies) -> Vec<Place> {
+pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
     let end = Instant::now() + SEARCH_MAX;
-    let (mut level, mut left, mut found) = (vec![Place::root(root)], DIRECTORIES_MAX, Vec::new());
+    let (mut level, mut left, mut found) = (vec![PolicyDirectory::root(root)], DIRECTORIES_MAX, Vec::new());
     while !level.is_empty() && Instant::now() < end {
         level.truncate(left);
         left -= level.len();
@@ -72,7 +78,7 @@ pub async fn search(client: &Client, root: &Policies) -> Vec<Place> {
 }
 
 /// Empty if the directory cannot be read: other findings say why.
-async fn directories_in(client: &Client, above: Place) -> Vec<Place> {
+async fn directories_in(client: &Client, above: PolicyDirectory) -> Vec<PolicyDirectory> {
     let options = ListOptions { attributes: true, page: NAMES_MAX, ..ListOptions::default() };
     let mut listing = client.list_inode(above.directory, options);
     let Ok(Ok(Some(entries))) = tokio::time::timeout(ANSWER_MAX, listing.next_page()).await else {
@@ -81,7 +87,7 @@ async fn directories_in(client: &Client, above: Place) -> Vec<Place> {
     let directories = entries.into_iter().filter(|entry| entry.kind() == InodeType::Directory);
     let places = directories.filter_map(|entry| {
         let own = entry.metadata?.policies?;
-        Some(Place {
+        Some(PolicyDirectory {
             directory: entry.target,
             path: [&above.path[..], &b"/"[..], &entry.name[..]].concat(),
             has_own: own.span.is_some() || own.block.is_some(),
@@ -92,19 +98,23 @@ async fn directories_in(client: &Client, above: Place) -> Vec<Place> {
 }
 
 /// What the policies of these directories need and the cluster does not have. What `/` lacks, too, is left out.
-pub fn find(places: &[Place], root: &Policies, disks: &[BlockServiceInfo]) -> Vec<Finding> {
+pub fn find(places: &[PolicyDirectory], root: &Policies, disks: &[BlockServiceInfo]) -> Vec<Finding> {
     let said = shortages(root, disks);
     let mut lacking: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for place in places {
         for shortage in shortages(&place.policies, disks) {
-            if keeps_from_writing(&shortage) && !said.contains(&shortage) {
-                lacking.entry(shortage).or_default().push(place.shown());
+            if shortage.prevents_writes && !said.contains(&shortage) {
+                lacking.entry(shortage.to_string()).or_default().push(place.shown());
             }
         }
     }
     let found = lacking.into_iter().map(|(shortage, paths)| {
         let what = format!("{}: {shortage}", named(paths.iter().map(String::as_str)));
-        problem("disks", what, "add disks, or set another policy there: `eggsctl policy set --help`")
+        problem(
+            Kind::TooFewDisks,
+            what,
+            "add disks, or set another policy there: `eggsctl policy set --help`",
+        )
     });
     found.collect()
 }
@@ -130,7 +140,7 @@ mod tests {
             let rule = BlockRule { max_size: BLOCK_BYTES_MAX, storage_class: u32::from(class) };
             let own = Policies { block: Some(BlockPolicy { rules: vec![rule] }), ..Policies::default() };
             let policies = policy::inherit(own, &root);
-            Place { directory: InodeId::ROOT, path: path.into(), policies, has_own: true }
+            PolicyDirectory { directory: InodeId::ROOT, path: path.into(), policies, has_own: true }
         };
         assert!(find(&[place("/f", CLASS_FLASH)], &root, &disks).is_empty());
         let found = find(&[place("/w/h", CLASS_HDD), place("/v", CLASS_HDD)], &root, &disks);

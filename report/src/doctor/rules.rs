@@ -4,50 +4,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies, StoreInfo, StoreKind};
 use eggs_proto::{BlockServiceId, GroupId, flags};
-use eggs_shuckle_core::{away, cuts, kind_name, repairs, safety, summarize};
-use serde::Serialize;
-
-use super::probe::Probed;
-use super::{draining, steps, upgrade};
-use crate::commands::close;
-use crate::output::count;
-use eggs_proto::policy::class_name;
+use eggs_shuckle_core::repairs::count;
+use eggs_shuckle_core::{Kind, away, cuts, kind_name, repairs, safety, summarize};
 use eggs_trees::policy::shortages;
+
+use super::advice::{self, OPEN, close_command};
+use super::finding::{Finding, named, note, problem};
+use super::probe::Probed;
+use super::{draining, upgrade};
+use crate::view::is_closed;
 
 /// Beyond this a clock is not synchronised; a host whose clock is off by half a second does not lead.
 const CLOCK_OFF_MS: i64 = 100;
-/// A disk class with less than one part in this many free is nearly full.
-const NEARLY_FULL_PARTS: u64 = 10;
-const NAMED_MAX: usize = 6;
-
-#[derive(Debug, Serialize)]
-pub struct Finding {
-    pub about: &'static str,
-    pub what: String,
-    /// What to do. Lines that begin with blanks are commands.
-    pub advice: String,
-    /// The cluster works, but perhaps not as it should.
-    #[serde(skip)]
-    pub is_note: bool,
-}
-
-pub fn problem(about: &'static str, what: String, advice: impl Into<String>) -> Finding {
-    Finding { about, what, advice: advice.into(), is_note: false }
-}
-
-pub fn note(about: &'static str, what: String, advice: impl Into<String>) -> Finding {
-    Finding { is_note: true, ..problem(about, what, advice) }
-}
 
 /// `shuckle`: the addresses that were asked.
 pub fn find(map: &ClusterMapReply, policies: &Policies, probed: &Probed, shuckle: &[String]) -> Vec<Finding> {
-    let replaced = steps::replaced_hosts(map);
+    let replaced = advice::replaced_hosts(map);
     let mut found = hosts(map);
     found.extend(clocks(map));
     found.extend(services(map, probed, shuckle));
     found.extend(replaced.iter().map(|host| {
         let what = format!("every disk of {} is lost, though the host answers", host.name);
-        problem("disks", what, steps::replaced(host))
+        problem(Kind::HostReplaced, what, advice::replaced(host))
     }));
     // The advice for such a host covers its disks.
     let said: BTreeSet<u64> = replaced.iter().flat_map(|host| host.disks.iter().map(|disk| disk.0)).collect();
@@ -58,7 +36,8 @@ pub fn find(map: &ClusterMapReply, policies: &Policies, probed: &Probed, shuckle
     if found.iter().all(|finding| finding.is_note) {
         let reasons = summarize(map).reasons.into_iter().filter(|reason| !reason.kind.is_planned());
         found.extend(reasons.map(|reason| {
-            problem("health", reason.text, "docs/operating.md says what its messages mean and what to do")
+            let advice = "docs/operating.md says what its messages mean and what to do";
+            Finding { about: "health", ..problem(reason.kind, reason.text, advice) }
         }));
     }
     found.extend(draining::find(map));
@@ -66,36 +45,20 @@ pub fn find(map: &ClusterMapReply, policies: &Policies, probed: &Probed, shuckle
     found
 }
 
-/// Whether a shortage of disks keeps files from being written, and does not only make them less safe.
-pub fn keeps_from_writing(shortage: &str) -> bool {
-    shortage.contains("neither")
-}
-
-/// The names in their order, each once. If there are many, the rest is counted.
-pub fn named<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let names: BTreeSet<&str> = names.into_iter().collect();
-    let more = names.len().saturating_sub(NAMED_MAX);
-    let mut text = names.into_iter().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
-    if more > 0 {
-        text += &format!(" and {more} more");
-    }
-    text
-}
-
 fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::new();
     let silent = || map.stores.iter().filter(|store| !store.alive && store.replicas > 0);
     let is_there = |host: &str| map.stores.iter().any(|store| store.alive && store.host == host);
-    let given_up = steps::hosts_without_vote(map);
+    let given_up = advice::hosts_without_vote(map);
     let away = silent().map(|store| store.host.as_str()).filter(|host| !is_there(host));
     let (given_up, away): (Vec<&str>, Vec<&str>) = away.partition(|host| given_up.contains(host));
     if !away.is_empty() {
         let what = format!("hosts that do not answer: {}", named(away));
-        found.push(problem("hosts", what, steps::HOST_AWAY));
+        found.push(problem(Kind::HostDown, what, advice::HOST_AWAY));
     }
     if !given_up.is_empty() {
         let what = format!("hosts that do not answer, and have no vote any more: {}", named(given_up));
-        found.push(problem("hosts", what, steps::HOST_GIVEN_UP));
+        found.push(problem(Kind::HostWithoutVote, what, advice::HOST_GIVEN_UP));
     }
     // A service that was given a new data directory is another store, and gets the replicas of the old one.
     let is_replaced = |old: &StoreInfo| {
@@ -106,7 +69,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
         ended.map(|store| format!("eggs-{} on {}", kind_name(store.kind()), store.host)).collect();
     if !ended.is_empty() {
         found.push(problem(
-            "hosts",
+            Kind::ServiceDown,
             format!("services that do not answer: {}", named(ended.iter().map(String::as_str))),
             "start them; their log says why they ended, as in `journalctl -u eggs-shard`",
         ));
@@ -116,7 +79,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
         let hosts: BTreeSet<&str> = shards.map(|store| store.host.as_str()).collect();
         let (wanted, there) = (map.replicas.max(1), hosts.len());
         found.push(problem(
-            "metadata",
+            Kind::NotCreated,
             format!("the shards have no replicas yet: they wait for {wanted} hosts, {there} registered"),
             "start the services of the other hosts; until then nothing can be stored",
         ));
@@ -124,7 +87,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     found.extend(cuts::words(map).map(|what| {
         let advice = "these hosts run: look at cables, routes and firewalls between them. Meanwhile other hosts pass \
                       their requests on, so stop none of those";
-        problem("network", what, advice)
+        problem(Kind::NetworkCut, what, advice)
     }));
     let without = map.groups.iter().filter(|group| !group.alive).count();
     if without > 0 {
@@ -135,7 +98,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
             }
         };
         found.push(problem(
-            "metadata",
+            Kind::NoLeader,
             format!("no leader: {without} of {} groups; what they hold cannot be reached", map.groups.len()),
             advice,
         ));
@@ -143,7 +106,11 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     let stuck = map.slow_transactions.first();
     found.extend(stuck.map(|stuck| {
         let what = format!("a {} takes long: {}", stuck.kind, stuck.step);
-        problem("metadata", what, "`eggsctl txn list` says what it waits for, mostly a host that is away")
+        problem(
+            Kind::SlowTransaction,
+            what,
+            "`eggsctl txn list` says what it waits for, mostly a host that is away",
+        )
     }));
     found
 }
@@ -159,7 +126,7 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
     }
     for (host, ms) in off {
         found.push(problem(
-            "clocks",
+            Kind::ClockOff,
             format!("the clock of {host} is off by {ms:+} ms"),
             "synchronise it, with chrony or systemd-timesyncd; beyond 500 ms the host does not lead",
         ));
@@ -167,7 +134,7 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
     let lead = map.stores.iter().map(|store| store.clock_lead / 1_000_000).max().unwrap_or(0);
     if lead >= CLOCK_OFF_MS.unsigned_abs() {
         found.push(problem(
-            "clocks",
+            Kind::ClockAhead,
             format!("the cluster's time is {lead} ms ahead of its clocks"),
             "some clock was ahead: look for it. The cluster's time stands until the others have come so far",
         ));
@@ -179,7 +146,7 @@ fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
     let mut found = Vec::new();
     for (address, why) in &probed.silent {
         found.push(problem(
-            "network",
+            Kind::NotReached,
             format!("this machine does not reach {address}: {why}"),
             "open the port in firewalls between clients and hosts, and check --advertise of the service",
         ));
@@ -193,30 +160,30 @@ fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
         };
         let each: Vec<String> = versions.iter().map(|version| of(version)).collect();
         found.push(problem(
-            "versions",
+            Kind::MixedVersions,
             format!("services are of several versions: {}", each.join("; ")),
             "finish the upgrade: until then the cluster does only what the oldest of them can",
         ));
     }
-    if !close::is_closed(map) {
+    if !is_closed(map) {
         let advice = match upgrade::is_finished(map, probed) {
             true => format!(
                 "make a login for each person and program, then close it:\n  \
                    eggsctl user add NAME --role writer --shuckle {}\n  \
                    {}",
                 shuckle.join(","),
-                close::typed(shuckle)
+                close_command(shuckle)
             ),
             false => {
                 "it can be closed once all hosts are upgraded and answer: docs/operating.md, \"Upgrade\""
                     .to_owned()
             }
         };
-        found.push(note("access", close::OPEN.to_owned(), advice));
+        found.push(note(Kind::Open, OPEN.to_owned(), advice));
     }
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
         found.push(problem(
-            "janitor",
+            Kind::NoJanitor,
             "none works: nothing is repaired, checked or erased".to_owned(),
             "start eggs-janitor on a host, or `eggsctl up` without --no-janitor",
         ));
@@ -240,7 +207,7 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         .filter(|disk| disk.flags & gone != 0)
         .map(|disk| BlockServiceId(disk.id))
         .collect();
-    let mut about = |select: &dyn Fn(&BlockServiceInfo) -> bool, what: &str, advice: &str| {
+    let mut about = |kind, select: &dyn Fn(&BlockServiceInfo) -> bool, what: &str, advice: &str| {
         let disks: Vec<&BlockServiceInfo> =
             map.block_services.iter().filter(kept).filter(|disk| select(disk)).collect();
         if !disks.is_empty() {
@@ -248,19 +215,23 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
             let outlook =
                 away::outlook(map, &disks).map(|outlook| format!("; {outlook}")).unwrap_or_default();
             found.push(problem(
-                "disks",
+                kind,
                 format!("{what}: {}{outlook}", named(names.iter().map(String::as_str))),
                 advice,
             ));
         }
     };
-    about(&|disk| disk.flags & gone != 0, "away or lost", &steps::disks_away(&away));
+    let is_lost = map.block_services.iter().filter(kept).any(|disk| disk.flags & flags::LOST != 0);
+    let kind = if is_lost { Kind::DisksLost } else { Kind::DisksDown };
+    about(kind, &|disk| disk.flags & gone != 0, "away or lost", &advice::disks_away(&away));
     about(
+        Kind::DiskErrors,
         &|disk| disk.flags & gone == 0 && disk.io_errors > 0,
         "with input/output errors",
         "replace them soon: `eggsctl disk drain ID --wait` empties a disk that still works",
     );
     about(
+        Kind::DisksReadOnly,
         &|disk| disk.flags & gone == 0 && disk.read_only,
         "read-only",
         "look at the file system and the log of eggs-blockd on that host",
@@ -268,21 +239,21 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
     found.extend(repairs::lost(map).map(|what| {
         let advice = "bring disks back that are away. `eggsctl verify -r /` says which files are damaged: \
                       restore from a backup what stays so";
-        problem("disks", what, advice)
+        problem(Kind::DataLost, what, advice)
     }));
     found.extend(repairs::at_risk(map).map(|what| {
         let advice = "take no other disk away. Once those that are missing are back or given up, \
                       `eggsctl repairs --watch` says how far the repair is";
-        problem("disks", what, advice)
+        problem(Kind::NoRedundancy, what, advice)
     }));
     found.extend(safety::exposed(map).map(|what| {
         let advice = "stop no host. A janitor spreads these files first, and `eggsctl status --wait` ends when it is done";
-        problem("domains", what, advice)
+        problem(Kind::Exposed, what, advice)
     }));
     let reported: u64 = map.block_services.iter().map(|disk| disk.reported_blocks).sum();
     if reported > 0 {
         found.push(problem(
-            "disks",
+            Kind::BadBlocks,
             format!("{} found missing or damaged", count(reported, "block was", "blocks were")),
             "the janitor repairs them: `eggsctl repairs --watch` says how far it is",
         ));
@@ -296,29 +267,23 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
     let full = named(full);
     if !full.is_empty() {
         found.push(problem(
-            "space",
+            Kind::MetadataFull,
             format!("the disk with the metadata is almost full on {full}: nothing can be added anywhere"),
             "free space there, or stop the services of that host: the others go on",
         ));
     }
-    for (class, space) in &summarize(map).classes {
-        if space.disks_alive > 0 && space.available_bytes < space.capacity_bytes / NEARLY_FULL_PARTS {
-            found.push(problem(
-                "space",
-                format!("{} disks are nearly full", class_name(*class)),
-                "add disks, or remove deleted files for good: `eggsctl purge PATH --older-than 7d`",
-            ));
-        }
-    }
+    let full = summarize(map).reasons.into_iter().filter(|reason| reason.kind == Kind::NearlyFull);
+    let advice = "add disks, or remove deleted files for good: `eggsctl purge PATH --older-than 7d`";
+    found.extend(full.map(|reason| problem(reason.kind, reason.text, advice)));
     found.extend(repairs::collection_behind(map).map(|behind| {
         let advice = "`eggsctl gc status` shows how much is due, and what the janitor waits for. After a large removal, it \
                       catches up by itself. If what is due keeps growing, programs delete or replace files faster than the \
                       shards can remove them: slow them down, or spread their files over more directories and hosts";
-        problem("space", behind, advice)
+        problem(Kind::CollectionBehind, behind, advice)
     }));
     if map.collection_paused {
         found.push(note(
-            "space",
+            Kind::CollectionPaused,
             "collection is paused: deleted files take space for as long as that lasts".to_owned(),
             "somebody has run `eggsctl gc pause`. `eggsctl gc run` continues it",
         ));
@@ -329,15 +294,17 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
 fn settings(map: &ClusterMapReply, policies: &Policies) -> Vec<Finding> {
     let mut found: Vec<Finding> = shortages(policies, &map.block_services)
         .into_iter()
-        .map(|shortage| match keeps_from_writing(&shortage) {
+        .map(|shortage| match shortage.prevents_writes {
             true => problem(
-                "disks",
-                shortage,
+                Kind::TooFewDisks,
+                shortage.to_string(),
                 "add disks, or set another span policy: `eggsctl policy set --help`",
             ),
-            false => {
-                note("domains", shortage, "files are as safe as they can be here; more hosts make them safer")
-            }
+            false => note(
+                Kind::TooFewDomains,
+                shortage.to_string(),
+                "files are as safe as they can be here; more hosts make them safer",
+            ),
         })
         .collect();
     let hosts: BTreeSet<&str> = map.stores.iter().map(|store| store.host.as_str()).collect();
@@ -348,7 +315,11 @@ fn settings(map: &ClusterMapReply, policies: &Policies) -> Vec<Finding> {
             }
             _ => "a cluster is founded with --replicas 3; copy the files into one that is",
         };
-        found.push(note("metadata", "it exists once: losing its disk loses every file".to_owned(), advice));
+        found.push(note(
+            Kind::SingleReplica,
+            "it exists once: losing its disk loses every file".to_owned(),
+            advice,
+        ));
     }
     found
 }
@@ -408,7 +379,7 @@ mod tests {
         let (mut map, mut probed) = well();
         let advice = |map: &ClusterMapReply, probed: &Probed| {
             let found = services(map, probed, &["h1:5000".to_owned()]);
-            found.into_iter().find(|finding| finding.about == "access").unwrap().advice
+            found.into_iter().find(|finding| finding.kind == Kind::Open).unwrap().advice
         };
         map.level = LEVEL_PAST;
         assert!(advice(&map, &probed).contains("eggsctl close --shuckle h1:5000"));
@@ -449,16 +420,16 @@ mod tests {
             let found = hosts(map).into_iter().filter(|finding| finding.what.contains("h3"));
             found.map(|finding| finding.advice).collect::<Vec<_>>()
         };
-        assert_eq!(advice(&map), [steps::HOST_AWAY]);
+        assert_eq!(advice(&map), [advice::HOST_AWAY]);
         (map.groups[0].voters, map.groups[0].learners) = (vec![1], vec![2, 3]);
-        assert_eq!(advice(&map), [steps::HOST_GIVEN_UP]);
+        assert_eq!(advice(&map), [advice::HOST_GIVEN_UP]);
         // A group that moves to the host keeps its voters meanwhile.
         (map.groups[0].voters, map.groups[0].learners) = (vec![1, 2, 4], vec![3]);
-        assert_eq!(advice(&map), [steps::HOST_AWAY]);
+        assert_eq!(advice(&map), [advice::HOST_AWAY]);
         // The other one has joined with empty folders.
         map.stores[1].alive = true;
         (map.groups[0].voters, map.groups[0].learners) = (vec![1, 2], vec![3]);
-        assert_eq!(advice(&map), [steps::HOST_GIVEN_UP]);
+        assert_eq!(advice(&map), [advice::HOST_GIVEN_UP]);
         assert!(problems(&map, &probed).iter().any(|what| what.ends_with("no vote any more: h3")));
     }
 

@@ -2,25 +2,25 @@
 
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, Directory, Refusal};
+use eggs_shuckle_core::Kind;
 use futures_util::StreamExt as _;
 
-use super::below::Place;
-use super::findings::{Finding, problem};
-use crate::context::failure;
+use super::directories::PolicyDirectory;
+use super::finding::{Finding, problem};
 
 /// A trial file may be a whole span long.
 const AT_ONCE: usize = 4;
 const ADVICE: &str = "look at the other problems, at `eggsctl disk ls`, and at the logs of eggs-blockd";
 
 /// Returns the layouts that work, and the problems of the others. Each layout is tried in the first directory that has it.
-pub async fn try_layouts(client: &Client, places: &[Place]) -> (Vec<String>, Vec<Finding>) {
+pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<String>, Vec<Finding>) {
     let (mut worked, mut problems) = (Vec::new(), Vec::new());
-    let mut trials: Vec<(String, &Place, Directory, u32)> = Vec::new();
+    let mut trials: Vec<(String, &PolicyDirectory, Directory, u32)> = Vec::new();
     for place in places {
         let directory = match client.directory_with(place.directory, place.policies.clone(), place.shown()) {
             Ok(directory) => directory,
             Err(error) => {
-                problems.push(problem("write", format!("{}: {error}", place.shown()), ADVICE));
+                problems.push(problem(Kind::WriteFailed, format!("{}: {error}", place.shown()), ADVICE));
                 continue;
             }
         };
@@ -33,12 +33,16 @@ pub async fn try_layouts(client: &Client, places: &[Place]) -> (Vec<String>, Vec
     let tried = trials.into_iter().map(|(layout, place, directory, size)| async move {
         (layout, place, Box::pin(try_file(client, &directory, size)).await)
     });
-    let mut tried = futures_util::stream::iter(tried).buffered(AT_ONCE);
+    let mut tried = futures_util::stream::iter(tried.collect::<Vec<_>>()).buffered(AT_ONCE);
     while let Some((layout, place, outcome)) = tried.next().await {
         match outcome {
             Ok(()) => worked.push(layout),
             Err((why, advice)) => {
-                problems.push(problem("write", format!("{layout}, in {}: {why}", place.shown()), advice));
+                problems.push(problem(
+                    Kind::WriteFailed,
+                    format!("{layout}, in {}: {why}", place.shown()),
+                    advice,
+                ));
             }
         }
     }
@@ -50,7 +54,7 @@ async fn try_file(client: &Client, directory: &Directory, size: u32) -> Result<(
     let verified = Upkeep::new(client).try_file(directory, size).await.map_err(|error| {
         let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
         let advice = if is_denied { "log in as a writer or an admin" } else { ADVICE };
-        (format!("a file cannot be stored: {}", failure("", error).reason()), advice)
+        (format!("a file cannot be stored: {}", eggs_trees::Error::of("", error).reason()), advice)
     })?;
     match verified.findings.first() {
         Some(finding) => Err((format!("a file was stored, but not read back: {}", finding.message), ADVICE)),

@@ -37,13 +37,13 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
     let asked = addresses.into_iter().filter(|address| !address.is_empty()).map(|address| async move {
         let answer = match tokio::time::timeout(ANSWER_MAX, ask(address)).await {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => Err(crate::failure::posix_words(&error)),
+            Ok(Err(error)) => Err(eggs_trees::posix_words(&error)),
             Err(_) => Err("no answer".to_owned()),
         };
         (address.clone(), answer)
     });
     let mut probed = Probed::default();
-    let mut answers = futures_util::stream::iter(asked).buffer_unordered(AT_ONCE);
+    let mut answers = futures_util::stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(AT_ONCE);
     while let Some((address, answer)) = answers.next().await {
         match answer {
             Ok(Answer { version, is_earlier }) => {

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use eggs_proto::address::host;
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::{ClusterMapReply, StoreInfo};
+use eggs_shuckle_core::Kind;
 
-use super::findings::{Finding, named, note, problem};
+use super::finding::{Finding, named, note, problem};
 use super::probe::Probed;
 
 /// Each level, and what the cluster lacks below it.
@@ -22,7 +23,11 @@ pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
     let has_begun = map.stores.iter().any(|store| store.alive && !is_earlier(map, probed, store, level));
     let what = format!("hosts that run an earlier version: {}", named(earlier.iter().map(String::as_str)));
     let advice = format!("upgrade them first (docs/operating.md, \"Upgrade\"): until then {lack}");
-    Some(if has_begun { problem("versions", what, advice) } else { note("versions", what, advice) })
+    Some(if has_begun {
+        problem(Kind::EarlierVersion, what, advice)
+    } else {
+        note(Kind::EarlierVersion, what, advice)
+    })
 }
 
 /// Whether all hosts have left 0.1.0. Until then, the registry refuses to close the cluster.

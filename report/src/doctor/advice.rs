@@ -1,10 +1,32 @@
-//! Advice about hosts and disks that are away: first whether they come back, then the commands in their order.
+//! Advice that is long, or that other commands give too. For hosts and disks that are down, it asks first
+//! whether they come back, then the commands in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::address::{host, is_local};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, GroupPlace};
 use eggs_proto::{BlockServiceId, flags};
+
+/// What `status` and `doctor` say of an open cluster.
+pub const OPEN: &str = "this cluster is open: everybody who reaches it can read, change and delete files";
+
+/// What [`eggs_client::MountWarnings::closers_unknown`] means, and what helps.
+pub const CLOSERS_UNKNOWN: &str =
+    "cannot tell who closes files, so a killed program may replace older contents with half a file";
+pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/mount.md, \"In containers\")";
+/// What to do if most replicas of the registry are down.
+const QUORUM_ADVICE: &str = "start the hosts that are missing: the cluster works while more than half of its replicas do. If most \
+                             hosts are lost for good, `eggsctl recover` lets the last one continue (docs/operating.md, \"Lose a host\")";
+
+/// What to do about a cluster that does not answer, if what its hosts said (`why`) shows the cause.
+pub fn advice_without_answer(why: &str) -> Option<&'static str> {
+    eggs_shuckle_core::released::says_no_quorum(why).then_some(QUORUM_ADVICE)
+}
+
+/// What closes the cluster at these addresses, to type as it is.
+pub fn close_command(shuckle: &[String]) -> String {
+    format!("eggsctl close --shuckle {}", shuckle.join(","))
+}
 
 /// A host that answers, while all of its disks are lost: most likely a new machine with the name of the old one.
 #[derive(Debug, PartialEq, Eq)]
@@ -200,7 +222,7 @@ mod tests {
 
     #[test]
     fn disks_can_be_replaced_a_second_time() {
-        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operating.md");
+        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating.md");
         let manual = std::fs::read_to_string(manual).unwrap();
         let (_, manual) = manual.split_once("   ids=$(eggsctl disk ls").unwrap();
         let (manual, _) = manual.split_once("   systemctl restart").unwrap();

@@ -1,0 +1,255 @@
+//! What the commands about hosts and disks share: tables, lines, and the progress of waits.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_client::Client;
+use eggs_proto::pb::BlockServiceInfo;
+use eggs_proto::policy::class_name;
+use eggs_proto::{BlockServiceId, Time, flags, pb};
+use eggs_report::doctor::{OPEN, close_command, unfinished};
+use eggs_report::{Collection, Error, Wait};
+use eggs_shuckle_core::{hosts, kind_name};
+use eggs_trees::RESUMED_BYTES_MIN;
+
+use crate::context::{Context, failure};
+use crate::failure::Failure;
+use crate::output::{complain, count, size, table, table_text};
+use crate::paths::escape;
+use crate::progress::Line;
+use crate::times;
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let advice = match error {
+            Error::Client(error) => return failure("", error),
+            Error::NoDisk(_) | Error::NoDiskOnHost(_) => "; `eggsctl disk ls` lists them",
+            Error::DiskReadable(_) => {
+                ": `eggsctl disk drain` moves its blocks and keeps all files safe; --yes gives it up"
+            }
+            Error::SeveralDisks(_) => "; --yes does it",
+            _ => "",
+        };
+        Failure::refused("", format_args!("{error}{advice}"))
+    }
+}
+
+/// A wait that shows its progress, and has no end unless --timeout is given.
+pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
+    let mut line = Line::start();
+    Wait::new(client, context.global.wait_timeout()).on_progress(move |left| line.say(left))
+}
+
+/// Says that the cluster at these addresses is open, and what closes it.
+pub fn close_advice(shuckle: &[String]) -> String {
+    format!("{OPEN}. `{}` closes it", close_command(shuckle))
+}
+
+/// Says after a refusal for lack of space which unfinished files take some.
+pub async fn explain_unfinished(context: &Context) {
+    let Ok(trees) = context.trees().await else { return };
+    if let Some(what) = unfinished::named(trees.unfinished_files().await, RESUMED_BYTES_MIN, times::now()) {
+        complain(&format!("eggsctl: {}: {what}; {}", context.command, unfinished::ADVICE));
+    }
+}
+
+/// The progress of collection in one line.
+pub fn collection_line(collection: &Collection) -> String {
+    let mut line = format!("{} freed, {} due", size(collection.freed_bytes), size(collection.due_bytes));
+    if collection.due_names > 0 {
+        line.push_str(&format!(" in {}", count(collection.due_names, "name", "names")));
+    }
+    if let Some(seconds) = collection.seconds_left.filter(|_| !collection.paused) {
+        let left = humantime::format_duration(Duration::from_secs(seconds));
+        line.push_str(&format!(" (done in {left})"));
+    }
+    if collection.falls_behind {
+        let late = humantime::format_duration(Duration::from_secs(collection.seconds_late));
+        line.push_str(&format!(", {late} behind"));
+    }
+    if collection.pinned_bytes > 0 {
+        line.push_str(&format!(", {} kept only by snapshots", size(collection.pinned_bytes)));
+    }
+    if collection.paused {
+        line.push_str("; paused: `eggsctl gc run` continues it");
+    }
+    line
+}
+
+/// Says how many more directories have a policy of an earlier version than are named.
+pub fn more_old_policies(collection: &Collection) -> Option<String> {
+    let more = collection.old_policies_total.saturating_sub(collection.old_policies.len() as u64);
+    (more > 0).then(|| format!("and {}", count(more, "more directory", "more directories")))
+}
+
+/// Sorts disks by class, host and folder.
+pub fn sort_disks(map: &mut pb::ClusterMapReply) {
+    map.block_services
+        .sort_by(|a, b| (a.storage_class, &a.address, &a.path).cmp(&(b.storage_class, &b.address, &b.path)));
+}
+
+/// One line per disk. Problems are listed below the table: a column for them would be as wide as a sentence.
+pub fn disk_table(disks: &[BlockServiceInfo], now: Time) -> String {
+    let header = ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "STATE", "PATH"];
+    let mut table = table(&header, &[3, 4, 5, 6]);
+    for disk in disks {
+        table.add_row([
+            BlockServiceId(disk.id).to_string(),
+            class_name(disk.storage_class),
+            disk.failure_domain.clone(),
+            size(disk.capacity_bytes),
+            size(disk.used_bytes),
+            size(disk.available_bytes),
+            disk.blocks.to_string(),
+            disk_state(disk, now),
+            format!("{} {}", disk.address, disk.path),
+        ]);
+    }
+    let mut text = table_text(&table);
+    for disk in disks.iter().filter(|disk| !disk.problem.is_empty()) {
+        text.push_str(&format!("\n{}: {}", BlockServiceId(disk.id), escape(disk.problem.as_bytes())));
+    }
+    text
+}
+
+/// `ok`, or the problems in a few words.
+fn disk_state(disk: &BlockServiceInfo, now: Time) -> String {
+    let mut words: Vec<String> = flags::names(disk.flags).into_iter().map(str::to_owned).collect();
+    if disk.flags & flags::STALE != 0 {
+        words.push(times::last_seen(Time(disk.last_seen), now));
+    }
+    if disk.read_only {
+        words.push("read-only".to_owned());
+    }
+    if disk.io_errors > 0 {
+        words.push(format!("{} io errors", disk.io_errors));
+    }
+    if disk.reported_blocks > 0 {
+        words.push(format!("{} bad blocks reported", disk.reported_blocks));
+    }
+    if words.is_empty() && !disk.problem.is_empty() {
+        words.push("see below".to_owned());
+    }
+    if words.is_empty() { "ok".to_owned() } else { words.join(", ") }
+}
+
+fn stores_of<'a>(map: &'a pb::ClusterMapReply, host: &'a str) -> impl Iterator<Item = &'a pb::StoreInfo> {
+    map.stores.iter().filter(move |store| store.host == host)
+}
+
+/// One line per host.
+pub fn host_table(map: &pb::ClusterMapReply) -> String {
+    let header = ["HOST", "STATE", "REPLICAS", "LEADERS", "CLOCK", "STORES"];
+    let mut table = table(&header, &[2, 3, 4]);
+    for host in hosts(map) {
+        table.add_row([
+            host.name.clone(),
+            host_state(&host, map),
+            host.replicas.to_string(),
+            host.leaders.to_string(),
+            clock(host.clock_offset),
+            stores_text(map, &host.name),
+        ]);
+    }
+    table_text(&table)
+}
+
+/// `ok`, or all problems.
+fn host_state(host: &eggs_shuckle_core::HostSummary, map: &pb::ClusterMapReply) -> String {
+    let mut words = Vec::new();
+    if !host.alive {
+        let seen = stores_of(map, &host.name).map(|store| store.last_seen).max().unwrap_or(0);
+        words.push(format!("away, {}", times::last_seen(Time(seen), Time(map.now))));
+    } else if host.stores_alive < host.stores {
+        let away = stores_of(map, &host.name).filter(|store| !store.alive);
+        let kinds: Vec<&str> = away.map(|store| kind_name(store.kind())).collect();
+        words.push(format!("{} away", kinds.join(", ")));
+    }
+    match host.drain() {
+        Some(drain) => words.push(format!("draining: {drain}")),
+        None if host.draining => words.push("drained".to_owned()),
+        None => {}
+    }
+    for store in stores_of(map, &host.name).filter(|store| store.alive && !store.problem.is_empty()) {
+        let problem = escape(store.problem.as_bytes());
+        words.push(format!("{}: {problem}", kind_name(store.kind())));
+    }
+    if words.is_empty() { "ok".to_owned() } else { words.join("; ") }
+}
+
+/// `+12 ms`.
+fn clock(nanoseconds: i64) -> String {
+    let milliseconds = nanoseconds as f64 / 1e6;
+    if milliseconds.abs() < 0.5 { "0 ms".to_owned() } else { format!("{milliseconds:+.0} ms") }
+}
+
+/// `10.0.0.1:5000 crossdir, shard, shuckle`: the kinds at each address.
+fn stores_text(map: &pb::ClusterMapReply, host: &str) -> String {
+    let mut kinds = BTreeMap::<&str, Vec<&str>>::new();
+    for store in stores_of(map, host) {
+        let at = kinds.entry(&store.address).or_default();
+        let kind = kind_name(store.kind());
+        if !at.contains(&kind) {
+            at.push(kind);
+        }
+    }
+    let text = |(address, mut kinds): (&str, Vec<&str>)| {
+        kinds.sort_unstable();
+        format!("{address} {}", kinds.join(", "))
+    };
+    let texts = kinds.into_iter().map(text);
+    texts.collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::map;
+
+    #[test]
+    fn golden_hosts() {
+        let mut map = map();
+        let on = |host: &'static str| move |store: &&mut pb::StoreInfo| store.host == host;
+        map.stores.iter_mut().filter(on("a")).for_each(|store| store.alive = false);
+        map.stores.iter_mut().filter(on("c")).for_each(|store| store.draining = true);
+        map.stores[3].clock_offset = 12_300_000;
+        assert_eq!(
+            host_table(&map),
+            "HOST  STATE                                                                                            REPLICAS  LEADERS   CLOCK  STORES\n\
+             a     away, last seen 1s ago                                                                                258        0    0 ms  a:5000 crossdir, shard, shuckle\n\
+             b     ok                                                                                                    258      768  +12 ms  b:5000 crossdir, shard, shuckle\n\
+             c     draining: 258 replicas still to move, 258 of them wait for another live host that can take them       258        0    0 ms  c:5000 crossdir, shard, shuckle"
+        );
+    }
+
+    #[test]
+    fn clocks_are_told_in_milliseconds() {
+        assert_eq!(clock(0), "0 ms");
+        assert_eq!(clock(-400_000), "0 ms");
+        assert_eq!(clock(-700_000_000), "-700 ms");
+    }
+
+    #[test]
+    fn a_pause_hides_no_figures() {
+        let task = pb::JanitorTask {
+            kind: pb::JanitorTaskKind::JanitorTaskCollect.into(),
+            bytes_done: 5 << 20,
+            bytes_total: 6 << 20,
+            spans_total: 20,
+            seconds_left: 1,
+            bytes_pinned: 2 << 20,
+            ..pb::JanitorTask::default()
+        };
+        let janitor = Some(pb::JanitorInfo { tasks: vec![task], ..pb::JanitorInfo::default() });
+        let mut map = pb::ClusterMapReply { janitor, ..pb::ClusterMapReply::default() };
+        let line = collection_line(&Collection::of(&map));
+        assert_eq!(
+            line,
+            "5.0 MiB freed, 1.0 MiB due in 20 names (done in 1s), 2.0 MiB kept only by snapshots"
+        );
+        map.collection_paused = true;
+        let line = collection_line(&Collection::of(&map));
+        let figures = "5.0 MiB freed, 1.0 MiB due in 20 names, 2.0 MiB kept only by snapshots";
+        assert_eq!(line, format!("{figures}; paused: `eggsctl gc run` continues it"));
+    }
+}

@@ -1,0 +1,113 @@
+//! Finds disks by the names that people use, and checks whether they can be removed.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use eggs_proto::{flags, pb};
+use eggs_shuckle_core::repairs::{Emptying, emptying, progress};
+
+use crate::{Error, Result, Wait};
+
+/// The id of a disk that is given by its id, by `HOST:/FOLDER`, or by its folder.
+pub fn find(map: &pb::ClusterMapReply, typed: &str) -> Result<u64> {
+    let number = typed.strip_prefix("0x").unwrap_or(typed);
+    let id = u64::from_str_radix(number, 16).ok();
+    // Folders may have colons too.
+    let on_host = typed.split_once(":/").map(|(host, _)| (host, &typed[host.len() + 1..]));
+    let fits = |info: &&pb::BlockServiceInfo| {
+        Some(info.id) == id
+            || info.path == typed
+            || on_host.is_some_and(|(host, folder)| info.path == folder && is_on(info, host))
+    };
+    let mut found = map.block_services.iter().filter(fits);
+    match (found.next(), found.next()) {
+        (Some(info), None) => Ok(info.id),
+        (Some(_), Some(_)) => Err(Error::AmbiguousDisk(typed.to_owned())),
+        (None, _) => Err(Error::NoDisk(typed.to_owned())),
+    }
+}
+
+/// Whether `host` is the name, failure domain or address of the disk's host.
+pub fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
+    info.host == host || info.failure_domain == host || eggs_proto::address::host(&info.address) == host
+}
+
+/// The ids of the disks of a host, which must have some.
+pub fn on_host(map: &pb::ClusterMapReply, host: &str) -> Result<Vec<u64>> {
+    let ids: Vec<u64> =
+        map.block_services.iter().filter(|info| is_on(info, host)).map(|info| info.id).collect();
+    if ids.is_empty() { Err(Error::NoDiskOnHost(host.to_owned())) } else { Ok(ids) }
+}
+
+/// Fails if removing these disks without a drain may lose files.
+pub fn check_removal(map: &pb::ClusterMapReply, ids: &[u64]) -> Result<()> {
+    let mut asked = map.block_services.iter().filter(|info| ids.contains(&info.id));
+    if let Some(alive) = asked.find(|info| flags::readable(info.flags)) {
+        return Err(Error::DiskReadable(alive.path.clone()));
+    }
+    let gone = emptying(map).into_iter().filter(|(info, state)| {
+        *state != Emptying::Empty && !flags::readable(info.flags) && !ids.contains(&info.id)
+    });
+    match gone.count() + ids.len() {
+        0 | 1 => Ok(()),
+        gone => Err(Error::SeveralDisks(gone)),
+    }
+}
+
+impl Wait<'_> {
+    /// Waits until no file needs a block of these disks, which are being drained or were removed.
+    pub async fn until_empty(self, ids: &[u64]) -> Result<()> {
+        let judge = |map: &pb::ClusterMapReply| {
+            let mut waited = emptying(map).into_iter().filter(|(info, _)| ids.contains(&info.id));
+            match waited.find(|(_, state)| *state != Emptying::Empty) {
+                None => Break(()),
+                Some((info, Emptying::Going(task))) => Continue(format!("{}: {}", info.path, progress(task))),
+                Some((info, _)) => Continue(format!("{}: it waits for the janitor", info.path)),
+            }
+        };
+        self.until(judge).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn map(flags: &[u32]) -> pb::ClusterMapReply {
+        let info = |(id, &flags): (u64, &u32)| pb::BlockServiceInfo {
+            id,
+            flags,
+            path: format!("/disks/{id}"),
+            ..pb::BlockServiceInfo::default()
+        };
+        pb::ClusterMapReply { block_services: (0xa0..).zip(flags).map(info).collect(), ..Default::default() }
+    }
+
+    #[test]
+    fn disks_are_found_by_id_and_folder() {
+        let mut map = map(&[0, 0]);
+        assert_eq!(find(&map, "0x00000000000000a1").unwrap(), 0xa1);
+        assert_eq!(find(&map, "a1").unwrap(), 0xa1);
+        assert_eq!(find(&map, "/disks/160").unwrap(), 0xa0);
+        assert!(find(&map, "/disks/9").is_err());
+        map.block_services[1].path = "/disks/160".to_owned();
+        assert!(find(&map, "/disks/160").is_err(), "two have it");
+        map.block_services[0].failure_domain = "one".to_owned();
+        map.block_services[1].address = "other:5003".to_owned();
+        assert_eq!(find(&map, "one:/disks/160").unwrap(), 0xa0);
+        assert_eq!(find(&map, "other:/disks/160").unwrap(), 0xa1);
+        assert!(find(&map, "third:/disks/160").is_err());
+        map.block_services[1].path = "/mnt/pci:/3b".to_owned();
+        assert_eq!(find(&map, "/mnt/pci:/3b").unwrap(), 0xa1);
+    }
+
+    #[test]
+    fn what_may_lose_data_needs_yes() {
+        assert!(check_removal(&map(&[0, 0]), &[0xa0]).is_err(), "it can be read");
+        assert!(check_removal(&map(&[flags::LOST, 0]), &[0xa0]).is_ok());
+        assert!(check_removal(&map(&[flags::LOST, flags::STALE]), &[0xa0, 0xa1]).is_err(), "two at once");
+        assert!(
+            check_removal(&map(&[flags::LOST, flags::LOST | flags::DECOMMISSIONED]), &[0xa0]).is_err(),
+            "a second one"
+        );
+    }
+}

@@ -1,0 +1,62 @@
+//! One problem or note, with what to do about it.
+
+use std::collections::BTreeSet;
+
+use eggs_shuckle_core::Kind;
+use serde::Serialize;
+
+const NAMED_MAX: usize = 6;
+
+/// One problem or note, with what to do about it.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    pub kind: Kind,
+    /// The part of the cluster, as in "disks"; "health" for a reason of the registry that no other finding covers.
+    pub about: &'static str,
+    pub what: String,
+    /// What to do. Lines that begin with blanks are commands.
+    pub advice: String,
+    /// The cluster works, but perhaps not as it should.
+    #[serde(skip)]
+    pub is_note: bool,
+}
+
+pub fn problem(kind: Kind, what: String, advice: impl Into<String>) -> Finding {
+    Finding { kind, about: about(kind), what, advice: advice.into(), is_note: false }
+}
+
+pub fn note(kind: Kind, what: String, advice: impl Into<String>) -> Finding {
+    Finding { is_note: true, ..problem(kind, what, advice) }
+}
+
+fn about(kind: Kind) -> &'static str {
+    use Kind::*;
+    match kind {
+        HostDown | HostWithoutVote | ServiceDown | DrainingHost | DrainedHost => "hosts",
+        NotCreated | NoLeader | SlowTransaction | SingleReplica | RootUnreadable => "metadata",
+        DisksDown | DisksLost | HostReplaced | DiskErrors | DisksReadOnly | BadBlocks => "disks",
+        DataLost | NoRedundancy | DrainingDisk | DrainedDisk | TooFewDisks => "disks",
+        MetadataFull | NearlyFull | CollectionBehind | CollectionPaused | UnfinishedFiles => "space",
+        NetworkCut | NotReached => "network",
+        ClockOff | ClockAhead => "clocks",
+        Exposed | TooFewDomains => "domains",
+        MixedVersions | EarlierVersion => "versions",
+        Open => "access",
+        NoJanitor => "janitor",
+        ClosersUnknown => "mounts",
+        WriteFailed => "write",
+        _ => "health",
+    }
+}
+
+/// The names in their order, each once. If there are many, the rest is counted.
+pub fn named<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names: BTreeSet<&str> = names.into_iter().collect();
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let mut text = names.into_iter().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    if more > 0 {
+        text += &format!(" and {more} more");
+    }
+    text
+}

@@ -1,0 +1,153 @@
+//! Drains a host, and waits until its replicas and leaders are gone.
+
+use std::fmt;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::ops::ControlFlow::{Break, Continue};
+
+use eggs_client::Client;
+use eggs_proto::{flags, pb};
+use eggs_shuckle_core::hosts;
+use eggs_shuckle_core::repairs::count;
+
+use crate::{Result, Wait};
+
+/// Begins to move every replica off a host and closes its disks to new blocks, or (`undo`) ends both. Returns the ids of the disks.
+pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client::Result<Vec<u64>> {
+    client.drain_host(host, undo).await?;
+    let disks = disks_of(&client.cluster_map().await?, host);
+    let (set, clear) = if undo { (0, flags::NO_WRITE) } else { (flags::NO_WRITE, 0) };
+    if !disks.is_empty() {
+        client.set_flags(&disks, set, clear).await?;
+    }
+    Ok(disks)
+}
+
+/// What a drain must still move.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct LeftOnHost {
+    /// Also those that are on their way to the host.
+    pub replicas: u32,
+    pub leaders: u32,
+    /// Replicas that no other host can take.
+    pub stuck: u32,
+}
+
+impl LeftOnHost {
+    pub fn of(map: &pb::ClusterMapReply, host: &str) -> LeftOnHost {
+        let is_there = |store: u64| map.stores.iter().any(|info| info.id == store && info.host == host);
+        let (mut replicas, mut leaders) = (0, 0);
+        for place in &map.groups {
+            let mut members = place.voters.iter().chain(&place.learners).chain(&place.wanted);
+            replicas += u32::from(members.any(|&store| is_there(store)));
+            leaders += u32::from(place.alive && is_there(place.leader));
+        }
+        let stuck = hosts(map).iter().find(|found| found.name == host).map_or(0, |found| found.stuck);
+        LeftOnHost { replicas, leaders, stuck }
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.replicas == 0 && self.leaders == 0
+    }
+}
+
+impl fmt::Display for LeftOnHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let replicas = count(self.replicas.into(), "replica", "replicas");
+        write!(f, "{replicas} and {} left", count(self.leaders.into(), "leader", "leaders"))?;
+        if self.stuck > 0 {
+            let waiting = count(self.stuck.into(), "of them waits", "of them wait");
+            write!(f, "; {waiting} for another live host that can take them")?;
+        }
+        Ok(())
+    }
+}
+
+impl Wait<'_> {
+    /// Waits until no replica and no leader is left on a host.
+    pub async fn until_drained(self, host: &str) -> Result<()> {
+        let judge = |map: &pb::ClusterMapReply| match LeftOnHost::of(map, host) {
+            left if left.is_empty() => Break(()),
+            left => Continue(format!("{host}: {left}")),
+        };
+        self.until(judge).await
+    }
+}
+
+/// The disks of a host: those at an address of its stores, in a failure domain of its name, or at another
+/// port of an IP address that only this host has.
+fn disks_of(map: &pb::ClusterMapReply, host: &str) -> Vec<u64> {
+    let stores = |here: bool| map.stores.iter().filter(move |store| (store.host == host) == here);
+    let ip = |address: &str| {
+        let parsed = address.parse::<SocketAddr>().ok();
+        parsed.or_else(|| address.to_socket_addrs().ok()?.next()).map(|address| address.ip())
+    };
+    let own_ips: Vec<_> = stores(true).filter_map(|store| ip(&store.address)).collect();
+    let shared = stores(false).filter_map(|store| ip(&store.address)).any(|ip| own_ips.contains(&ip));
+    let on_host = |disk: &&pb::BlockServiceInfo| {
+        let domain = disk.failure_domain.as_str();
+        domain == host
+            || domain.strip_prefix(host).is_some_and(|rest| rest.starts_with('/'))
+            || stores(true).any(|store| store.address == disk.address)
+            || (!shared && ip(&disk.address).is_some_and(|ip| own_ips.contains(&ip)))
+    };
+    map.block_services.iter().filter(on_host).map(|disk| disk.id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::map;
+
+    fn disk(id: u64, address: &str, failure_domain: &str) -> pb::BlockServiceInfo {
+        let (address, failure_domain) = (address.to_owned(), failure_domain.to_owned());
+        pb::BlockServiceInfo { id, address, failure_domain, ..pb::BlockServiceInfo::default() }
+    }
+
+    fn what_is_left(map: &pb::ClusterMapReply, host: &str) -> (u32, u32) {
+        let left = LeftOnHost::of(map, host);
+        (left.replicas, left.leaders)
+    }
+
+    #[test]
+    fn what_is_left_and_what_it_waits_for() {
+        let mut map = map();
+        map.stores.iter_mut().filter(|store| store.host == "b").for_each(|store| store.draining = true);
+        assert_eq!(what_is_left(&map, "b"), (258, 258));
+        assert_eq!(
+            LeftOnHost::of(&map, "b").to_string(),
+            "258 replicas and 258 leaders left; 258 of them wait for another live host that can take them"
+        );
+        map.groups.truncate(1);
+        map.groups[0].wanted = vec![11, 13];
+        map.groups[0].leader = 11;
+        assert_eq!(what_is_left(&map, "b"), (1, 0), "it is on its way");
+        map.groups[0].voters = vec![11, 13];
+        assert_eq!(what_is_left(&map, "b"), (0, 0));
+    }
+
+    #[test]
+    fn the_disks_of_a_host_are_found() {
+        let mut map = map();
+        map.stores.iter_mut().for_each(|store| {
+            let n = store.id % 10;
+            store.address = format!("10.0.0.{n}:5000");
+        });
+        map.block_services = vec![
+            disk(1, "10.0.0.1:5003", "rack-1"),
+            disk(2, "10.0.0.2:5003", "rack-1"),
+            disk(3, "10.9.9.9:1", "a"),
+            disk(4, "10.9.9.9:1", "a/disk-0"),
+            disk(5, "10.9.9.9:1", "ab"),
+        ];
+        assert_eq!(disks_of(&map, "a"), [1, 3, 4]);
+        // All hosts are on one machine, where ports tell them apart.
+        map.stores.iter_mut().for_each(|store| {
+            let n = store.id % 10;
+            store.address = format!("127.0.0.1:500{n}");
+        });
+        map.block_services = vec![disk(1, "127.0.0.1:5001", "disk-0"), disk(2, "127.0.0.1:5002", "disk-1")];
+        assert_eq!(disks_of(&map, "a"), [1]);
+        assert!(disks_of(&map, "nobody").is_empty());
+    }
+}

@@ -1,0 +1,50 @@
+//! Why a change to the cluster was refused, or a wait has failed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_client::ClientError;
+use eggs_proto::GroupId;
+use eggs_shuckle_core::{kind_name, kind_of};
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a change to the cluster was refused, or a wait has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("not done after {:.0} s: {left}; the cluster continues", after.as_secs_f64())]
+    TimedOut { after: Duration, left: String },
+    #[error("not all shards have reported how their files are spread")]
+    SpreadUnknown,
+    #[error("{0}: it has no replicas yet: too few hosts have registered")]
+    NoGroup(GroupId),
+    #[error("{host}: no such host; there are {}", Vec::from_iter(known.iter().cloned()).join(", "))]
+    NoHost { host: String, known: BTreeSet<String> },
+    #[error("{host}: no {} store is on that host: it cannot hold {group}", kind_name(kind_of(*group).unwrap_or_default()))]
+    NoStore { host: String, group: GroupId },
+    #[error("{group}: it has no replica on {host}: it is on {hosts}")]
+    NoReplica { group: GroupId, host: String, hosts: String },
+    #[error("{group}: {host} has a replica of it already")]
+    HasReplica { group: GroupId, host: String },
+    #[error("{0}: its only replica cannot be taken away: move it")]
+    OnlyReplica(GroupId),
+    /// The cluster or another caller has changed a goal.
+    #[error("{0}")]
+    Overruled(String),
+    #[error("{0}: no such disk")]
+    NoDisk(String),
+    #[error("{0}: no disk is on a host of this name")]
+    NoDiskOnHost(String),
+    #[error("{0}: several disks have this folder: say the id, or HOST:/FOLDER")]
+    AmbiguousDisk(String),
+    /// The disk should be drained instead of removed.
+    #[error("{0}: it can be read")]
+    DiskReadable(String),
+    #[error(
+        "{0} disks would be given up at the same time: files with less parity would be lost if one of them can come back"
+    )]
+    SeveralDisks(usize),
+}

@@ -1,0 +1,105 @@
+//! Reads the state of a cluster, and decides whether it is healthy.
+
+use std::ops::ControlFlow::{Break, Continue};
+use std::time::{Duration, Instant};
+
+use eggs_client::Client;
+use eggs_proto::{InodeId, Time, pb};
+use eggs_shuckle_core::cuts::SUSPECTING_MAX;
+use eggs_shuckle_core::{State, safety, summarize};
+use eggs_trees::DirectoryPaths;
+use eggs_trees::path::escape;
+use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
+
+use crate::view::all_groups;
+use crate::{Error, GroupCounts, Result, Wait};
+
+/// How long [`check_health`] waits for the shards to report the files that were written before it. That takes two heartbeats.
+const COUNTED_WITHIN: Duration = Duration::from_secs(10);
+/// How long the paths of directories are searched for. Their shards may be down.
+const SEARCH_MAX: Duration = Duration::from_secs(5);
+/// The pause between requests to a registry that has not heard of all hosts yet.
+const LISTEN_PAUSE: Duration = Duration::from_millis(200);
+
+/// The cluster map. If the leader of the registry was elected a moment ago, this waits until it has heard of the hosts:
+/// before that, it cannot know their state.
+pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
+    let deadline = tokio::time::Instant::now() + SUSPECTING_MAX.min(client.options().timeout) + LISTEN_PAUSE;
+    loop {
+        let map = client.cluster_map().await?;
+        if !(map.listening || map.suspects_cut) || tokio::time::Instant::now() >= deadline {
+            return Ok(map);
+        }
+        tokio::time::sleep(LISTEN_PAUSE).await;
+    }
+}
+
+fn is_well(map: &pb::ClusterMapReply) -> bool {
+    summarize(map).state == State::Healthy && GroupCounts::of(map).is_complete()
+}
+
+/// A map, and whether the cluster is healthy and every group [complete](GroupCounts::is_complete). The answer includes the files that
+/// were written a moment ago.
+pub async fn check_health(client: &Client) -> Result<(pb::ClusterMapReply, bool)> {
+    let first = heard_map(client).await?;
+    let judge = |map: &pb::ClusterMapReply| {
+        if is_well(map) {
+            return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
+        }
+        // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.
+        let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
+        (!is_well(&pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() }))
+            .then(|| (map.clone(), false))
+    };
+    if let Some(judged) = judge(&first) {
+        return Ok(judged);
+    }
+    if let Some(judged) = client.wait_for(COUNTED_WITHIN, judge).await? {
+        return Ok(judged);
+    }
+    match heard_map(client).await? {
+        map if is_well(&map) => Err(Error::SpreadUnknown),
+        map => Ok((map, false)),
+    }
+}
+
+impl Wait<'_> {
+    /// As [`check_health`]: the first map with a healthy and complete cluster, or the last one when the time is over.
+    pub async fn until_healthy(self) -> Result<(pb::ClusterMapReply, bool)> {
+        let (client, mut since) = (self.client, None);
+        let well = self.until(|map| {
+            if !map.listening && is_well(map) {
+                // Files that were written until the cluster became well count, too.
+                let is_current = safety::is_current(map, *since.get_or_insert(Time(map.now)));
+                return if is_current { Break(map.clone()) } else { Continue(String::new()) };
+            }
+            since = None;
+            let (summary, groups, all) =
+                (summarize(map), GroupCounts::of(map).caught_up, all_groups().count());
+            let first =
+                summary.reasons.first().map(|reason| format!(", {}", reason.text)).unwrap_or_default();
+            Continue(format!("{}: {groups} of {all} groups have all replicas{first}", summary.state))
+        });
+        match well.await {
+            Err(Error::TimedOut { .. }) => check_health(client).await,
+            well => Ok((well?, true)),
+        }
+    }
+}
+
+/// The paths of directories whose policy an earlier version has stored. Those that are not found in time are named by
+/// their inodes.
+pub async fn old_policies(client: &Client, map: &pb::ClusterMapReply) -> Vec<String> {
+    let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
+    let old = tasks.filter(|task| task.kind() == Collect).flat_map(|task| &task.old_policies);
+    let (mut places, mut paths, began) = (DirectoryPaths::new(client), Vec::new(), Instant::now());
+    for &inode in old {
+        let left = SEARCH_MAX.saturating_sub(began.elapsed());
+        let found = tokio::time::timeout(left, places.directory(InodeId(inode))).await;
+        paths.push(match found {
+            Ok(Ok(path)) => escape(&path),
+            Ok(Err(_)) | Err(_) => format!("inode {}", InodeId(inode)),
+        });
+    }
+    paths
+}

@@ -1,0 +1,31 @@
+//! The state of an EggsFS cluster, what is wrong with it, and changes to its hosts, disks and replicas. They are what `eggsctl status`,
+//! `doctor`, `drain`, `disk` and `shard` run, and they print nothing.
+//!
+//! ```no_run
+//! # async fn example(client: &eggs_client::Client) -> eggs_report::Result<()> {
+//! use eggs_report::{Doctor, Kind, Status, heard_map};
+//! let status = Status::of(client.cluster_id(), &heard_map(client).await?);
+//! println!("{}; can lose {}", status.health, status.can_lose.text);
+//! let diagnosis = Doctor::new(client).run().await?;
+//! let is_full = diagnosis.problems.iter().any(|finding| finding.kind == Kind::NearlyFull);
+//! # Ok(()) }
+//! ```
+
+pub mod disks;
+pub mod doctor;
+mod drain;
+mod error;
+#[cfg(test)]
+#[path = "../core/tests/fixture/mod.rs"]
+mod fixture;
+mod health;
+mod replicas;
+mod wait;
+
+pub use doctor::{Diagnosis, Doctor, Finding};
+pub use drain::{LeftOnHost, drain_host};
+pub use eggs_report_core::*;
+pub use error::{Error, Result};
+pub use health::{check_health, heard_map, old_policies};
+pub use replicas::{Goal, ReplicaChange};
+pub use wait::Wait;

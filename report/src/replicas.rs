@@ -1,0 +1,288 @@
+//! Changes the replicas and leaders of groups, and waits until that is done.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use eggs_client::Client;
+use eggs_proto::{GroupId, StoreId, pb};
+use eggs_shuckle_core::kind_of;
+
+use crate::view::{View, is_settled, lag, same_set, wanted};
+use crate::{Error, Result, Wait};
+
+/// A change to the replicas of a group. Hosts are given by their names.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum ReplicaChange<'a> {
+    Add(&'a str),
+    Remove(&'a str),
+    Move {
+        from: &'a str,
+        to: &'a str,
+    },
+    /// Makes the replica on this host the leader.
+    Lead(&'a str),
+}
+
+impl ReplicaChange<'_> {
+    /// Asks the registry to change each group, after checking all of them. `force` is that of [`Client::set_replicas`].
+    pub async fn request(self, client: &Client, groups: &[GroupId], force: bool) -> Result<Vec<Goal>> {
+        let map = client.cluster_map().await?;
+        let view = View::new(&map);
+        let goals = groups.iter().map(|&group| self.goal(&view, group)).collect::<Result<Vec<Goal>>>()?;
+        for goal in &goals {
+            client.set_replicas(goal.group, &goal.wanted, goal.leader, force).await?;
+        }
+        Ok(goals)
+    }
+
+    fn goal(self, view: &View<'_>, group: GroupId) -> Result<Goal> {
+        let place = view.group(group).ok_or(Error::NoGroup(group))?;
+        let mut goal =
+            Goal { group, wanted: wanted(place).iter().copied().map(StoreId).collect(), leader: None };
+        match self {
+            ReplicaChange::Add(host) => {
+                let new = store_on(view, host, group)?;
+                if !goal.wanted.contains(&new) {
+                    goal.wanted.push(new);
+                }
+            }
+            ReplicaChange::Remove(host) => {
+                let old = replica_on(view, place, group, host)?;
+                goal.wanted.retain(|&store| store != old);
+                if goal.wanted.is_empty() {
+                    return Err(Error::OnlyReplica(group));
+                }
+            }
+            ReplicaChange::Move { from, to } => {
+                let (old, new) = (replica_on(view, place, group, from)?, store_on(view, to, group)?);
+                if goal.wanted.contains(&new) {
+                    return Err(Error::HasReplica { group, host: to.to_owned() });
+                }
+                goal.wanted.retain(|&store| store != old);
+                goal.wanted.push(new);
+                // The replacement of the preferred leader becomes the preferred leader.
+                goal.leader = (place.preferred == old.0).then_some(new);
+            }
+            ReplicaChange::Lead(host) => goal.leader = Some(replica_on(view, place, group, host)?),
+        }
+        Ok(goal)
+    }
+}
+
+/// The store on a host that can hold `group`: the live one, else the latest.
+fn store_on(view: &View<'_>, host: &str, group: GroupId) -> Result<StoreId> {
+    let on_host = || view.map.stores.iter().filter(|store| store.host == host);
+    if on_host().next().is_none() {
+        let known = view.map.stores.iter().map(|store| store.host.clone()).collect();
+        return Err(Error::NoHost { host: host.to_owned(), known });
+    }
+    let fitting = on_host().filter(|store| Some(store.kind()) == kind_of(group));
+    let best = fitting.max_by_key(|store| (store.alive, store.registered_at));
+    best.map(|store| StoreId(store.id)).ok_or_else(|| Error::NoStore { host: host.to_owned(), group })
+}
+
+/// The replica of a group on a host. An older store of the host may have it.
+fn replica_on(view: &View<'_>, place: &pb::GroupPlace, group: GroupId, host: &str) -> Result<StoreId> {
+    let on_host = |store: &&u64| view.store(**store).is_some_and(|store| store.host == host);
+    if let Some(&store) = wanted(place).iter().find(on_host) {
+        return Ok(StoreId(store));
+    }
+    store_on(view, host, group)?;
+    Err(Error::NoReplica { group, host: host.to_owned(), hosts: view.hosts(wanted(place)) })
+}
+
+/// A map may be older than the request. After this many maps in a row with another goal, something else has changed the
+/// goal.
+const OVERRULED_LOOKS: u32 = 5;
+
+/// What a group should become.
+#[derive(Debug)]
+pub struct Goal {
+    group: GroupId,
+    wanted: Vec<StoreId>,
+    leader: Option<StoreId>,
+}
+
+impl Goal {
+    /// Whether the group has the wanted members and leader.
+    fn is_reached(&self, place: &pb::GroupPlace) -> bool {
+        let wanted: Vec<u64> = self.wanted.iter().map(|store| store.0).collect();
+        let place = pb::GroupPlace { wanted, ..place.clone() };
+        is_settled(&place) && self.leader.is_none_or(|leader| leader.0 == place.leader)
+    }
+
+    /// Whether the registry wants something else by now.
+    fn is_overruled(&self, place: &pb::GroupPlace) -> bool {
+        let goal: Vec<u64> = self.wanted.iter().map(|store| store.0).collect();
+        let other_leader = |leader: StoreId| place.preferred != 0 && place.preferred != leader.0;
+        !same_set(&goal, wanted(place)) || self.leader.is_some_and(other_leader)
+    }
+}
+
+/// How far a goal is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The registry has wanted something else in this many maps in a row.
+    Open {
+        overruled: u32,
+    },
+    /// The goal was reached. Later changes by the cluster itself do not matter.
+    Reached,
+    Overruled,
+}
+
+impl Goal {
+    fn look(&self, stage: Stage, view: &View<'_>) -> Stage {
+        let (Stage::Open { overruled }, Some(place)) = (stage, view.group(self.group)) else { return stage };
+        match self.is_overruled(place) {
+            _ if self.is_reached(place) => Stage::Reached,
+            true if overruled + 1 >= OVERRULED_LOOKS => Stage::Overruled,
+            true => Stage::Open { overruled: overruled + 1 },
+            false => Stage::Open { overruled: 0 },
+        }
+    }
+}
+
+impl Wait<'_> {
+    /// Waits until every goal is reached, or changed by something else ([`Error::Overruled`]).
+    pub async fn until_reached(self, goals: &[Goal]) -> Result<()> {
+        let mut stages = vec![Stage::Open { overruled: 0 }; goals.len()];
+        let overruled = self.until(|map| {
+            let view = View::new(map);
+            goals.iter().zip(&mut stages).for_each(|(goal, stage)| *stage = goal.look(*stage, &view));
+            let mut open = goals.iter().zip(&stages).filter(|(_, stage)| matches!(stage, Stage::Open { .. }));
+            let Some((first, _)) = open.next() else {
+                let mut overruled =
+                    goals.iter().zip(&stages).filter(|(_, stage)| **stage == Stage::Overruled);
+                return Break(
+                    overruled.next().map(|(goal, _)| overruled_words(&view, goal, overruled.count())),
+                );
+            };
+            let about =
+                view.group(first.group).map_or_else(|| "-".to_owned(), |place| missing(&view, first, place));
+            Continue(match goals.len() {
+                1 => format!("{}: {about}", first.group),
+                all => format!("{} of {all} done; {}: {about}", all - 1 - open.count(), first.group),
+            })
+        });
+        overruled.await?.map_or(Ok(()), |words| Err(Error::Overruled(words)))
+    }
+}
+
+fn overruled_words(view: &View<'_>, goal: &Goal, more: usize) -> String {
+    let now = match view.group(goal.group) {
+        Some(place) if place.preferred != 0 => {
+            format!("on {}, led by {}", view.hosts(wanted(place)), view.host(place.preferred))
+        }
+        Some(place) => format!("on {}", view.hosts(wanted(place))),
+        None => "nowhere".to_owned(),
+    };
+    let more = if more == 0 { String::new() } else { format!(" (and {more} more)") };
+    format!(
+        "{}{more}: the cluster or another command has changed the goal since: it will be {now}",
+        goal.group
+    )
+}
+
+/// What a group still lacks.
+fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
+    if !place.alive {
+        return "it has no leader".to_owned();
+    }
+    let goal_stores: Vec<u64> = goal.wanted.iter().map(|store| store.0).collect();
+    let new = goal_stores.iter().find(|store| !place.voters.contains(store));
+    if let Some(&new) = new {
+        let host = view.host(new);
+        return match place.progress.iter().find(|progress| progress.store == new) {
+            _ if !view.is_alive(new) => format!("waits for {host}, which is away"),
+            Some(progress) if progress.snapshot_total > 0 => {
+                let percent = progress.snapshot_sent.saturating_mul(100) / progress.snapshot_total;
+                format!("{host} gets its copy, {percent} %")
+            }
+            Some(progress) => format!("{host} catches up, {} behind", lag(place, progress)),
+            None if place.learners.contains(&new) => format!("{host} gets its copy"),
+            None => format!("{host} will be added"),
+        };
+    }
+    if let Some(&old) = place.voters.iter().find(|store| !goal_stores.contains(store)) {
+        return format!("{} will be removed", view.host(old));
+    }
+    match goal.leader {
+        Some(leader) if leader.0 != place.leader => {
+            format!("led by {}, will be led by {}", view.host(place.leader), view.host(leader.0))
+        }
+        _ => "waits for its leader".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::map;
+
+    #[test]
+    fn hosts_stand_for_their_store_of_the_right_kind() {
+        let mut map = map();
+        let old = pb::StoreInfo { id: 99, alive: false, registered_at: 9, ..map.stores[0].clone() };
+        map.stores.push(old);
+        let only_disks = pb::StoreInfo { id: 98, host: "d".into(), ..map.stores[1].clone() };
+        map.stores.push(only_disks);
+        let view = View::new(&map);
+        assert_eq!(store_on(&view, "a", GroupId(0)).unwrap(), StoreId(11), "the live one");
+        assert_eq!(store_on(&view, "a", GroupId::SHUCKLE).unwrap(), StoreId(31));
+        let line = |outcome: Result<StoreId>| outcome.unwrap_err().to_string();
+        assert!(line(store_on(&view, "x", GroupId(0))).contains("no such host; there are a, b, c, d"));
+        assert!(line(store_on(&view, "d", GroupId(0))).contains("cannot hold shard 0"));
+    }
+
+    #[test]
+    fn a_goal_is_reached_step_by_step() {
+        let mut map = map();
+        let new = pb::StoreInfo { id: 14, host: "d".into(), ..map.stores[3].clone() };
+        map.stores.push(new);
+        let goal = Goal {
+            group: GroupId(0),
+            wanted: vec![StoreId(12), StoreId(13), StoreId(14)],
+            leader: Some(StoreId(14)),
+        };
+        let mut place = map.groups[0].clone();
+        let step = |place: &pb::GroupPlace| (goal.is_reached(place), missing(&View::new(&map), &goal, place));
+        assert_eq!(step(&place), (false, "d will be added".to_owned()));
+        place.learners = vec![14];
+        assert_eq!(step(&place), (false, "d gets its copy".to_owned()));
+        place.progress.push(pb::ReplicaProgress { store: 14, matched_index: 58, ..Default::default() });
+        assert_eq!(step(&place), (false, "d catches up, 42 behind".to_owned()));
+        (place.learners, place.voters) = (vec![], vec![11, 12, 13, 14]);
+        assert_eq!(step(&place), (false, "a will be removed".to_owned()));
+        place.voters = vec![12, 13, 14];
+        assert_eq!(step(&place), (false, "led by b, will be led by d".to_owned()));
+        place.leader = 14;
+        assert!(step(&place).0);
+    }
+
+    #[test]
+    fn a_wait_ends_when_it_was_so_or_is_to_be_something_else() {
+        let map = map();
+        let goal = |wanted: &[u64], leader| Goal {
+            group: GroupId(0),
+            wanted: wanted.iter().copied().map(StoreId).collect(),
+            leader,
+        };
+        let begin = Stage::Open { overruled: 0 };
+        let two = goal(&[11, 12], None);
+        let stages = (0..OVERRULED_LOOKS).scan(begin, |stage, _| {
+            *stage = two.look(*stage, &View::new(&map));
+            Some(*stage)
+        });
+        assert_eq!(stages.last(), Some(Stage::Overruled));
+        assert_eq!(
+            overruled_words(&View::new(&map), &two, 2),
+            "shard 0 (and 2 more): the cluster or another command has changed the goal since: it will be on a, b, c, led by b"
+        );
+        let led = goal(&[11, 12, 13], Some(StoreId(12)));
+        assert_eq!(led.look(begin, &View::new(&map)), Stage::Reached);
+        let other = goal(&[11, 12, 13], Some(StoreId(13)));
+        assert_eq!(other.look(begin, &View::new(&map)), Stage::Open { overruled: 1 });
+        assert_eq!(other.look(Stage::Reached, &View::new(&map)), Stage::Reached, "it was so");
+    }
+}
