@@ -30,7 +30,7 @@ groups:
         expr: max(eggs_shuckle_disks_awaiting_decision) > 0
         for: 5m
         labels: { severity: critical }
-        annotations: { summary: "{{ $value }} disks are away, and their repair will not begin by itself" }
+        annotations: { summary: "{{ $value }} disks are down, and their repair will not begin by itself" }
       - alert: EggsNoJanitor
         expr: max(eggs_shuckle_janitor_alive) == 0
         for: 5m
@@ -45,7 +45,7 @@ groups:
         expr: max by (state) (eggs_shuckle_block_services{state=~"failing|stale|lost"}) > 0
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "{{ $value }} disks are {{ $labels.state }}" }
+        annotations: { summary: "{{ $value }} disks are failing, down or lost (state {{ $labels.state }})" }
       - alert: EggsDiskErrors
         expr: increase(eggs_disk_io_errors_total[1h]) > 0
         labels: { severity: warning }

@@ -29,7 +29,7 @@ pub enum Error {
     NoReplica { group: GroupId, host: String, hosts: String },
     #[error("{group}: {host} has a replica of it already")]
     HasReplica { group: GroupId, host: String },
-    #[error("{0}: its only replica cannot be taken away: move it")]
+    #[error("{0}: its only replica cannot be removed: move it")]
     OnlyReplica(GroupId),
     /// The cluster or another caller has changed a goal.
     #[error("{0}")]
@@ -38,13 +38,13 @@ pub enum Error {
     NoDisk(String),
     #[error("{0}: no disk is on a host of this name")]
     NoDiskOnHost(String),
-    #[error("{0}: several disks have this folder: say the id, or HOST:/FOLDER")]
+    #[error("{0}: several disks have this folder: give the id, or HOST:/FOLDER")]
     AmbiguousDisk(String),
     /// The disk should be drained instead of removed.
     #[error("{0}: it can be read")]
     DiskReadable(String),
     #[error(
-        "{0} disks would be given up at the same time: files with less parity would be lost if one of them can come back"
+        "{0} disks would be removed at the same time: files with less parity would be lost if one of them can come back"
     )]
     SeveralDisks(usize),
 }

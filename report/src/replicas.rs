@@ -194,7 +194,7 @@ fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
     if let Some(&new) = new {
         let host = view.host(new);
         return match place.progress.iter().find(|progress| progress.store == new) {
-            _ if !view.is_alive(new) => format!("waits for {host}, which is away"),
+            _ if !view.is_alive(new) => format!("waits for {host}, which is down"),
             Some(progress) if progress.snapshot_total > 0 => {
                 let percent = progress.snapshot_sent.saturating_mul(100) / progress.snapshot_total;
                 format!("{host} gets its copy, {percent} %")

@@ -121,7 +121,7 @@ pub enum OpenError {
     OtherSecret(RegistryCallError),
     #[error("{0} replicas: there can be 1, 3 or 5")]
     Replicas(u32),
-    #[error("the cluster was founded with --replicas {founded}, not {asked}: give that, or nothing")]
+    #[error("the cluster was created with --replicas {founded}, not {asked}: give that, or nothing")]
     OtherReplicas { founded: u32, asked: u32 },
     #[error(transparent)]
     Start(#[from] StartError),
@@ -131,7 +131,7 @@ pub enum OpenError {
         "{directory} belongs to cluster {cluster} and has no replica of the registry: give --peers, where others are"
     )]
     Alone { directory: String, cluster: ClusterId },
-    #[error("the cluster cannot be founded: {0}")]
+    #[error("the cluster cannot be created: {0}")]
     Founding(String),
     #[error("the system has no entropy for a cluster id: {0}")]
     Entropy(String),
@@ -325,7 +325,7 @@ impl Service {
                 Ok(applied) => match registry::decode(applied) {
                     Ok(Answer::Hello(hello)) if hello.cluster_id == id => {
                         self.registry.learn(hello.access.as_ref());
-                        tracing::info!(%cluster, replicas, closed = self.closed, "founded a cluster");
+                        tracing::info!(%cluster, replicas, closed = self.closed, "created a cluster");
                         return self.check_replicas(hello.replicas);
                     }
                     Ok(Answer::Error(error)) | Err(error) => return Err(OpenError::Founding(error.message)),
@@ -416,7 +416,7 @@ impl Service {
             return;
         }
         if self.closed {
-            tracing::warn!("the settings say `closed`, but this cluster was founded open, and still is");
+            tracing::warn!("the settings say `closed`, but this cluster was created open, and still is");
         }
         tracing::warn!(
             "this cluster is open: everybody who reaches its ports can read, change and delete files. \
@@ -424,7 +424,7 @@ impl Service {
         );
     }
 
-    /// Waits until this one founds the cluster, or there is one.
+    /// Waits until this one creates the cluster, or there is one.
     async fn found_or_join(&self) -> Result<(), OpenError> {
         if !self.peers.listed {
             // This is right for a host that is added to a cluster. But if no peer recognises itself in the list, none
@@ -434,7 +434,7 @@ impl Service {
             tracing::warn!(
                 address,
                 peers,
-                "not one of --peers, as it advertises itself: it joins their cluster, and founds none"
+                "not one of --peers, as it advertises itself: it joins their cluster, and creates none"
             );
         }
         let mut complained: Option<tokio::time::Instant> = None;
@@ -446,7 +446,7 @@ impl Service {
             };
             if complained.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
                 complained = Some(tokio::time::Instant::now());
-                tracing::warn!(%waits, "this one founds the cluster when all other peers say that they have none");
+                tracing::warn!(%waits, "this one creates the cluster when all other peers say that they have none");
             }
             tokio::time::sleep(GREET_INTERVAL).await;
         }

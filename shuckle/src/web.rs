@@ -28,7 +28,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("/assets/shards.js", include_str!("web/shards.js")),
     ("/assets/balance.js", include_str!("web/balance.js")),
     ("/assets/hosts.js", include_str!("web/hosts.js")),
-    ("/assets/upkeep.js", include_str!("web/upkeep.js")),
+    ("/assets/maintenance.js", include_str!("web/maintenance.js")),
     ("/assets/disks.js", include_str!("web/disks.js")),
     ("/assets/mounts.js", include_str!("web/mounts.js")),
 ];

@@ -217,7 +217,7 @@ fn the_cut_is_named(hosts: &Hosts, from: usize, to: usize) {
     let (ctl, words) = (hosts.ctl(), format!("{} does not reach {}", hosts.name(from), hosts.name(to)));
     let names_only_the_cut = |said: &String| {
         said.contains(&words)
-            && !["no live leader", "not heard of", "start ", "any 1 host"]
+            && !["no live leader", "unreachable", " down: ", "start ", "any 1 host"]
                 .iter()
                 .any(|not| said.contains(not))
     };

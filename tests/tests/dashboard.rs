@@ -156,13 +156,13 @@ fn a_repair_that_is_done_is_no_alarm() {
     assert!(tasks.contains("the disk is empty") && tasks.contains("data-level=\"good\""), "{tasks}");
     assert!(!tasks.contains("data-level=\"bad\""), "{tasks}");
     let note = part("id=\"tile-disks\"", "</div>");
-    assert!(note.contains("1 given up") && !note.contains("LOST") && !note.contains("note bad"), "{note}");
+    assert!(note.contains("1 removed") && !note.contains("LOST") && !note.contains("note bad"), "{note}");
     let disks = part("id=\"disks\"", "</table>");
-    assert!(disks.contains("given up") && !disks.contains("tag bad"), "{disks}");
+    assert!(disks.contains("removed") && !disks.contains("tag bad"), "{disks}");
     let reasons = part("id=\"reasons\"", "</ul>");
     assert!(!reasons.contains("no redundancy left"), "{reasons}");
     let balance = part("id=\"balance\"", "</p>");
-    assert!(balance.contains("most on shard"), "{balance}");
+    assert!(balance.contains("The fullest is shard"), "{balance}");
     // At least the reserve of each disk.
     let capacity = part("id=\"capacity\"", "id=\"coordinator\"");
     assert!(capacity.contains(" not available"), "{capacity}");

@@ -81,7 +81,7 @@ fn real_faults_are_named_and_nothing_else() {
     until("the janitor is missed, and nothing else", TOO_LONG, || {
         (problems(&ctl) == ["janitor"]).then_some(())
     });
-    until_named(&ctl, &["janitor: none works", "this cluster is open", "metadata: it exists once"]);
+    until_named(&ctl, &["janitor: none is running", "this cluster is open", "metadata: it exists once"]);
 
     // A directory wants disks that are not there, and somebody has forgotten a pause.
     ctl.ok("mkdir -p /w/h");
@@ -98,7 +98,7 @@ fn real_faults_are_named_and_nothing_else() {
     until_named(&ctl, &["1 block was found missing or damaged"]);
     holders[..2].iter().for_each(remove_folder);
     let vanished = [&holders[0], &holders[1]].map(|disk| disk.to_str().unwrap());
-    until_named(&ctl, &[&vanished[..], &["disks: away or lost"]].concat());
+    until_named(&ctl, &[&vanished[..], &["disks: down or lost"]].concat());
     daemons.launch("janitor-patient");
 
     // A host takes the coordinator over, and ends.
@@ -125,7 +125,7 @@ fn real_faults_are_named_and_nothing_else() {
     until_named(
         &ctl,
         &[
-            "hosts that do not answer: host-b",
+            "hosts that are down: host-b",
             "no leader: 1 of 258 groups",
             &format!("this machine does not reach {closed}: connection refused"),
             &format!("several versions: 0.0.1 at {old}"),

@@ -139,7 +139,7 @@ fn a_lost_disk_is_replaced_and_forgotten() {
     let mut cluster = Cluster::start(&[&["--disks", "7"], &EAGER[..]].concat());
     let disk = cluster.disk("02");
     let id = cluster.listed("02")["id"].as_str().unwrap().to_owned();
-    cluster.ctl().refused(&format!("disk forget {id}"), &["not decommissioned"]);
+    cluster.ctl().refused(&format!("disk forget {id}"), &["still in use"]);
     remove_folder(&disk);
     cluster.wait_until_empty(&["02"]);
     assert!(cluster.listed("02")["progress"].as_str().unwrap().contains("disk forget"));

@@ -25,9 +25,9 @@ impl From<Error> for Failure {
             Error::Client(error) => return failure("", error),
             Error::NoDisk(_) | Error::NoDiskOnHost(_) => "; `eggsctl disk ls` lists them",
             Error::DiskReadable(_) => {
-                ": `eggsctl disk drain` moves its blocks and keeps all files safe; --yes gives it up"
+                ": `eggsctl disk drain` moves its blocks and keeps all files safe; --yes removes it anyway"
             }
-            Error::SeveralDisks(_) => "; --yes does it",
+            Error::SeveralDisks(_) => "; --yes removes them anyway",
             _ => "",
         };
         Failure::refused("", format_args!("{error}{advice}"))
@@ -82,6 +82,15 @@ pub fn more_old_policies(collection: &Collection) -> Option<String> {
     (more > 0).then(|| format!("and {}", count(more, "more directory", "more directories")))
 }
 
+/// `unreachable since 11:24`. The time is unset if the registry has elected its leader since: leaders do not pass on what they have heard.
+pub fn unreachable(last_seen: u64) -> String {
+    if last_seen == 0 {
+        "down".to_owned()
+    } else {
+        format!("unreachable since {}", times::readable(Time(last_seen)))
+    }
+}
+
 /// Sorts disks by class, host and folder.
 pub fn sort_disks(map: &mut pb::ClusterMapReply) {
     map.block_services
@@ -89,7 +98,7 @@ pub fn sort_disks(map: &mut pb::ClusterMapReply) {
 }
 
 /// One line per disk. Problems are listed below the table: a column for them would be as wide as a sentence.
-pub fn disk_table(disks: &[BlockServiceInfo], now: Time) -> String {
+pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
     let header = ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "STATE", "PATH"];
     let mut table = table(&header, &[3, 4, 5, 6]);
     for disk in disks {
@@ -101,7 +110,7 @@ pub fn disk_table(disks: &[BlockServiceInfo], now: Time) -> String {
             size(disk.used_bytes),
             size(disk.available_bytes),
             disk.blocks.to_string(),
-            disk_state(disk, now),
+            disk_state(disk),
             format!("{} {}", disk.address, disk.path),
         ]);
     }
@@ -113,19 +122,20 @@ pub fn disk_table(disks: &[BlockServiceInfo], now: Time) -> String {
 }
 
 /// `ok`, or the problems in a few words.
-fn disk_state(disk: &BlockServiceInfo, now: Time) -> String {
-    let mut words: Vec<String> = flags::names(disk.flags).into_iter().map(str::to_owned).collect();
+fn disk_state(disk: &BlockServiceInfo) -> String {
+    let mut words: Vec<String> =
+        flags::names(disk.flags & !flags::STALE).into_iter().map(str::to_owned).collect();
     if disk.flags & flags::STALE != 0 {
-        words.push(times::last_seen(Time(disk.last_seen), now));
+        words.push(unreachable(disk.last_seen));
     }
     if disk.read_only {
         words.push("read-only".to_owned());
     }
     if disk.io_errors > 0 {
-        words.push(format!("{} io errors", disk.io_errors));
+        words.push(count(disk.io_errors, "I/O error", "I/O errors"));
     }
     if disk.reported_blocks > 0 {
-        words.push(format!("{} bad blocks reported", disk.reported_blocks));
+        words.push(count(disk.reported_blocks, "bad block reported", "bad blocks reported"));
     }
     if words.is_empty() && !disk.problem.is_empty() {
         words.push("see below".to_owned());
@@ -159,11 +169,11 @@ fn host_state(host: &eggs_shuckle_core::HostSummary, map: &pb::ClusterMapReply) 
     let mut words = Vec::new();
     if !host.alive {
         let seen = stores_of(map, &host.name).map(|store| store.last_seen).max().unwrap_or(0);
-        words.push(format!("away, {}", times::last_seen(Time(seen), Time(map.now))));
+        words.push(unreachable(seen));
     } else if host.stores_alive < host.stores {
-        let away = stores_of(map, &host.name).filter(|store| !store.alive);
-        let kinds: Vec<&str> = away.map(|store| kind_name(store.kind())).collect();
-        words.push(format!("{} away", kinds.join(", ")));
+        let down = stores_of(map, &host.name).filter(|store| !store.alive);
+        let kinds: Vec<&str> = down.map(|store| kind_name(store.kind())).collect();
+        words.push(format!("{} down", kinds.join(", ")));
     }
     match host.drain() {
         Some(drain) => words.push(format!("draining: {drain}")),
@@ -210,13 +220,13 @@ mod tests {
     fn golden_hosts() {
         let mut map = map();
         let on = |host: &'static str| move |store: &&mut pb::StoreInfo| store.host == host;
-        map.stores.iter_mut().filter(on("a")).for_each(|store| store.alive = false);
+        map.stores.iter_mut().filter(on("a")).for_each(|store| (store.alive, store.last_seen) = (false, 0));
         map.stores.iter_mut().filter(on("c")).for_each(|store| store.draining = true);
         map.stores[3].clock_offset = 12_300_000;
         assert_eq!(
             host_table(&map),
             "HOST  STATE                                                                                            REPLICAS  LEADERS   CLOCK  STORES\n\
-             a     away, last seen 1s ago                                                                                258        0    0 ms  a:5000 crossdir, shard, shuckle\n\
+             a     down                                                                                                  258        0    0 ms  a:5000 crossdir, shard, shuckle\n\
              b     ok                                                                                                    258      768  +12 ms  b:5000 crossdir, shard, shuckle\n\
              c     draining: 258 replicas still to move, 258 of them wait for another live host that can take them       258        0    0 ms  c:5000 crossdir, shard, shuckle"
         );

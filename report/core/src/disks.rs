@@ -161,9 +161,9 @@ fn disk_state(disk: &pb::BlockServiceInfo) -> DiskState {
 fn drain_progress(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> String {
     match state {
         Emptying::Empty if info.flags & (flags::STALE | flags::LOST) != 0 => {
-            "gone, and nothing of it is missed: `eggsctl disk forget` takes it off this list".to_owned()
+            "down, and no file needs it: `eggsctl disk forget` removes it from this list".to_owned()
         }
-        Emptying::Empty => "empty: it can be taken away".to_owned(),
+        Emptying::Empty => "empty: it can be removed".to_owned(),
         Emptying::Going(task) => progress(task),
         Emptying::Waiting => "it waits for the janitor".to_owned(),
     }

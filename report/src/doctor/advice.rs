@@ -83,23 +83,23 @@ pub fn hosts_without_vote(map: &ClusterMapReply) -> BTreeSet<&str> {
     hosts
 }
 
-pub const HOST_AWAY: &str = "\
-is it only away? start its services: it catches up by itself
+pub const HOST_DOWN: &str = "\
+is it only down? start its services: it catches up by itself
 is there a new machine for it? install that with the name, settings and secret of the old one and with empty folders, \
 start its services, and run `eggsctl doctor` again: it says how its disks are replaced
-is it gone for good? others take its replicas once --replace-after is over. Then give up its disks, as said below";
+is it gone for good? others take its replicas once --replace-after is over. Then remove its disks, as described below";
 
-pub const HOST_GIVEN_UP: &str = "\
-were they given up with `eggsctl recover`? never start them with their old metadata: there would be two clusters that contradict each \
+pub const HOST_WITHOUT_VOTE: &str = "\
+were they removed with `eggsctl recover`? never start them with their old metadata: there would be two clusters that contradict each \
 other. First empty the folders shuckle, shard and crossdir in /var/lib/eggsfs there, or install new machines. Disks that can still be \
 read may come back as they are: they bring contents of files back
 were they not? start their services";
 
-pub fn disks_away(disks: &[BlockServiceId]) -> String {
+pub fn disks_down(disks: &[BlockServiceId]) -> String {
     format!(
-        "are they only away? mount them, and start eggs-blockd on their host: nothing else is needed\n\
-         are they gone for good? files that cannot be read now are lost with them. Rebuild the other blocks, and only then forget them:\n{}",
-        give_up(disks)
+        "are they only down? mount them, and start eggs-blockd on their host: nothing else is needed\n\
+         are they gone for good? files that cannot be read now are lost with them. Rebuild the other blocks, and only then remove the disks from the list:\n{}",
+        removal(disks)
     )
 }
 
@@ -119,7 +119,7 @@ pub fn replaced(host: &ReplacedHost) -> String {
            sleep 10\n{}",
         host.name,
         words(&host.disks),
-        give_up(&host.disks)
+        removal(&host.disks)
     )
 }
 
@@ -127,7 +127,7 @@ fn words(disks: &[BlockServiceId]) -> String {
     disks.iter().map(BlockServiceId::to_string).collect::<Vec<_>>().join(" ")
 }
 
-fn give_up(disks: &[BlockServiceId]) -> String {
+fn removal(disks: &[BlockServiceId]) -> String {
     let (ids, yes) = (words(disks), if disks.len() > 1 { " --yes" } else { "" });
     format!("  eggsctl disk decommission{yes} --wait {ids}\n  eggsctl disk forget {ids}")
 }
@@ -196,7 +196,7 @@ mod tests {
             ]
         );
         assert!(
-            disks_away(&host.disks[..1]).contains("decommission --wait 0x"),
+            disks_down(&host.disks[..1]).contains("decommission --wait 0x"),
             "--yes is for several at once"
         );
     }

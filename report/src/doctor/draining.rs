@@ -1,4 +1,4 @@
-//! Names the hosts and disks that people have had emptied, and says how to go on or to end it.
+//! Names the hosts and disks that are being drained, and says how to continue or to stop.
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply};
 use eggs_proto::{BlockServiceId, flags};
@@ -7,7 +7,7 @@ use eggs_shuckle_core::{Kind, hosts};
 
 use super::finding::{Finding, named, note, problem};
 
-/// What is being emptied is a problem, as in `eggsctl status`. What is empty is a note.
+/// What is being drained is a problem, as in `eggsctl status`. What is empty is a note.
 pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     for host in hosts(map).into_iter().filter(|host| host.draining) {
@@ -17,34 +17,34 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
                 format!("{name} is being drained: {left}"),
                 format!(
                     "`eggsctl drain` moves its replicas to other hosts, and its disks take no new blocks. Replicas that wait need \
-                     another host: add one, or let {name} take part again: {undo}"
+                     another host: add one, or put {name} back into use: {undo}"
                 ),
             ),
             None => note(Kind::DrainedHost,
                 format!("{name} was drained: it gets no replicas, and its disks take no new blocks"),
                 format!(
-                    "take it away (docs/operating.md, \"Remove a host or a disk\"), or let it take part again: {undo}"
+                    "remove it (docs/operating.md, \"Remove a host or a disk\"), or put it back into use: {undo}"
                 ),
             ),
         });
     }
-    // Disks that cannot be read are repaired, not emptied.
+    // Disks that cannot be read are repaired, not drained.
     let disks = emptying(map).into_iter().filter(|(disk, _)| flags::readable(disk.flags));
     let (empty, going): (Vec<_>, Vec<_>) = disks.partition(|(_, state)| *state == Emptying::Empty);
     if !going.is_empty() {
         let disks: Vec<String> = going.iter().map(|(disk, state)| going_words(disk, state)).collect();
         found.push(problem(Kind::DrainingDisk,
-            format!("being emptied: {}", named(disks.iter().map(String::as_str))),
-            "`eggsctl disk drain` has their blocks moved to other disks, and `eggsctl repairs --watch` says how far it is. \
-             `eggsctl disk drain --undo ID` lets a disk take part again",
+            format!("being drained: {}", named(disks.iter().map(String::as_str))),
+            "`eggsctl disk drain` moves their blocks to other disks, and `eggsctl repairs --watch` says how far it is. \
+             `eggsctl disk drain --undo ID` puts a disk back into use",
         ));
     }
     if !empty.is_empty() {
         let disks: Vec<String> = empty.iter().map(|(disk, _)| name(disk)).collect();
         found.push(note(
             Kind::DrainedDisk,
-            format!("emptied, and without new blocks: {}", named(disks.iter().map(String::as_str))),
-            "take them away (docs/operating.md, \"Remove a host or a disk\"), or let them take part again: \
+            format!("drained, and closed to new blocks: {}", named(disks.iter().map(String::as_str))),
+            "remove them (docs/operating.md, \"Remove a host or a disk\"), or put them back into use: \
              `eggsctl disk drain --undo ID`",
         ));
     }

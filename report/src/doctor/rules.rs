@@ -49,16 +49,16 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::new();
     let silent = || map.stores.iter().filter(|store| !store.alive && store.replicas > 0);
     let is_there = |host: &str| map.stores.iter().any(|store| store.alive && store.host == host);
-    let given_up = advice::hosts_without_vote(map);
+    let without_vote = advice::hosts_without_vote(map);
     let away = silent().map(|store| store.host.as_str()).filter(|host| !is_there(host));
-    let (given_up, away): (Vec<&str>, Vec<&str>) = away.partition(|host| given_up.contains(host));
+    let (without_vote, away): (Vec<&str>, Vec<&str>) = away.partition(|host| without_vote.contains(host));
     if !away.is_empty() {
-        let what = format!("hosts that do not answer: {}", named(away));
-        found.push(problem(Kind::HostDown, what, advice::HOST_AWAY));
+        let what = format!("hosts that are down: {}", named(away));
+        found.push(problem(Kind::HostDown, what, advice::HOST_DOWN));
     }
-    if !given_up.is_empty() {
-        let what = format!("hosts that do not answer, and have no vote any more: {}", named(given_up));
-        found.push(problem(Kind::HostWithoutVote, what, advice::HOST_GIVEN_UP));
+    if !without_vote.is_empty() {
+        let what = format!("hosts that are down and have no vote any more: {}", named(without_vote));
+        found.push(problem(Kind::HostWithoutVote, what, advice::HOST_WITHOUT_VOTE));
     }
     // A service that was given a new data directory is another store, and gets the replicas of the old one.
     let is_replaced = |old: &StoreInfo| {
@@ -70,7 +70,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     if !ended.is_empty() {
         found.push(problem(
             Kind::ServiceDown,
-            format!("services that do not answer: {}", named(ended.iter().map(String::as_str))),
+            format!("services that are down: {}", named(ended.iter().map(String::as_str))),
             "start them; their log says why they ended, as in `journalctl -u eggs-shard`",
         ));
     }
@@ -92,7 +92,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     let without = map.groups.iter().filter(|group| !group.alive).count();
     if without > 0 {
         let advice = match silent().next() {
-            Some(_) => "start the hosts that are away: a group works while more than half of its replicas do",
+            Some(_) => "start the hosts that are down: a group works while more than half of its replicas do",
             None => {
                 "all hosts run: a group elects a leader in seconds if more than half of its replicas reach each other"
             }
@@ -105,11 +105,11 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     }
     let stuck = map.slow_transactions.first();
     found.extend(stuck.map(|stuck| {
-        let what = format!("a {} takes long: {}", stuck.kind, stuck.step);
+        let what = format!("a {} is taking too long: {}", stuck.kind, stuck.step);
         problem(
             Kind::SlowTransaction,
             what,
-            "`eggsctl txn list` says what it waits for, mostly a host that is away",
+            "`eggsctl txn list` says what it waits for, mostly a host that is down",
         )
     }));
     found
@@ -136,7 +136,7 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
         found.push(problem(
             Kind::ClockAhead,
             format!("the cluster's time is {lead} ms ahead of its clocks"),
-            "some clock was ahead: look for it. The cluster's time stands until the others have come so far",
+            "some clock was ahead: look for it. The cluster's time stands still until the other clocks have caught up",
         ));
     }
     found
@@ -184,7 +184,7 @@ fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
         found.push(problem(
             Kind::NoJanitor,
-            "none works: nothing is repaired, checked or erased".to_owned(),
+            "none is running: nothing is repaired, checked or erased".to_owned(),
             "start eggs-janitor on a host, or `eggsctl up` without --no-janitor",
         ));
     }
@@ -223,12 +223,12 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
     };
     let is_lost = map.block_services.iter().filter(kept).any(|disk| disk.flags & flags::LOST != 0);
     let kind = if is_lost { Kind::DisksLost } else { Kind::DisksDown };
-    about(kind, &|disk| disk.flags & gone != 0, "away or lost", &advice::disks_away(&away));
+    about(kind, &|disk| disk.flags & gone != 0, "down or lost", &advice::disks_down(&away));
     about(
         Kind::DiskErrors,
         &|disk| disk.flags & gone == 0 && disk.io_errors > 0,
         "with input/output errors",
-        "replace them soon: `eggsctl disk drain ID --wait` empties a disk that still works",
+        "replace them soon: `eggsctl disk drain ID --wait` drains a disk that still works",
     );
     about(
         Kind::DisksReadOnly,
@@ -237,12 +237,12 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         "look at the file system and the log of eggs-blockd on that host",
     );
     found.extend(repairs::lost(map).map(|what| {
-        let advice = "bring disks back that are away. `eggsctl verify -r /` says which files are damaged: \
-                      restore from a backup what stays so";
+        let advice = "bring back the disks that are down. `eggsctl verify -r /` names the damaged files: \
+                      restore from a backup those that stay damaged";
         problem(Kind::DataLost, what, advice)
     }));
     found.extend(repairs::at_risk(map).map(|what| {
-        let advice = "take no other disk away. Once those that are missing are back or given up, \
+        let advice = "remove no other disk. Once those that are missing are back or removed, \
                       `eggsctl repairs --watch` says how far the repair is";
         problem(Kind::NoRedundancy, what, advice)
     }));
@@ -313,7 +313,7 @@ fn settings(map: &ClusterMapReply, policies: &Policies) -> Vec<Finding> {
             0 | 1 => {
                 "for files that matter use three hosts (docs/three-hosts.md), and copy them elsewhere until then"
             }
-            _ => "a cluster is founded with --replicas 3; copy the files into one that is",
+            _ => "a cluster is created with --replicas 3; copy the files into one that is",
         };
         found.push(note(
             Kind::SingleReplica,
@@ -420,16 +420,16 @@ mod tests {
             let found = hosts(map).into_iter().filter(|finding| finding.what.contains("h3"));
             found.map(|finding| finding.advice).collect::<Vec<_>>()
         };
-        assert_eq!(advice(&map), [advice::HOST_AWAY]);
+        assert_eq!(advice(&map), [advice::HOST_DOWN]);
         (map.groups[0].voters, map.groups[0].learners) = (vec![1], vec![2, 3]);
-        assert_eq!(advice(&map), [advice::HOST_GIVEN_UP]);
+        assert_eq!(advice(&map), [advice::HOST_WITHOUT_VOTE]);
         // A group that moves to the host keeps its voters meanwhile.
         (map.groups[0].voters, map.groups[0].learners) = (vec![1, 2, 4], vec![3]);
-        assert_eq!(advice(&map), [advice::HOST_AWAY]);
+        assert_eq!(advice(&map), [advice::HOST_DOWN]);
         // The other one has joined with empty folders.
         map.stores[1].alive = true;
         (map.groups[0].voters, map.groups[0].learners) = (vec![1, 2], vec![3]);
-        assert_eq!(advice(&map), [advice::HOST_GIVEN_UP]);
+        assert_eq!(advice(&map), [advice::HOST_WITHOUT_VOTE]);
         assert!(problems(&map, &probed).iter().any(|what| what.ends_with("no vote any more: h3")));
     }
 
@@ -439,14 +439,14 @@ mod tests {
         assert_eq!(problems(&map, &probed), [""; 0]);
         type Plant = fn(&mut ClusterMapReply, &mut Probed);
         let faults: [(&str, Plant); 21] = [
-            ("hosts that do not answer: h2", |map, _| map.stores[1].alive = false),
-            ("services that do not answer: eggs-shard on h2", |map, _| {
+            ("hosts that are down: h2", |map, _| map.stores[1].alive = false),
+            ("services that are down: eggs-shard on h2", |map, _| {
                 let kind = StoreKind::StoreShard.into();
                 map.stores.push(StoreInfo { kind, alive: false, ..map.stores[1].clone() });
             }),
             ("wait for 3 hosts, 0 registered", |map, _| map.groups.clear()),
             ("no leader", |map, _| map.groups[0].alive = false),
-            ("a rmdir takes long", |map, _| {
+            ("a rmdir is taking too long", |map, _| {
                 let slow = TransactionInfo { kind: "rmdir".into(), ..TransactionInfo::default() };
                 map.slow_transactions.push(slow);
             }),
@@ -463,7 +463,7 @@ mod tests {
             }),
             ("h2 is being drained", |map, _| map.stores[1].draining = true),
             ("nothing is repaired", |map, _| map.janitor = None),
-            ("away or lost: 0x0000000000000002 10.0.0.2:/disks/2", |map, _| {
+            ("down or lost: 0x0000000000000002 10.0.0.2:/disks/2", |map, _| {
                 map.block_services[1].flags = flags::LOST;
             }),
             ("every disk of h2 is lost", |map, _| {

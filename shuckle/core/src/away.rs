@@ -67,8 +67,8 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
     let outlooks = || disks.iter().filter_map(|info| info.repair);
     let why = outlooks().find_map(|outlook| match outlook.hold() {
         pb::RepairHold::None => None,
-        pb::RepairHold::TooMany => Some("too many disks are away"),
-        pb::RepairHold::Manual => Some("the janitor is set to give up no disk"),
+        pb::RepairHold::TooMany => Some("too many disks are down"),
+        pb::RepairHold::Manual => Some("the janitor is set to remove no disk"),
     });
     if let Some(why) = why {
         return Some(format!("repair begins only with `eggsctl disk decommission`: {why}"));

@@ -35,18 +35,20 @@ impl Health {
     }
 }
 
-pub(crate) fn not_given_up(id: BlockServiceId) -> String {
-    format!("disk {id} is not decommissioned: it belongs to the cluster (`eggsctl disk decommission`)")
+pub(crate) fn still_in_use(id: BlockServiceId) -> String {
+    format!("disk {id} is still in use: drain or remove it first (`eggsctl disk decommission`)")
 }
 
 fn may_be_forgotten(map: &pb::ClusterMapReply, id: BlockServiceId) -> Result<(), pb::Error> {
     let info = map.block_services.iter().find(|info| info.id == id.0);
     let info = info.ok_or_else(|| RegistryError::NotFound.with(id))?;
     if info.flags & DECOMMISSIONED == 0 {
-        return Err(conflict(not_given_up(id)));
+        return Err(conflict(still_in_use(id)));
     }
     if info.flags & (STALE | LOST) == 0 {
-        return Err(conflict(format!("disk {id} is there: it can be forgotten when it was taken away")));
+        return Err(conflict(format!(
+            "disk {id} is still up: it can be removed from the list once it is down"
+        )));
     }
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
         return Err(conflict(format!("no janitor answers, so it is not known whether disk {id} is empty")));

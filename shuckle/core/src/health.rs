@@ -181,7 +181,7 @@ impl Health {
         let step = match op {
             Op::Hello(_) => match machine::hello(view)? {
                 Some(hello) => Ok(Step::Answer(Reply::Hello(hello))),
-                None => Err(RegistryError::Busy.with("the cluster is being founded")),
+                None => Err(RegistryError::Busy.with("the cluster is being created")),
             },
             Op::Map(op) => Ok(Step::Answer(Reply::Map(self.shared_map(view, op, now)?.answer(op, now)))),
             Op::ReportBlocks(op) => self.report_blocks(view, op, now)?,

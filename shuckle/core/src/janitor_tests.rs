@@ -144,7 +144,7 @@ fn the_first_janitor_works_until_it_is_not_heard_of() {
     registry.now += u64::try_from(STALE_AFTER.as_nanos()).unwrap();
     assert!(!registry.map().janitor.unwrap().alive);
     assert!(
-        registry.texts()[0].starts_with("the janitor (host j) was not heard of for 5 s"),
+        registry.texts()[0].starts_with("the janitor (host j) has been unreachable for 5 s"),
         "{:?}",
         registry.texts()
     );
@@ -295,11 +295,11 @@ fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
 fn what_is_due_is_said_until_it_is_done() {
     let mut registry = Registry::new();
     registry.ok(decommission(1, DECOMMISSIONED));
-    assert_eq!(registry.texts(), ["disks wait to be emptied, and no janitor runs (eggs-janitor)"]);
+    assert_eq!(registry.texts(), ["disks wait to be drained, and no janitor runs (eggs-janitor)"]);
     registry.beat(7, vec![], vec![]);
-    assert_eq!(registry.texts(), ["emptying disk b:/disks/01: it waits for the janitor"]);
+    assert_eq!(registry.texts(), ["draining disk b:/disks/01: it waits for the janitor"]);
     registry.beat(7, vec![repair(1)], vec![]);
-    assert_eq!(registry.texts(), ["emptying disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
+    assert_eq!(registry.texts(), ["draining disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
     let is_planned = |registry: &Registry| {
         crate::repairs::reasons(&registry.map()).iter().any(|reason| reason.kind.is_planned())
     };
@@ -310,7 +310,7 @@ fn what_is_due_is_said_until_it_is_done() {
     assert_eq!(
         registry.texts(),
         [
-            "3 spans have lost more blocks than their parity: `eggsctl verify -r /` says which files that is",
+            "3 spans have lost more blocks than their parity: `eggsctl verify -r /` names the files",
             "repairing disk b:/disks/01: 12 % of 2.8 TiB, 22 min left; waits",
             "repair: 3 disks are away"
         ]
@@ -323,7 +323,7 @@ fn what_is_due_is_said_until_it_is_done() {
     registry.beat(7, vec![done.clone(), damaged], vec![]);
     assert_eq!(
         registry.texts(),
-        ["2 spans have lost more blocks than their parity: `eggsctl verify -r /` says which files that is"],
+        ["2 spans have lost more blocks than their parity: `eggsctl verify -r /` names the files"],
         "of no disk that is to be emptied"
     );
     registry.beat(7, vec![done.clone()], vec![]);
@@ -334,7 +334,7 @@ fn what_is_due_is_said_until_it_is_done() {
     assert_eq!(
         registry.texts(),
         [
-            "2 snapshots that policies ask for were not made: there are too many. `eggsctl snapshot ls` lists them"
+            "2 snapshots that policies ask for were not created: there are too many. `eggsctl snapshot ls` lists them"
         ]
     );
 }
@@ -365,7 +365,7 @@ fn files_without_redundancy_are_named_while_disks_are_missing() {
             report.problem = "gone".into();
         }
     });
-    let away = "no redundancy left in 12 files: take no other disk away; `eggsctl doctor` says what to do";
+    let away = "no redundancy left in 12 files: remove no other disk; bring back the disks that are down";
     assert_eq!(registry.texts(), [away]);
     registry.ok(decommission(1, DECOMMISSIONED));
     count(&mut registry, 1, 1, vec![]);
@@ -411,10 +411,10 @@ fn a_disk_is_forgotten_when_it_is_given_up_gone_and_empty() {
     );
     registry.ok(Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad] }));
     registry.refused(forget(&[]), "how many");
-    registry.refused(forget(&[1, 99]), "is not decommissioned");
+    registry.refused(forget(&[1, 99]), "is still in use");
     registry.ok(decommission(1, DECOMMISSIONED));
     registry.beat(7, empty(1), vec![]);
-    registry.refused(forget(&[1]), "is there");
+    registry.refused(forget(&[1]), "is still up");
     registry.disks(lose);
     registry.beat(7, vec![repair(1)], vec![]);
     registry.refused(forget(&[1]), "not empty yet");

@@ -126,7 +126,7 @@ fn pause_collection<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::PauseCollecti
 }
 
 pub(crate) fn founding() -> pb::Error {
-    RegistryError::Busy.with("the cluster is being founded")
+    RegistryError::Busy.with("the cluster is being created")
 }
 
 /// RG-2: stores all of them or none.
@@ -294,7 +294,7 @@ fn changed_group<T: Table + ?Sized>(
 ) -> Result<pb::GroupRow, Stop> {
     if !put.founding.is_empty() {
         if row.wanted.is_some() || row.membership.is_some() || group == GroupId::SHUCKLE {
-            return Err(conflict(format!("{group} is founded already")).into());
+            return Err(conflict(format!("{group} is already created")).into());
         }
         stores_of_group(tx, group, &put.founding)?;
         row.founding.clone_from(&put.founding);
@@ -393,7 +393,7 @@ fn forget_block_services<T: Table + ?Sized>(
     for id in op.block_services.iter().copied().map(BlockServiceId) {
         let row = schema::block_service(tx, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?;
         if row.flags & flags::DECOMMISSIONED == 0 {
-            return Err(conflict(forgetting::not_given_up(id)).into());
+            return Err(conflict(forgetting::still_in_use(id)).into());
         }
     }
     for &id in &op.block_services {

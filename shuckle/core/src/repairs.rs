@@ -1,4 +1,4 @@
-//! Describes work that is due: disks to empty, spans at risk, a missing janitor.
+//! Describes work that is due: disks to drain, spans at risk, a missing janitor.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::safety::Spans;
 use crate::troubles::duration;
 use crate::{Kind, Reason};
 
-/// The progress of a disk that should be emptied.
+/// The progress of a disk that should be drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Emptying<'a> {
     /// It has no blocks that a file needs.
     Empty,
-    /// A janitor is emptying it.
+    /// A janitor is draining it.
     Going(&'a pb::JanitorTask),
     /// No janitor has begun.
     Waiting,
 }
 
-/// The progress of the disks that should be emptied, in the order of their ids.
+/// The progress of the disks that should be drained, in the order of their ids.
 pub fn emptying(map: &pb::ClusterMapReply) -> Vec<(&pb::BlockServiceInfo, Emptying<'_>)> {
     let tasks: BTreeMap<u64, &pb::JanitorTask> = map
         .janitor
@@ -47,14 +47,14 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
     let mut reasons = Vec::new();
     let mut found = |kind, text| reasons.push(Reason::degraded(kind, text));
     if let Some(lost) = lost(map) {
-        found(Kind::DataLost, format!("{lost}: `eggsctl verify -r /` says which files that is"));
+        found(Kind::DataLost, format!("{lost}: `eggsctl verify -r /` names the files"));
     }
     if let Some(files) = at_risk(map) {
         let help = match map.block_services.iter().any(is_away) {
-            true => "`eggsctl doctor` says what to do",
+            true => "bring back the disks that are down",
             false => "they are repaired first, and `eggsctl repairs --watch` says how far that is",
         };
-        found(Kind::NoRedundancy, format!("{files}: take no other disk away; {help}"));
+        found(Kind::NoRedundancy, format!("{files}: remove no other disk; {help}"));
     }
     let emptying = emptying(map);
     for (info, state) in &emptying {
@@ -64,7 +64,7 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
             _ => continue,
         };
         match flags::readable(info.flags) {
-            true => found(Kind::DrainingDisk, format!("emptying disk {}: {how_far}", place(info))),
+            true => found(Kind::DrainingDisk, format!("draining disk {}: {how_far}", place(info))),
             false => found(Kind::RepairingDisk, format!("repairing disk {}: {how_far}", place(info))),
         }
     }
@@ -73,11 +73,11 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
         Some(janitor) if !janitor.alive => {
             let (host, silent) =
                 (&janitor.host, duration(Time(map.now).since(Time(janitor.last_seen)).as_secs()));
-            let text = format!("the janitor (host {host}) was not heard of for {silent}");
+            let text = format!("the janitor (host {host}) has been unreachable for {silent}");
             found(Kind::NoJanitor, format!("{text}: nothing is repaired, checked or erased"));
         }
         None if waiting && !map.listening => {
-            found(Kind::NoJanitor, "disks wait to be emptied, and no janitor runs (eggs-janitor)".to_owned());
+            found(Kind::NoJanitor, "disks wait to be drained, and no janitor runs (eggs-janitor)".to_owned());
         }
         _ => {}
     }
@@ -85,7 +85,7 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
     if let Some(missing @ 1..) = tasks.clone().map(|task| task.snapshots_missing).max() {
         let one = "snapshot that a policy asks for was";
         let missing = count(missing, one, "snapshots that policies ask for were");
-        let text = format!("{missing} not made: there are too many. `eggsctl snapshot ls` lists them");
+        let text = format!("{missing} not created: there are too many. `eggsctl snapshot ls` lists them");
         found(Kind::SnapshotsMissing, text);
     }
     if let Some(behind) = collection_behind(map) {
@@ -149,7 +149,7 @@ pub fn files_at_risk(map: &pb::ClusterMapReply) -> Option<pb::FilesAtRisk> {
 /// `12 % of 3.1 TiB, 20 min left`.
 pub fn progress(task: &pb::JanitorTask) -> String {
     if task.bytes_total == 0 && task.spans_total == 0 {
-        return if task.state.is_empty() { "looking what is on it".to_owned() } else { task.state.clone() };
+        return if task.state.is_empty() { "scanning the disk".to_owned() } else { task.state.clone() };
     }
     let part = |done: u64, total: u64| u128::from(done.min(total)) * 100 / u128::from(total.max(1));
     let mut text = match task.bytes_total {

@@ -64,7 +64,7 @@ impl Reason {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Capacity {
     pub disks: u32,
-    /// Disks that are heard of and not lost.
+    /// Disks that are neither down nor lost.
     pub disks_alive: u32,
     /// Disks that may take new blocks and have room.
     pub disks_writable: u32,
@@ -201,13 +201,13 @@ fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
             reasons.push(Reason::degraded(kind, text));
         }
     };
-    // Disks that were given up are left out: their repair has its own reason.
+    // Disks that were removed are left out: their repair has its own reason.
     let missed = |info: &pb::BlockServiceInfo| info.flags & flags::DECOMMISSIONED == 0;
     about(Kind::DisksLost, &|info| info.flags & flags::LOST != 0 && missed(info), "lost");
     about(
         Kind::DisksDown,
         &|info| info.flags & (flags::STALE | flags::LOST) == flags::STALE && missed(info),
-        "not heard of",
+        "down",
     );
     about(
         Kind::DiskErrors,

@@ -149,7 +149,7 @@ impl<'a> Picture<'a> {
     pub(crate) fn reasons(&self) -> Vec<Reason> {
         let mut reasons = Vec::new();
         for kind in [StoreKind::StoreShard, StoreKind::StoreCrossdir] {
-            reasons.extend(self.not_founded(kind));
+            reasons.extend(self.not_created(kind));
         }
         self.group_reasons(&mut reasons);
         self.store_reasons(&mut reasons);
@@ -182,7 +182,7 @@ impl<'a> Picture<'a> {
         })
     }
 
-    fn not_founded(&self, kind: StoreKind) -> Option<Reason> {
+    fn not_created(&self, kind: StoreKind) -> Option<Reason> {
         if groups_of(kind).any(|group| self.groups.contains_key(&u32::from(group.0))) {
             return None;
         }
@@ -274,7 +274,7 @@ impl<'a> Picture<'a> {
                 0 => "since the registry elected its leader".to_owned(),
                 seen => format!("for {}", duration(now.since(Time(seen)).as_secs())),
             };
-            let text = format!("host {host} not heard of {since}: {}", kinds.join(", "));
+            let text = format!("host {host} unreachable {since}: {}", kinds.join(", "));
             reasons.push(Reason::degraded(Kind::HostDown, text));
         }
     }

@@ -128,7 +128,7 @@ pub fn block_services(
 pub fn host(host: &str) -> Check {
     text("host name", host, HOST_BYTES_MAX)?;
     if host.is_empty() || host.contains(|c: char| c.is_whitespace() || c == ',') {
-        return Err(malformed(format_args!("'{host}' is no host name")));
+        return Err(malformed(format_args!("'{host}' is not a valid host name")));
     }
     Ok(())
 }
@@ -247,7 +247,7 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     host(&op.host)?;
     address(&op.address)?;
     if op.outlooks.len() > BLOCK_SERVICES_MAX {
-        return Err(malformed(format_args!("more than {BLOCK_SERVICES_MAX} disks that are away")));
+        return Err(malformed(format_args!("more than {BLOCK_SERVICES_MAX} disks that are down")));
     }
     if op.tasks.len() > TASKS_MAX {
         return Err(malformed(format_args!("more than {TASKS_MAX} tasks")));
@@ -290,7 +290,7 @@ pub fn put_job(op: &pb::PutJob) -> Check {
         return Err(malformed("a job can be to restripe or to collect"));
     }
     if !InodeId(op.directory).is_directory() {
-        return Err(malformed(format_args!("{} is no directory", InodeId(op.directory))));
+        return Err(malformed(format_args!("{} is not a directory", InodeId(op.directory))));
     }
     // Paths may be any bytes. This one is for people, and the caller has made it text.
     text("path", &op.path, PATH_BYTES_MAX)
@@ -302,7 +302,7 @@ pub fn put_pin(op: &pb::PutPin) -> Check {
         return Err(malformed(format_args!("'{}' cannot be the name of a snapshot", pin.name)));
     }
     if !InodeId(pin.directory).is_directory() {
-        return Err(malformed(format_args!("{} is no directory", InodeId(pin.directory))));
+        return Err(malformed(format_args!("{} is not a directory", InodeId(pin.directory))));
     }
     text("name of a snapshot", &pin.name, PIN_TEXT_BYTES_MAX)?;
     text("maker of a snapshot", &pin.made_by, PIN_TEXT_BYTES_MAX)?;

@@ -10,7 +10,7 @@ import { learnStores, showGroups } from "./groups.js";
 import { showShards } from "./shards.js";
 import { showBalance } from "./balance.js";
 import { showHosts, showStores } from "./hosts.js";
-import { showUpkeep } from "./upkeep.js";
+import { showMaintenance } from "./maintenance.js";
 import { showDisks } from "./disks.js";
 import { showMounts } from "./mounts.js";
 
@@ -53,7 +53,7 @@ function show(state) {
   showStores(state);
   showCapacity(state);
   showCoordinator(state);
-  showUpkeep(state);
+  showMaintenance(state);
   showDisks(state);
   showMounts(state);
   reachWide();

@@ -1,6 +1,6 @@
 // How evenly directories and files are spread over the shards.
 
-import { count } from "./words.js";
+import { count, counted } from "./words.js";
 import { $, text } from "./elements.js";
 
 // Below this a shard takes what is made in its trees, however little the others have.
@@ -14,6 +14,7 @@ export function showBalance(state) {
   if (sum === 0) return;
   const mean = sum / led.length;
   const fullest = led.reduce((most, shard) => (shard.weight > most.weight ? shard : most));
-  const times = fullest.weight > ROOM ? `, ${(fullest.weight / mean).toFixed(1)} times the mean` : "";
-  text(note, `Directories, with 16 files as one: ${count(Math.round(mean))} per shard on average; most on shard ${fullest.shard}, ${count(fullest.weight)}${times}.`);
+  const times = fullest.weight > ROOM ? `: ${(fullest.weight / mean).toFixed(1)} times the mean` : "";
+  text(note, `A shard holds ${counted(Math.round(mean), "directory", "directories")} on average (16 files count as one directory). `
+    + `The fullest is shard ${fullest.shard}, which holds ${count(fullest.weight)}${times}.`);
 }

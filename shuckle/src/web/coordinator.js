@@ -8,7 +8,7 @@ function showFacts(state) {
   const coordinator = state.crossdir;
   const facts = [
     ["Leader", coordinator.address || "none"],
-    ["State", coordinator.alive ? "serving" : coordinator.address ? "not heard of" : "no leader"],
+    ["State", coordinator.alive ? "serving" : coordinator.address ? "down" : "no leader"],
     ["Transactions in flight", coordinator.address ? count(coordinator.transactions) : "–"],
   ];
   fill($("coordinator"), facts.flat().map((value, i) => ({ value, i })), ({ i }) => `${i}`, ({ value, i }) => {

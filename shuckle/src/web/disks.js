@@ -6,7 +6,7 @@ import { cell, common, few, fillParts, gather, longest, more, ROWS_MAX, sumOf } 
 import { closed, emptied, FULL, isOver, room, shortage, spaceBar, spaceWords } from "./space.js";
 
 const STATE_TAGS = {
-  lost: ["bad", "LOST"], stale: ["warn", "not heard of"], failing: ["warn", "failing"],
+  lost: ["bad", "LOST"], stale: ["warn", "down"], failing: ["warn", "failing"],
   restricted: ["", "restricted"], ok: ["good", "ok"],
 };
 
@@ -26,10 +26,10 @@ function diskSpace(disks, name) {
 
 // The state of a disk: the class of its mark, and the word.
 function diskState(disk) {
-  if (isOver(disk)) return ["", "given up"];
+  if (isOver(disk)) return ["", "removed"];
   if (disk.state === "ok" && closed(disk) === FULL) return ["warn", "full"];
   if (disk.state !== "restricted") return STATE_TAGS[disk.state] ?? ["", disk.state];
-  if (disk.flags.includes("DECOMMISSIONED")) return emptied.has(disk.id) ? ["good", "empty"] : ["warn", "emptying"];
+  if (disk.flags.includes("DECOMMISSIONED")) return emptied.has(disk.id) ? ["good", "empty"] : ["warn", "draining"];
   return ["", disk.read_only ? "read-only" : disk.flags.includes("NO_WRITE") ? "no new blocks" : "no reads"];
 }
 
@@ -40,13 +40,14 @@ function diskProblem(disk) {
 }
 
 function diskFlags(disk) {
-  const marks = disk.read_only ? [...disk.flags, "read-only"] : disk.flags;
+  // The state says that a disk is down.
+  const marks = [...disk.flags.filter((flag) => flag !== "STALE"), ...(disk.read_only ? ["read-only"] : [])];
   const flags = element("span", "flags", ...marks.map((flag) => element("span", flag === "LOST" && !isOver(disk) ? "tag bad" : "tag", flag)));
   return cell("Flags", flags, marks.length ? "" : "blank");
 }
 
 function diskErrors(io, reported) {
-  const words = [io ? counted(io, "io error") : "", reported ? counted(reported, "bad block") : ""].filter(Boolean);
+  const words = [io ? counted(io, "I/O error") : "", reported ? counted(reported, "bad block") : ""].filter(Boolean);
   const tags = element("span", "flags", ...words.map((word) => element("span", "tag warn", word)));
   return cell("Errors", words.length ? tags : element("span", "quiet", "0"), `number ${words.length ? "" : "blank"}`);
 }
@@ -68,7 +69,7 @@ function diskRow(disk) {
 
 // Disks with the same words become one row: those that are ok and have room by class, the others by host and problem.
 function diskSays(disk) {
-  if (isOver(disk)) return "given up";
+  if (isOver(disk)) return "removed";
   if (disk.state === "ok") return shortage(room([disk])) ? null : `ok ${disk.class_name}`;
   return disk.state === "failing" ? null : [diskState(disk)[1], disk.address, disk.problem, ...disk.flags].join(" ");
 }
@@ -80,7 +81,7 @@ function disksRow(all, button) {
     cell("Disks", button(counted(all.length, "disk"))),
     cell("Class", common(all, "class_name", "classes")),
     cell("Failure domain", common(all, "failure_domain", "domains")),
-    cell("Where", element("div", "", common(all, "address", "services"), word === "given up" ? null : diskProblem(all[0])), "where"),
+    cell("Where", element("div", "", common(all, "address", "services"), isOver(all[0]) ? null : diskProblem(all[0])), "where"),
     diskSpace(all, counted(all.length, "disk")),
     cell("Blocks", count(sumOf(all, "blocks")), "number"),
     cell("Last seen", ago(longest(all)), "nowrap"),
@@ -95,7 +96,7 @@ export function showDisks(state) {
   const wanted = $("filter").value.trim().toLowerCase();
   const matches = (disk) => !wanted || [disk.id, disk.class_name, disk.failure_domain, disk.host, disk.address, disk.path,
     disk.state, diskState(disk)[1], disk.problem, ...disk.flags].some((value) => value.toLowerCase().includes(wanted));
-  // Full disks come before those with room, and disks that are given up and empty come last.
+  // Full disks come before those with room, and disks that are removed and empty come last.
   const place = (disk) => isOver(disk) ? STATE_ORDER.length
     : STATE_ORDER.indexOf(disk.state) - (disk.state === "ok" && shortage(room([disk])) ? 0.5 : 0);
   const order = new Map(disks.map((disk) => [disk, place(disk)]));

@@ -28,15 +28,15 @@ export function showTiles(state) {
   const draining = state.hosts.filter((host) => host.draining).length;
   const copies = state.hosts.length === 0 ? "none registered" : state.replicas === 1 ? "one copy of metadata" : `${state.replicas} copies of metadata`;
   tile("hosts", count(well), `of ${count(state.hosts.length)}`,
-    away ? `${count(away)} not heard of` : well < state.hosts.length ? `${count(state.hosts.length - well)} with parts not heard of` : draining ? `${draining} draining` : copies,
+    away ? `${count(away)} down` : well < state.hosts.length ? `${count(state.hosts.length - well)} partly down` : draining ? `${draining} draining` : copies,
     well < state.hosts.length ? "bad" : draining ? "warn" : "");
 
   const disks = state.block_services;
   const over = disks.filter((disk) => isOver(disk)).length;
   const lost = disks.filter((disk) => disk.state === "lost").length - over;
   const stale = disks.filter((disk) => disk.state === "stale").length;
-  const notes = [lost ? `${count(lost)} LOST` : "", stale ? `${count(stale)} not heard of` : "",
-    over ? `${count(over)} given up, nothing is on ${over === 1 ? "it" : "them"}` : ""].filter(Boolean);
+  const notes = [lost ? `${count(lost)} LOST` : "", stale ? `${count(stale)} down` : "",
+    over ? `${count(over)} removed, nothing is on ${over === 1 ? "it" : "them"}` : ""].filter(Boolean);
   tile("disks", count(disks.length - lost - stale - over), `of ${count(disks.length)}`,
     notes.join(", ") || (disks.length ? "all of them" : "none registered"), lost ? "bad" : stale ? "warn" : "");
 

@@ -19,7 +19,7 @@ export const hostOf = (store) => stores.get(store)?.host ?? store;
 export const leaderHost = (group) => (group.leader ? hostOf(group.leader) : undefined);
 
 export const GROUP_TAGS = {
-  alive: ["good", "ok"], degraded: ["warn", "degraded"], stale: ["bad", "no leader"], missing: ["", "not founded"],
+  alive: ["good", "ok"], degraded: ["warn", "degraded"], stale: ["bad", "no leader"], missing: ["", "not created"],
 };
 
 const GROUP_ORDER = ["stale", "degraded", "missing", "alive"];
@@ -30,7 +30,7 @@ export function groupName(group) {
 
 export function replicaWords(replica) {
   const words = [];
-  if (!replica.alive) words.push("away");
+  if (!replica.alive) words.push("down");
   if (replica.role !== "voter") words.push(replica.role);
   if (replica.snapshot !== undefined) words.push(`snapshot ${replica.snapshot} %`);
   else if (replica.lag) words.push(`${count(replica.lag)} behind`);
@@ -85,7 +85,7 @@ function groupsRow(all, button) {
   if (all.length < SHARDS) name.append(element("small", "quiet block", ranges(numbers, 4)));
   const away = awayHosts(all[0]);
   const others = [...new Set(all.flatMap((group) => group.replicas.map((replica) => hostOf(replica.store))))].filter((host) => !away.includes(host)).sort();
-  const chips = away.map((host) => element("span", "chip", element("span", "tag bad", host), element("small", "", " away")));
+  const chips = away.map((host) => element("span", "chip", element("span", "tag bad", host), element("small", "", " down")));
   if (others.length > NAMED_MAX) chips.push(`on ${counted(others.length, away.length ? "other host" : "host")}`);
   else chips.push(...others.map((host) => element("span", "chip", element("span", "tag", host))));
   return element("tr", "",

@@ -5,7 +5,7 @@ import { $, element, text, withCommands } from "./elements.js";
 import { ALIKE_MAX, fillParts, gather, ROWS_MAX } from "./rows.js";
 
 // These kinds have a reason for each disk. Many of them become one row.
-const PER_DISK = { draining_disk: "emptying", repairing_disk: "repairing" };
+const PER_DISK = { draining_disk: "draining", repairing_disk: "repairing" };
 
 // Hosts of an earlier version say nothing of it.
 function whoGetsIn(access) {

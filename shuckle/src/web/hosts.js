@@ -25,7 +25,7 @@ export function showHosts(state) {
   const { hosts, shards } = state;
   const leads = (numbers, others) => {
     const runs = ranges(numbers);
-    const few = runs.split(",").length <= 3;
+    const few = numbers.filter((number, i) => number !== numbers[i - 1] + 1).length <= 3;
     return [numbers.length ? (few && numbers.length > 1 ? `shards ${runs}` : counted(numbers.length, "shard")) : "", ...others].filter(Boolean).join(", ") || "–";
   };
   const rows = hosts.map((host) => {
@@ -43,7 +43,7 @@ export function showHosts(state) {
   rows.sort((a, b) => isOk(a) - isOk(b));
   fillParts($("hosts").tBodies[0], gather(rows, (host) => (isOk(host) ? "ok" : null), few()), ROWS_MAX, (host) => host.name, (host) => {
     const name = element("div", "", element("strong", "", host.name));
-    if (host.stores_alive < host.stores) name.append(" ", element("span", "tag bad", host.alive ? `${host.stores_alive} of ${host.stores} stores` : "not heard of"));
+    if (host.stores_alive < host.stores) name.append(" ", element("span", "tag bad", host.alive ? `${host.stores_alive} of ${host.stores} stores` : "down"));
     if (host.draining) name.append(" ", element("span", "tag warn", host.drain ? "draining" : "drained"));
     if (host.drain) name.append(element("small", "quiet block", host.drain));
     const row = hostRow(name, leads(host.shards, host.others), host);
@@ -66,7 +66,7 @@ export function showStores(state) {
   text($("replicas-note"), state.replicas ? `${state.replicas} of each group` : "");
   const isOk = (store) => store.alive && !store.problem && !store.draining && !isClockOff(store.clock_offset_ms);
   const sorted = [...state.stores].sort((a, b) => isOk(a) - isOk(b));
-  const mark = (store) => !store.alive ? ["bad", "not heard of"] : store.problem ? ["warn", "problem"] : store.draining ? ["warn", "draining"] : ["good", "ok"];
+  const mark = (store) => !store.alive ? ["bad", "down"] : store.problem ? ["warn", "problem"] : store.draining ? ["warn", "draining"] : ["good", "ok"];
   const says = (store) => isOk(store) ? "ok" : store.alive && !store.draining ? null : [store.host, ...mark(store), store.problem].join(" ");
   const parts = gather(sorted, says, few());
   const missing = fillParts($("stores").tBodies[0], parts, ROWS_MAX, (store) => store.id, (store) => {

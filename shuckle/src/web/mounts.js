@@ -5,7 +5,7 @@ import { $, element, folder, text } from "./elements.js";
 import { cell, common, few, fillParts, gather, longest, ROWS_MAX, sumOf } from "./rows.js";
 
 const isOk = (mount) => mount.alive && mount.errors === 0;
-const mark = (mount) => !mount.alive ? ["warn", "not heard of"] : mount.errors > 0 ? ["warn", "errors"] : ["good", "ok"];
+const mark = (mount) => !mount.alive ? ["warn", "down"] : mount.errors > 0 ? ["warn", "errors"] : ["good", "ok"];
 const state = (mount) => cell("State", element("span", `tag ${mark(mount)[0]}`, mark(mount)[1]), "nowrap");
 
 // Hosts of an earlier version know of no mounts.

@@ -23,7 +23,7 @@ export function showShards(state) {
     node.dataset.host = `${Math.max(0, names.indexOf(leaderHost(shard))) % 6}`;
   });
   const { alive, degraded, stale, missing } = state.shard_counts;
-  grid.setAttribute("aria-label", `${SHARDS} shards: ${alive - degraded} served, ${degraded} of the others with fewer replicas or moving, ${stale} without a leader, ${missing} not founded`);
+  grid.setAttribute("aria-label", `${SHARDS} shards: ${alive - degraded} served, ${degraded} of the others with fewer replicas or moving, ${stale} without a leader, ${missing} not created`);
 }
 
 function showTip(event) {
@@ -35,7 +35,7 @@ function showTip(event) {
   if (shard.state !== "missing") {
     for (const replica of shard.replicas) lines.push([hostOf(replica.store), replicaWords(replica)].filter(Boolean).join(": "));
     if (change(shard)) lines.push(change(shard));
-    lines.push(`${count(shard.weight)} directories, with 16 files as one`,
+    lines.push(`${count(shard.weight)} directories (16 files count as one)`,
       `applied index ${count(shard.applied_index)}, log ${bytes(shard.log_bytes)}`,
       shard.last_seen_ms_ago === null ? "no leader seen yet" : `leader last seen ${ago(shard.last_seen_ms_ago)}`);
   }

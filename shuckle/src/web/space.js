@@ -13,7 +13,7 @@ export function learnEmptied(state) {
   emptied = new Set(done.map((task) => task.about));
 }
 
-// The disk is lost and given up, and all of its blocks are on other disks: nothing is left to do.
+// The disk is lost and removed, and all of its blocks are on other disks: nothing is left to do.
 export const isOver = (disk) => disk.state === "lost" && disk.flags.includes("DECOMMISSIONED") && emptied.has(disk.id);
 
 export const FULL = ["is full", "are full"];
@@ -21,7 +21,7 @@ export const FULL = ["is full", "are full"];
 // Why a disk takes no new blocks, in words for one disk and for several; null if it takes some.
 export function closed(disk) {
   if (disk.state === "lost") return ["lost", "lost"];
-  if (disk.state === "stale") return ["not heard of", "not heard of"];
+  if (disk.state === "stale") return ["is down", "are down"];
   if (disk.flags.includes("DECOMMISSIONED")) return ["is drained", "are drained"];
   if (disk.read_only) return ["is read-only", "are read-only"];
   if (disk.flags.includes("NO_WRITE")) return ["takes no new blocks", "take no new blocks"];
@@ -122,6 +122,6 @@ export function showCapacity(state) {
       element("span", missing ? "tag warn" : "quiet", `${count(domain.alive)} of ${count(domain.block_services)}`));
   });
   const more = domains.length - DOMAINS_MAX;
-  const rest = domains.slice(DOMAINS_MAX).some(away) ? "with as many disks away or fewer" : "with all disks alive";
+  const rest = domains.slice(DOMAINS_MAX).some(away) ? "with as many disks down or fewer" : "with all disks alive";
   text($("domains-note"), more > 0 ? `and ${count(more)} more, ${rest}` : domains.length ? "" : "None yet.");
 }

@@ -305,7 +305,7 @@ async fn settings_that_do_not_fit_are_refused_in_one_line() {
     let shuckle = Shuckle::open(Config { replicas: 3, ..good(&[]) }, listener).await.unwrap();
     shuckle.stop().await;
     let five = Config { replicas: 5, ..good(&[]) };
-    assert!(line(&Service::open(five).await.unwrap_err()).contains("founded with --replicas 3, not 5"));
+    assert!(line(&Service::open(five).await.unwrap_err()).contains("created with --replicas 3, not 5"));
     Service::open(good(&[])).await.unwrap().stop().await;
 }
 

@@ -1,7 +1,6 @@
 //! `df`: space, by storage class and by disk.
 
 use clap::Args;
-use eggs_proto::Time;
 use eggs_report::{ClassSpace, Collection, Disk, heard_map};
 use serde::Serialize;
 
@@ -45,7 +44,7 @@ impl Df {
         } else {
             out.line(class_table(&classes))?;
             out.line("")?;
-            out.line(disk_table(&map.block_services, Time(map.now)))?;
+            out.line(disk_table(&map.block_services))?;
             out.line("")?;
             out.line(format_args!("deleted files: {}", collection_line(&collection)))?;
         }
@@ -119,16 +118,17 @@ mod tests {
              FLASH  1 of 2   2.0 TiB  512.0 GiB  768.0 GiB  40 %      24"
         );
         assert_eq!(
-            disk_table(&[disk(3, flags::STALE)], Time(10_000_000_000)),
-            "DISK                CLASS  DOMAIN  CAPACITY       USED  AVAILABLE  BLOCKS  STATE                    PATH\n\
-             0x0000000000000007  FLASH  rack1    1.0 TiB  256.0 GiB  768.0 GiB      12  STALE, last seen 9s ago  127.0.0.1:5000 /disks/00"
+            disk_table(&[BlockServiceInfo { last_seen: 0, ..disk(3, flags::STALE) }]),
+            "DISK                CLASS  DOMAIN  CAPACITY       USED  AVAILABLE  BLOCKS  STATE  PATH\n\
+             0x0000000000000007  FLASH  rack1    1.0 TiB  256.0 GiB  768.0 GiB      12  down   127.0.0.1:5000 /disks/00"
                 .replace("0x0000000000000007", &BlockServiceId(7).to_string())
         );
+        assert!(disk_table(&[disk(3, flags::STALE)]).contains("  unreachable since 19"));
         let lost = BlockServiceInfo {
             problem: "it is not formatted: is it mounted?".into(),
             ..disk(3, flags::LOST)
         };
-        let text = disk_table(&[lost], Time(0));
+        let text = disk_table(&[lost]);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].contains("  LOST   127.0.0.1:5000"), "{text}");
         assert_eq!(lines[2], "0x0000000000000007: it is not formatted: is it mounted?");

@@ -1,4 +1,4 @@
-//! `disk`: lists disks, empties them, gives them up and sets their flags.
+//! `disk`: lists, drains and removes disks, and sets their flags.
 
 use clap::{Args, Subcommand};
 use eggs_proto::{flags, pb};
@@ -11,7 +11,7 @@ use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
-/// List disks, empty them, and give them up
+/// List, drain and remove disks
 #[derive(Debug, Args)]
 #[command(visible_alias = "disks")]
 pub struct Disk {
@@ -21,27 +21,27 @@ pub struct Disk {
 
 #[derive(Debug, Subcommand)]
 enum DiskCommand {
-    /// List disks with their space, flags and problems, and the progress of those that are being emptied
+    /// List disks with their space, flags and problems, and the progress of those that are being drained
     ///
     /// Example: eggsctl disk ls
     Ls(DiskList),
-    /// Empty disks that work: they take no new blocks, and the janitor moves their blocks to others
+    /// Drain disks that work: they take no new blocks, and the janitor moves their blocks to others
     ///
     /// All files stay as safe as they are, because a block is copied before it is removed. You can undo this until you
-    /// take the disk away. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk drain
+    /// remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk drain
     /// 0x00c0ffee00c0ffee --undo
     Drain(DiskDrain),
-    /// Give up disks that are lost for good or cannot be trusted: their blocks are rebuilt on others
+    /// Remove disks that are lost for good or cannot be trusted: their blocks are rebuilt on others
     ///
-    /// The janitor does this by itself for a disk that was away for --lost-after, unless too many are away. These disks
+    /// The janitor does this by itself for a disk that was down for --lost-after, unless too many are down. These disks
     /// are not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk decommission
     /// 0x00c0ffee00c0ffee --wait
     Decommission(DiskDecommission),
-    /// Remove disks from the list that were given up, are away or lost, and have no blocks left to rebuild
+    /// Remove disks from the list that were drained or removed, are down or lost, and have no blocks left to rebuild
     ///
     /// Until then `disk ls` shows them, so that you do not overlook what must still be repaired. A disk that comes
     /// back later counts as a new one. `eggsctl up` makes a new disk in the empty or missing folder of a disk that
-    /// was forgotten, or given up and emptied, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
+    /// is off the list, or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
     Forget(Chosen),
     /// Set and clear flags of disks: NO_READ, NO_WRITE, DECOMMISSIONED
     ///
@@ -74,7 +74,7 @@ struct Chosen {
 struct DiskDrain {
     #[command(flatten)]
     chosen: Chosen,
-    /// Let the disks take part again; blocks that were moved stay where they are
+    /// Put the disks back into use; blocks that were moved stay where they are
     #[arg(long, conflicts_with = "wait")]
     undo: bool,
     /// Wait until they are empty, without end unless --timeout is given
@@ -86,7 +86,7 @@ struct DiskDrain {
 struct DiskDecommission {
     #[command(flatten)]
     chosen: Chosen,
-    /// Also give up disks that can be read, or several at once
+    /// Also remove disks that can be read, or several at once
     #[arg(short, long)]
     yes: bool,
     /// Wait until all of their blocks are rebuilt, without end unless --timeout is given
@@ -111,7 +111,9 @@ fn flag(text: &str) -> Result<u32, String> {
         "NO_READ" => Ok(flags::NO_READ),
         "NO_WRITE" => Ok(flags::NO_WRITE),
         "DECOMMISSIONED" => Ok(flags::DECOMMISSIONED),
-        _ => Err("NO_READ, NO_WRITE or DECOMMISSIONED is expected; the cluster sets the others".to_owned()),
+        _ => Err(format!(
+            "unknown flag '{text}'; use NO_READ, NO_WRITE or DECOMMISSIONED (the cluster sets the others)"
+        )),
     }
 }
 
@@ -138,7 +140,7 @@ impl Disk {
                 let all = |flags: &[u32]| flags.iter().fold(0, |all, flag| all | flag);
                 let (set, clear) = (all(&typed.set), all(&typed.clear));
                 if set | clear == 0 {
-                    return Err(Failure::Usage("nothing to change: say --set or --clear".to_owned()));
+                    return Err(Failure::Usage("nothing to change: give --set or --clear".to_owned()));
                 }
                 if set & clear != 0 {
                     return Err(Failure::Usage("a flag cannot be both set and cleared".to_owned()));
@@ -207,7 +209,7 @@ fn print(context: &Context, mut map: pb::ClusterMapReply, ids: &[u64], json: boo
     } else if disks.is_empty() {
         out.line("no disks have registered yet")?;
     } else {
-        out.line(disk_table(&map.block_services, eggs_proto::Time(map.now)))?;
+        out.line(disk_table(&map.block_services))?;
         for disk in disks {
             if let Some(progress) = disk.progress {
                 out.line(format_args!("{}: {progress}", disk.id))?;

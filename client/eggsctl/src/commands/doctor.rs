@@ -14,7 +14,7 @@ use crate::failure::{Failure, Outcome};
 /// there are problems.
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Also store a file of each layout that the policies name, and read all its blocks back. The files get no names, and are given up
+    /// Also store a file of each layout that the policies name, and read all its blocks back. The files get no names, and are removed
     /// at once
     #[arg(long)]
     write: bool,

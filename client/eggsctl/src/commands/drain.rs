@@ -1,4 +1,4 @@
-//! `drain`: moves everything off a host, or lets it take part again.
+//! `drain`: moves everything off a host, or puts it back into use.
 
 use clap::Args;
 use eggs_proto::BlockServiceId;
@@ -21,7 +21,7 @@ pub struct Drain {
     /// The host, by name: `eggsctl host ls` lists them
     #[arg(value_name = "HOST")]
     host: String,
-    /// Let the host take part again
+    /// Put the host back into use
     #[arg(long)]
     undo: bool,
     /// Do not wait until it is done
@@ -81,9 +81,7 @@ impl Drain {
                 0 => String::new(),
                 disks => format!("; {} new blocks again", count(disks, "disk takes", "disks take")),
             };
-            return format!(
-                "{host}: takes part again; it gets its share of replicas little by little{disks}"
-            );
+            return format!("{host}: back in use; it gradually gets its share of replicas{disks}");
         }
         let state = match left.is_empty() {
             true => "drained: no replica and no leader is left on it".to_owned(),

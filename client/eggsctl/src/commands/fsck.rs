@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
+use crate::output::count;
 
 /// Check the whole cluster's metadata; exit code 1 when something is wrong
 ///
@@ -84,18 +85,17 @@ impl Fsck {
 fn summary(report: &FsckReport) -> String {
     let verdict = match report.findings.len() {
         0 => "clean".to_owned(),
-        1 => "1 finding".to_owned(),
-        findings => format!("{findings} findings"),
+        findings => count(findings as u64, "finding", "findings"),
     };
     format!(
-        "{verdict}: {} shards, {} rows, {} directories ({} reached from the root, {} that no entry leads to), {} files, {} entries",
+        "{verdict}: {} shards, {} rows, {} ({} reached from the root, {} that no entry leads to), {}, {}",
         report.shards_checked,
         report.rows,
-        report.directories,
+        count(report.directories, "directory", "directories"),
         report.directories_reached,
         report.orphans,
-        report.files,
-        report.entries
+        count(report.files, "file", "files"),
+        count(report.entries, "entry", "entries")
     )
 }
 

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use clap::Args;
 use eggs_proto::limits::NOTHING_AT_RISK;
-use eggs_proto::{Time, pb};
+use eggs_proto::pb;
 use eggs_report::{Task, heard_map};
 use pb::JanitorTaskKind as Kind;
 
 use crate::cli::JsonFlag;
+use crate::cluster::unreachable;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{size, table, table_text};
 use crate::paths::escape;
-use crate::times;
 
 /// The time between two tables of --watch.
 const WATCH: Duration = Duration::from_secs(1);
@@ -62,10 +62,10 @@ fn text(map: &pb::ClusterMapReply) -> String {
         true if janitor.members.len() > 1 => members(janitor),
         true => format!("janitor on host {} at {}", janitor.host, janitor.address),
         false => format!(
-            "janitor on host {} at {}: AWAY, {}",
+            "janitor on host {} at {}: {}",
             janitor.host,
             janitor.address,
-            times::last_seen(Time(janitor.last_seen), Time(map.now))
+            unreachable(janitor.last_seen)
         ),
     };
     if janitor.tasks.is_empty() {

@@ -73,7 +73,7 @@ impl Restripe {
                 print(context, &[job], cancel.json.json)
             }
             (None, Some(path)) => self.begin(context, path).await,
-            (None, None) => Err(Failure::Usage("which directory?".to_owned())),
+            (None, None) => Err(Failure::Usage("a directory is required".to_owned())),
         }
     }
 
@@ -103,7 +103,7 @@ fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
             let progress = job.progress.clone().unwrap_or_default();
             let state = match (progress.done, job.progress.is_some()) {
                 (true, _) => "done",
-                (false, true) => "going",
+                (false, true) => "running",
                 (false, false) => "waiting",
             };
             table.add_row([

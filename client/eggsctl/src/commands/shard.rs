@@ -34,7 +34,7 @@ enum ShardCommand {
     AddReplica(OneHost),
     /// Remove a replica from a host
     ///
-    /// Refused if too few replicas would be left to be safe; --force removes it all the same. Example: eggsctl shard
+    /// Refused if too few replicas would be left to be safe; --force removes it anyway. Example: eggsctl shard
     /// remove-replica 7 host-a
     RemoveReplica(OneHost),
     /// Move a replica to another host; the old one is removed once the new one has a copy and a vote
@@ -43,7 +43,7 @@ enum ShardCommand {
     MoveReplica(TwoHosts),
     /// Make the replica on a host the leader
     ///
-    /// The group prefers this leader, also after the host was away, until the cluster balances its leaders again.
+    /// The group prefers this leader, also after the host was down, until the cluster balances its leaders again.
     /// Example: eggsctl shard transfer-leader 0-85 host-a
     TransferLeader(OneHost),
 }
@@ -83,7 +83,7 @@ struct TwoHosts {
 
 #[derive(Debug, Args)]
 struct Change {
-    /// Do it even if too few replicas would be left to be safe, or if a host is away
+    /// Do it even if too few replicas would be left to be safe, or if a host is down
     #[arg(long)]
     force: bool,
     /// Do not wait until it is done
@@ -185,18 +185,18 @@ fn state(view: &View<'_>, place: &pb::GroupPlace) -> &'static str {
         () if alive * 2 <= voters.len() => "quorum lost",
         () if !place.alive => "no leader",
         () if !is_settled(place) => "changing",
-        () if alive < voters.len() => "a replica is away",
+        () if alive < voters.len() => "a replica is down",
         () => "ok",
     }
 }
 
-/// `a, b (12 behind), c (away)`.
+/// `a, b (12 behind), c (down)`.
 fn replicas(view: &View<'_>, place: &pb::GroupPlace, stores: &[u64]) -> String {
     let one = |&store: &u64| {
         let host = view.host(store);
         let progress = place.progress.iter().find(|progress| progress.store == store);
         match progress {
-            _ if !view.is_alive(store) => format!("{host} (away)"),
+            _ if !view.is_alive(store) => format!("{host} (down)"),
             Some(progress) if progress.snapshot_total > 0 => {
                 let percent = crate::output::percent(progress.snapshot_sent, progress.snapshot_total);
                 format!("{host} (copy {percent})")
@@ -246,7 +246,7 @@ impl Groups {
 }
 
 fn shards(part: &str) -> Result<impl Iterator<Item = GroupId>, String> {
-    let wrong = || format!("'{part}' is no shard: use {GROUPS_HELP}");
+    let wrong = || format!("'{part}' is not a valid shard; use {GROUPS_HELP}");
     let number = |text: &str| {
         let text = text.strip_prefix("shard").unwrap_or(text).trim();
         text.parse::<u16>().ok().filter(|&number| number < SHARDS).ok_or_else(wrong)
@@ -286,9 +286,9 @@ mod tests {
         assert_eq!(
             group_table(&view, &places),
             "GROUP     LEADER  VOTERS                    LEARNERS       WANTED   PREFERRED  STATE\n\
-             shard 0   b       a (away), b, c (7 behind)  -              a, b, c  b          a replica is away\n\
-             shard 1   b       a (away), b, c (7 behind)  d (copy 25 %)  b, c, d  b          changing\n\
-             shard 2   -       a (away), b, c (7 behind)  -              a, b, c  b          no leader\n\
+             shard 0   b       a (down), b, c (7 behind)  -              a, b, c  b          a replica is down\n\
+             shard 1   b       a (down), b, c (7 behind)  d (copy 25 %)  b, c, d  b          changing\n\
+             shard 2   -       a (down), b, c (7 behind)  -              a, b, c  b          no leader\n\
              crossdir  b       a, b, c (7 behind)         -              a, b, c  b          ok\n\
              shuckle   b       a, b, c (7 behind)         -              a, b, c  b          ok"
                 .replace("VOTERS                    LEARNERS", "VOTERS                     LEARNERS")

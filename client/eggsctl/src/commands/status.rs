@@ -1,7 +1,7 @@
 //! `status`: the health of the cluster, by the rules of the registry itself.
 
 use clap::Args;
-use eggs_proto::{GroupId, Time, pb};
+use eggs_proto::{GroupId, pb};
 use eggs_report::view::View;
 use eggs_report::{GroupCounts, Status as Report, check_health, heard_map, old_policies};
 
@@ -62,7 +62,7 @@ impl Status {
             }
             if !map.block_services.is_empty() {
                 out.line("")?;
-                out.line(disk_table(&map.block_services, Time(map.now)))?;
+                out.line(disk_table(&map.block_services))?;
             }
         }
         out.finish()?;
@@ -106,8 +106,10 @@ fn who(counts: &pb::AccessCounts) -> String {
 
 fn replicas(groups: &GroupCounts, map: &pb::ClusterMapReply) -> String {
     let GroupCounts { total, settled, under_replicated, quorum_lost, .. } = groups;
-    let mut text =
-        format!("{} of each; {settled} of {total} groups have theirs and a leader", map.replicas.max(1));
+    let mut text = format!(
+        "{} of each; {settled} of {total} groups have all replicas and a leader",
+        map.replicas.max(1)
+    );
     for (what, groups) in [("under-replicated", under_replicated), ("quorum lost", quorum_lost)] {
         if !groups.is_empty() {
             text.push_str(&format!("; {} {what}", groups.len()));
@@ -131,7 +133,10 @@ fn led_by(map: &pb::ClusterMapReply, group: GroupId) -> String {
 fn coordinator(map: &pb::ClusterMapReply) -> String {
     let led = led_by(map, GroupId::CROSSDIR);
     match View::new(map).group(GroupId::CROSSDIR) {
-        Some(place) if place.alive => format!("{led}, {} transactions in flight", map.crossdir_transactions),
+        Some(place) if place.alive => format!(
+            "{led}, {} in flight",
+            count(map.crossdir_transactions.into(), "transaction", "transactions")
+        ),
         _ => led,
     }
 }
@@ -159,7 +164,7 @@ mod tests {
              shards       256 of 256 served\n             b at b:5000: 0-255\n\
              coordinator  led by b at b:5000, 0 transactions in flight\n\
              registry     led by b at b:5000\n\
-             replicas     3 of each; 258 of 258 groups have theirs and a leader\n\
+             replicas     3 of each; 258 of 258 groups have all replicas and a leader\n\
              disks        2 of 2 take new blocks"
         );
         map.access = Some(pb::Access { closed: true, ..pb::Access::default() });

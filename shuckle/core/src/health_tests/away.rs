@@ -133,8 +133,8 @@ fn a_lost_disk_is_named_with_its_host_and_the_beginning_of_its_repair() {
     assert_eq!(registry.about_disks(), lost(""), "as with a janitor of an earlier version");
     let by_people = "; repair begins only with `eggsctl disk decommission`";
     for (hold, rest) in [
-        (pb::RepairHold::TooMany, format!("{by_people}: too many disks are away")),
-        (pb::RepairHold::Manual, format!("{by_people}: the janitor is set to give up no disk")),
+        (pb::RepairHold::TooMany, format!("{by_people}: too many disks are down")),
+        (pb::RepairHold::Manual, format!("{by_people}: the janitor is set to remove no disk")),
         (pb::RepairHold::None, "; repair begins in 14 min".to_owned()),
     ] {
         let outlook = pb::RepairOutlook { block_service: 2, seconds_left: 890, hold: hold.into() };

@@ -56,8 +56,8 @@ fn what_is_not_heard_of_is_stale() {
     assert!(texts.contains(&"no disk is alive: no data can be read or written".to_owned()), "{texts:?}");
     let lost = "quorum lost: all 256 shards, the coordinator, the registry cannot work without host a";
     assert_eq!(texts[0], lost);
-    assert!(texts.contains(&"host a not heard of for 5 s: shard, crossdir, shuckle".to_owned()), "{texts:?}");
-    assert!(texts.iter().any(|text| text.starts_with("8 disks not heard of: b:/disks/01")), "{texts:?}");
+    assert!(texts.contains(&"host a unreachable for 5 s: shard, crossdir, shuckle".to_owned()), "{texts:?}");
+    assert!(texts.iter().any(|text| text.starts_with("8 disks down: b:/disks/01")), "{texts:?}");
     assert_eq!((summary.total.capacity_bytes, summary.total.disks_alive), (3200, 0), "what they hold");
 }
 
@@ -113,7 +113,7 @@ fn a_quorum_that_is_lost_is_said_with_the_hosts_that_are_missing() {
     registry.beat_three(&["a", "b"]);
     registry.ok(&disks("b:1", (1..=8).map(report).collect()));
     let under = "under-replicated: all 256 shards, the coordinator, the registry, without host c";
-    assert_eq!(registry.texts(), [under, "host c not heard of for 5 s: shard, crossdir, shuckle"]);
+    assert_eq!(registry.texts(), [under, "host c unreachable for 5 s: shard, crossdir, shuckle"]);
     assert_eq!(registry.summary().state, State::Degraded);
     registry.pass(STALE_AFTER);
     registry.beat_three(&["a"]);

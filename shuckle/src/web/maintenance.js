@@ -39,7 +39,7 @@ function janitorWords({ host, janitors }) {
   return stuck.length > 0 ? `${words}; repairs fail on ${hosts(stuck)}` : words;
 }
 
-export function showUpkeep(state) {
+export function showMaintenance(state) {
   const janitor = state.janitor;
   const who = !janitor.host ? "no janitor has registered: nothing is repaired, checked or erased"
     : janitor.alive ? janitorWords(janitor)
@@ -67,7 +67,7 @@ export function showUpkeep(state) {
       cell("Rate", task.bytes_per_second > 0 ? `${bytes(task.bytes_per_second)}/s` : "–", `number nowrap ${task.bytes_per_second > 0 ? "" : "blank"}`),
       cell("Left", task.seconds_left === null ? "–" : span(task.seconds_left * 1000), `number nowrap ${task.seconds_left === null ? "blank" : ""}`),
       cell("Can lose", element("span", task.spans_lost > 0 || isAtRisk(task) ? "tag bad" : "", risk), `number ${risk === "–" ? "blank" : ""}`),
-      cell("State", task.state || (empty ? "the disk is empty" : items || (collects ? "nothing is due" : "looking what is on it"))));
+      cell("State", task.state || (empty ? "the disk is empty" : items || (collects ? "nothing is due" : "scanning the disk"))));
   }, (all, button) => element("tr", "",
     cell("Task", element("span", "tag good", "repair"), "nowrap"),
     cell("Disks", button(counted(all.length, "disk"))),
