@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use eggs_proto::{flags, pb};
-use eggs_shuckle_core::repairs::{Emptying, emptying, progress};
+use eggs_shuckle_core::repairs::{Emptying, emptying};
 
 use crate::{Error, Result, Wait};
 
@@ -58,11 +58,8 @@ impl Wait<'_> {
     pub async fn until_empty(self, ids: &[u64]) -> Result<()> {
         let judge = |map: &pb::ClusterMapReply| {
             let mut waited = emptying(map).into_iter().filter(|(info, _)| ids.contains(&info.id));
-            match waited.find(|(_, state)| *state != Emptying::Empty) {
-                None => Break(()),
-                Some((info, Emptying::Going(task))) => Continue(format!("{}: {}", info.path, progress(task))),
-                Some((info, _)) => Continue(format!("{}: it waits for the janitor", info.path)),
-            }
+            let left = waited.find(|(_, state)| *state != Emptying::Empty);
+            left.map_or(Break(()), |(info, state)| Continue(format!("{}: {}", info.path, state.words())))
         };
         self.until(judge).await
     }

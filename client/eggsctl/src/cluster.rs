@@ -1,6 +1,6 @@
 //! What the commands about hosts and disks share: tables, lines, and the progress of waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_client::Client;
@@ -195,19 +195,12 @@ fn clock(nanoseconds: i64) -> String {
 
 /// `10.0.0.1:5000 crossdir, shard, shuckle`: the kinds at each address.
 fn stores_text(map: &pb::ClusterMapReply, host: &str) -> String {
-    let mut kinds = BTreeMap::<&str, Vec<&str>>::new();
+    let mut kinds = BTreeMap::<&str, BTreeSet<&str>>::new();
     for store in stores_of(map, host) {
-        let at = kinds.entry(&store.address).or_default();
-        let kind = kind_name(store.kind());
-        if !at.contains(&kind) {
-            at.push(kind);
-        }
+        kinds.entry(&store.address).or_default().insert(kind_name(store.kind()));
     }
-    let text = |(address, mut kinds): (&str, Vec<&str>)| {
-        kinds.sort_unstable();
-        format!("{address} {}", kinds.join(", "))
-    };
-    let texts = kinds.into_iter().map(text);
+    let texts =
+        kinds.into_iter().map(|(address, kinds)| format!("{address} {}", Vec::from_iter(kinds).join(", ")));
     texts.collect::<Vec<_>>().join("; ")
 }
 

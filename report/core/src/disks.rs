@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, flags, pb};
 use eggs_shuckle_core::away;
-use eggs_shuckle_core::repairs::{Emptying, emptying, progress};
+use eggs_shuckle_core::repairs::{Emptying, emptying};
 use serde::Serialize;
 
 use crate::{Known, MILLISECOND, age, time_text};
@@ -163,9 +163,7 @@ fn drain_progress(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> String {
         Emptying::Empty if info.flags & (flags::STALE | flags::LOST) != 0 => {
             "down, and no file needs it: `eggsctl disk forget` removes it from this list".to_owned()
         }
-        Emptying::Empty => "empty: it can be removed".to_owned(),
-        Emptying::Going(task) => progress(task),
-        Emptying::Waiting => "it waits for the janitor".to_owned(),
+        state => state.words(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply};
 use eggs_proto::{BlockServiceId, flags};
-use eggs_shuckle_core::repairs::{Emptying, emptying, progress};
+use eggs_shuckle_core::repairs::{Emptying, emptying};
 use eggs_shuckle_core::{Kind, hosts};
 
 use super::finding::{Finding, named, note, problem};
@@ -32,7 +32,8 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let disks = emptying(map).into_iter().filter(|(disk, _)| flags::readable(disk.flags));
     let (empty, going): (Vec<_>, Vec<_>) = disks.partition(|(_, state)| *state == Emptying::Empty);
     if !going.is_empty() {
-        let disks: Vec<String> = going.iter().map(|(disk, state)| going_words(disk, state)).collect();
+        let disks: Vec<String> =
+            going.iter().map(|(disk, state)| format!("{} ({})", name(disk), state.words())).collect();
         found.push(problem(Kind::DrainingDisk,
             format!("being drained: {}", named(disks.iter().map(String::as_str))),
             "`eggsctl disk drain` moves their blocks to other disks, and `eggsctl repairs --watch` says how far it is. \
@@ -53,13 +54,6 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
 
 fn name(disk: &BlockServiceInfo) -> String {
     format!("{} {}", BlockServiceId(disk.id), eggs_shuckle_core::away::place(disk))
-}
-
-fn going_words(disk: &BlockServiceInfo, state: &Emptying<'_>) -> String {
-    match state {
-        Emptying::Going(task) => format!("{} ({})", name(disk), progress(task)),
-        _ => format!("{} (it waits for the janitor)", name(disk)),
-    }
 }
 
 #[cfg(test)]

@@ -200,13 +200,8 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         format!("{} {}{why}", BlockServiceId(disk.id), away::place(disk))
     };
     let gone = flags::STALE | flags::LOST;
-    let away: Vec<BlockServiceId> = map
-        .block_services
-        .iter()
-        .filter(kept)
-        .filter(|disk| disk.flags & gone != 0)
-        .map(|disk| BlockServiceId(disk.id))
-        .collect();
+    let down = map.block_services.iter().filter(kept).filter(|disk| disk.flags & gone != 0);
+    let down: Vec<BlockServiceId> = down.map(|disk| BlockServiceId(disk.id)).collect();
     let mut about = |kind, select: &dyn Fn(&BlockServiceInfo) -> bool, what: &str, advice: &str| {
         let disks: Vec<&BlockServiceInfo> =
             map.block_services.iter().filter(kept).filter(|disk| select(disk)).collect();
@@ -223,7 +218,7 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
     };
     let is_lost = map.block_services.iter().filter(kept).any(|disk| disk.flags & flags::LOST != 0);
     let kind = if is_lost { Kind::DisksLost } else { Kind::DisksDown };
-    about(kind, &|disk| disk.flags & gone != 0, "down or lost", &advice::disks_down(&away));
+    about(kind, &|disk| disk.flags & gone != 0, "down or lost", &advice::disks_down(&down));
     about(
         Kind::DiskErrors,
         &|disk| disk.flags & gone == 0 && disk.io_errors > 0,

@@ -24,6 +24,16 @@ pub enum Emptying<'a> {
     Waiting,
 }
 
+impl Emptying<'_> {
+    pub fn words(&self) -> String {
+        match self {
+            Emptying::Empty => "empty: it can be removed".to_owned(),
+            Emptying::Going(task) => progress(task),
+            Emptying::Waiting => "it waits for the janitor".to_owned(),
+        }
+    }
+}
+
 /// The progress of the disks that should be drained, in the order of their ids.
 pub fn emptying(map: &pb::ClusterMapReply) -> Vec<(&pb::BlockServiceInfo, Emptying<'_>)> {
     let tasks: BTreeMap<u64, &pb::JanitorTask> = map
@@ -59,9 +69,9 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
     let emptying = emptying(map);
     for (info, state) in &emptying {
         let how_far = match state {
-            Emptying::Going(task) => progress(task),
-            Emptying::Waiting if map.janitor.is_some() => "it waits for the janitor".to_owned(),
-            _ => continue,
+            Emptying::Empty => continue,
+            Emptying::Waiting if map.janitor.is_none() => continue,
+            state => state.words(),
         };
         match flags::readable(info.flags) {
             true => found(Kind::DrainingDisk, format!("draining disk {}: {how_far}", place(info))),

@@ -295,7 +295,8 @@ fn missing(hosts: &[String]) -> String {
     format!("{word} {}", hosts.join(", "))
 }
 
-fn names(hosts: &BTreeSet<&str>) -> String {
+/// The first few, as in `a, b, c, d, …`.
+pub(crate) fn names(hosts: &BTreeSet<&str>) -> String {
     let mut text = hosts.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
     if hosts.len() > NAMED_MAX {
         text.push_str(", …");

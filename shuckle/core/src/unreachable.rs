@@ -10,9 +10,6 @@ use eggs_proto::{flags, pb};
 
 use crate::{Kind, Reason};
 
-/// Addresses named one by one.
-const NAMED_MAX: usize = 4;
-
 /// The problem if some daemons have loopback addresses while others are on several hosts. A cluster on one machine may
 /// mix both.
 pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
@@ -25,10 +22,7 @@ pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
     if hidden.is_empty() || hosts.len() < 2 {
         return None;
     }
-    let mut named = hidden.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
-    if hidden.len() > NAMED_MAX {
-        named.push_str(", …");
-    }
+    let named = crate::troubles::names(&hidden);
     let text = format!(
         "only their own host can reach the daemons at {named}: start them with --listen and an address of that host"
     );

@@ -34,8 +34,8 @@ pub struct Drain {
 }
 
 #[derive(Debug, Serialize)]
-struct JsonDrain {
-    host: String,
+struct JsonDrain<'a> {
+    host: &'a str,
     draining: bool,
     /// No replica and no leader is there.
     empty: bool,
@@ -56,22 +56,18 @@ impl Drain {
         let left = LeftOnHost::of(&client.cluster_map().await.map_err(on_host)?, &self.host);
         let mut out = context.out();
         if self.json.json {
-            out.json(&self.json(left, &disks))?;
+            out.json(&JsonDrain {
+                host: &self.host,
+                draining: !self.undo,
+                empty: left.is_empty(),
+                replicas: left.replicas,
+                leaders: left.leaders,
+                block_services: disks.iter().map(|&id| BlockServiceId(id).to_string()).collect(),
+            })?;
         } else {
             out.line(self.text(left, disks.len() as u64))?;
         }
         out.finish()
-    }
-
-    fn json(&self, left: LeftOnHost, disks: &[u64]) -> JsonDrain {
-        JsonDrain {
-            host: self.host.clone(),
-            draining: !self.undo,
-            empty: left.is_empty(),
-            replicas: left.replicas,
-            leaders: left.leaders,
-            block_services: disks.iter().map(|&id| BlockServiceId(id).to_string()).collect(),
-        }
     }
 
     fn text(&self, left: LeftOnHost, disks: u64) -> String {
