@@ -77,9 +77,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-embedded",
             "eggs-mount",
             "eggs-chaos",
-            "eggs-glob",
             "eggs-shuckle-core",
-            "eggs-janitor-core",
         ],
     ),
     (
