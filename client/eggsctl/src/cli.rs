@@ -1,14 +1,15 @@
 //! Arguments that several commands share.
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use eggs_client::{Client, View};
 use eggs_proto::Time;
+use eggs_trees::{ClusterPath, Moment};
 
 use crate::context::Context;
 use crate::failure::Outcome;
 pub use crate::global::{SecretArgs, shuckle_address};
-use crate::moment::{self, Moment};
-use crate::paths::ClusterPath;
+use crate::moment;
 
 /// Prints JSON instead of text.
 #[derive(Debug, Clone, Copy, Args)]
@@ -23,7 +24,7 @@ pub struct JsonFlag {
 pub struct AtArg {
     /// Read the past, as it was at this time or in the snapshot of this name: 10min (ago), 'yesterday 18:00', monday,
     /// 2026-12-01, '2026-12-01 18:00', RFC 3339
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = moment::typed)]
     at: Option<Moment>,
 }
 
@@ -57,4 +58,9 @@ pub struct HumanFlag {
     /// Print help
     #[arg(long, action = clap::ArgAction::Help)]
     help: Option<bool>,
+}
+
+/// For clap: a path in the cluster. A relative one is wrong usage, with the fix in the message.
+pub fn path() -> impl TypedValueParser<Value = ClusterPath> {
+    OsStringValueParser::new().try_map(|typed| ClusterPath::typed(&typed))
 }

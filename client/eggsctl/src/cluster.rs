@@ -10,14 +10,13 @@ use eggs_proto::{BlockServiceId, Time, flags, pb};
 use eggs_report::doctor::{OPEN, close_command, unfinished};
 use eggs_report::{Collection, Error, Wait};
 use eggs_shuckle_core::{hosts, kind_name};
-use eggs_trees::RESUMED_BYTES_MIN;
+use eggs_trees::path::escape;
+use eggs_trees::{RESUMED_BYTES_MIN, times};
 
 use crate::context::{Context, failure};
 use crate::failure::Failure;
 use crate::output::{complain, count, size, table, table_text};
-use crate::paths::escape;
 use crate::progress::Line;
-use crate::times;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

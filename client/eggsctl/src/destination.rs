@@ -1,10 +1,10 @@
 //! The last operand of `mv`, `cp` and the like: the sources become it, or go into it.
 
 use eggs_client::{Client, Refusal};
+use eggs_trees::ClusterPath;
 
 use crate::context::failure;
 use crate::failure::{Failure, Outcome};
-use crate::paths::ClusterPath;
 
 /// The last path is the destination.
 pub fn split<P>(paths: &[P]) -> Outcome<(&[P], &P)> {

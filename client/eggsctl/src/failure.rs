@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_client::Refusal;
 use eggs_proto::Time;
-pub use eggs_trees::posix_words;
-use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, times};
+use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, posix_words, times};
 use parking_lot::Mutex;
 
 /// Everything went as asked.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use eggs_client::Login;
+use eggs_trees::times;
 
 use crate::failure::{Failure, Outcome};
 use crate::output::Color;
-use crate::times;
 
 /// [`eggs_embedded::default_data`], for the help.
 pub const DEFAULT_DATA: &str = "$XDG_DATA_HOME/eggsfs, else ~/.local/share/eggsfs";

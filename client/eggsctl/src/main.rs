@@ -22,19 +22,16 @@ mod modes;
 mod moment;
 mod mount_helper;
 mod output;
-mod paths;
 mod printer;
 mod progress;
 mod prompt;
 mod spans;
 mod stderr;
-mod times;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
-use eggs_trees::sizes;
 
 use crate::command_line::{Cli, Command};
 use crate::context::Context;

@@ -1,51 +1,52 @@
-//! A moment on the command line: the library's, with a warning about a number without a unit.
+//! Times and moments on the command line: the library's parsers, with warnings about numbers without a unit.
 
 use std::time::{Duration, SystemTime};
 
-use eggs_client::{Client, View};
-use eggs_proto::Time;
+use eggs_client::View;
 use eggs_trees::moment::created_later;
+use eggs_trees::path::quoted;
+use eggs_trees::times::{Typed, typed_duration};
+use eggs_trees::{ClusterPath, Moment};
 
-use crate::failure::{Outcome, note_created_later};
-use crate::paths::{ClusterPath, quoted};
-use crate::times::warn_of_number;
+use crate::failure::note_created_later;
+use crate::stderr::warn;
 
 /// The most time that a command spends on a better message about missing paths.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Clone)]
-pub struct Moment(eggs_trees::Moment);
-
-impl Moment {
-    /// For clap.
-    pub fn parse(text: &str) -> Result<Moment, String> {
-        eggs_trees::Moment::parse(text).map(Moment)
+/// Prints what a short number means, since few people mean that.
+fn warn_of_number(time: &Typed) {
+    if let Some(number) = time.short_number() {
+        warn(&format!(
+            "{number} has no unit, so it means {number} nanoseconds after the year 1970 began; write 30s or 30d for a time ago, or \
+             @{number} for seconds since 1970"
+        ));
     }
+}
 
-    pub fn of_snapshot(name: &str) -> String {
-        eggs_trees::Moment::of_snapshot(name)
-    }
+/// For clap: a time, or the name of a snapshot.
+pub fn typed(text: &str) -> Result<Moment, String> {
+    let moment = Moment::parse(text)?;
+    moment.time().inspect(|time| warn_of_number(time));
+    Ok(moment)
+}
 
-    pub fn text(&self) -> &str {
-        self.0.text()
-    }
+/// For clap: a time that a file may have.
+pub fn typed_of_file(text: &str) -> Result<SystemTime, String> {
+    let typed = Typed::parse(text)?;
+    warn_of_number(&typed);
+    typed.of_file()
+}
 
-    pub async fn past(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
-        Ok(self.warned().past(client, paths).await?)
+/// For clap: how long data is kept. A bare number gets a warning: people who type `purge --older-than 30` may mean days.
+pub fn typed_age(text: &str) -> Result<Duration, String> {
+    let parsed = typed_duration(text)?;
+    if text.parse::<f64>().is_ok() {
+        warn(&format!(
+            "{text} has no unit, so it means {text} seconds; write {text}s, or {text}min, {text}h, {text}d"
+        ));
     }
-
-    pub async fn limit(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<Time> {
-        Ok(self.warned().limit(client, paths).await?)
-    }
-
-    pub async fn of_file(&self, client: &Client, paths: &[ClusterPath]) -> Outcome<SystemTime> {
-        Ok(self.warned().of_file(client, paths).await?)
-    }
-
-    fn warned(&self) -> &eggs_trees::Moment {
-        self.0.time().inspect(|time| warn_of_number(time));
-        &self.0
-    }
+    Ok(parsed)
 }
 
 /// Finds the operands that were created after the time of `view`, so that a refusal of them can say so. Some commands accept them.

@@ -11,14 +11,14 @@ use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use eggs_client::Metadata;
 use eggs_proto::{InodeId, InodeType, SpecialFile, Time};
 pub use eggs_shuckle_core::repairs::{bytes as size, count};
+use eggs_trees::path::escape;
+use eggs_trees::times;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, Outcome};
 use crate::interrupt::Held;
-use crate::paths::escape;
 pub use crate::stderr::{complain, set_bar, take_bar, warn};
-use crate::times;
 
 /// When output is coloured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-pub use eggs_trees::Progress;
+use eggs_trees::Progress;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinHandle;
 

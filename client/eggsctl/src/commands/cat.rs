@@ -12,8 +12,7 @@ use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::output::Out;
-use crate::paths::ClusterPath;
-use eggs_trees::glob;
+use eggs_trees::{ClusterPath, glob};
 
 const STDIN_BYTES: usize = 256 << 10;
 

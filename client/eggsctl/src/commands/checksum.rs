@@ -42,7 +42,7 @@ pub struct Checksum {
     #[command(flatten)]
     json: JsonFlag,
     /// Files
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -3,11 +3,12 @@
 use clap::Args;
 use eggs_client::{AttributeChanges, Client};
 use eggs_proto::Time;
+use eggs_trees::ClusterPath;
+use eggs_trees::path::behind_links;
 
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
 use crate::modes::octal_mode;
-use crate::paths::{ClusterPath, behind_links};
 
 /// Change permissions; links are followed
 #[derive(Debug, Args)]
@@ -16,7 +17,7 @@ pub struct Chmod {
     #[arg(value_name = "MODE", value_parser = octal_mode)]
     mode: u32,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

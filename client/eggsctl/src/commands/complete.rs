@@ -14,13 +14,12 @@ use eggs_client::{Client, Entry, ListOptions, Options, Result};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, address, pb};
 use eggs_report::disks::is_on;
+use eggs_trees::{ClusterPath, Moment};
 
 use self::line::{Asked, Kind, asked, words};
 use crate::cli::shuckle_address;
 use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};
-use crate::moment::Moment;
-use crate::paths::ClusterPath;
 
 /// The shell waits for the answer.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -1,13 +1,12 @@
 //! `cp`: copies within the cluster.
 
 use clap::Args;
-use eggs_trees::{CopyOptions, Event, glob};
+use eggs_trees::{ClusterPath, CopyOptions, Event, glob};
 
 use crate::cli::AtArg;
 use crate::context::{Context, print_event};
 use crate::destination::{inside, into_directory, split};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::paths::ClusterPath;
 use crate::{copies, progress};
 
 /// Copy files, links and (with -r) directories within the cluster
@@ -34,7 +33,7 @@ pub struct Cp {
     #[command(flatten)]
     at: AtArg,
     /// What to copy, and where to
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::paths::parser())]
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -1,10 +1,10 @@
 //! `create-test-file`: a small file stored in every way there is.
 
 use clap::Args;
+use eggs_trees::ClusterPath;
 
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
-use crate::paths::ClusterPath;
 
 /// Create a small file of three spans, each stored in a different way
 ///
@@ -13,7 +13,7 @@ use crate::paths::ClusterPath;
 #[derive(Debug, Args)]
 pub struct CreateTestFile {
     /// The file to create
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 

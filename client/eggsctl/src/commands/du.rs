@@ -30,7 +30,7 @@ pub struct Du {
     #[command(flatten)]
     json: JsonFlag,
     /// Directories and files; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -3,13 +3,12 @@
 use clap::{Args, ValueEnum};
 use eggs_client::Client;
 use eggs_proto::{InodeType, SpecialFile};
-use eggs_trees::{ClusterPath, Event, FindOptions, Pattern, glob, sizes, times};
+use eggs_trees::{ClusterPath, Event, FindOptions, Moment, Pattern, glob, sizes, times};
 use serde::Serialize;
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::moment::Moment;
 use crate::output::{JsonAttributes, JsonPath};
 use crate::printer::Printer;
 
@@ -35,10 +34,10 @@ pub struct Find {
     #[arg(long, value_name = "SIZE", value_parser = sizes::typed)]
     max_size: Option<u64>,
     /// Modified at this time or later
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     newer: Option<Moment>,
     /// Modified before this time
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     older: Option<Moment>,
     /// At most this far below PATH
     #[arg(long, value_name = "N")]
@@ -51,7 +50,7 @@ pub struct Find {
     #[command(flatten)]
     json: JsonFlag,
     /// Where to look; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

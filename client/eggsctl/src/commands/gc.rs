@@ -3,7 +3,8 @@
 use clap::{Args, Subcommand};
 use eggs_client::upkeep::Upkeep;
 use eggs_report::{Collection, Job, heard_map, old_policies};
-use eggs_trees::Event;
+use eggs_trees::path::{escape, quoted};
+use eggs_trees::{ClusterPath, Event};
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, SecretArgs};
@@ -11,7 +12,6 @@ use crate::cluster::{collection_line, more_old_policies};
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
-use crate::paths::{ClusterPath, escape, quoted};
 use crate::printer::Printer;
 
 /// What to do about a full cluster.
@@ -55,7 +55,7 @@ struct GcRun {
     #[command(flatten)]
     secret: SecretArgs,
     /// Only what was deleted in this directory and below; `*`, `?` and `[` in its name are ordinary characters
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path(), default_value = "/")]
     path: ClusterPath,
 }
 

@@ -4,12 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use eggs_trees::path::check_local;
-use eggs_trees::{CopyOptions, glob};
+use eggs_trees::{ClusterPath, CopyOptions, glob};
 
 use crate::cli::AtArg;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::paths::ClusterPath;
 use crate::{copies, progress};
 
 /// Copy files and directories out of the cluster
@@ -37,7 +36,7 @@ pub struct Get {
     #[command(flatten)]
     at: AtArg,
     /// Files and directories in the cluster
-    #[arg(required = true, value_name = "SRC", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "SRC", value_parser = crate::cli::path())]
     sources: Vec<ClusterPath>,
     /// Local file or directory
     #[arg(required = true, value_name = "DST")]

@@ -5,11 +5,12 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
 use eggs_client::Replace;
+use eggs_trees::ClusterPath;
+use eggs_trees::path::marked;
 
 use crate::context::{Context, create_options, failure};
 use crate::destination::is_directory;
 use crate::failure::{Failure, Outcome};
-use crate::paths::{ClusterPath, marked};
 
 /// Create a symbolic link
 #[derive(Debug, Args)]
@@ -24,7 +25,7 @@ pub struct Ln {
     #[arg(value_name = "TARGET")]
     target: OsString,
     /// The link; in a directory it gets the name of TARGET
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 

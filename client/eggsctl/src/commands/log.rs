@@ -3,7 +3,8 @@
 use clap::Args;
 use eggs_client::{Came, OtherName, Version, Went};
 use eggs_proto::{InodeType, Time};
-use eggs_trees::{DirectoryPaths, Earlier, Revision, Trees, glob};
+use eggs_trees::path::{escape, quoted};
+use eggs_trees::{ClusterPath, DirectoryPaths, Earlier, Revision, Trees, glob, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
@@ -11,8 +12,6 @@ use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
 use crate::output::{JsonPath, Out, json_crc, json_time, size};
-use crate::paths::{ClusterPath, quoted};
-use crate::times;
 
 /// Print the versions of a name, newest first
 ///
@@ -34,7 +33,7 @@ pub struct Log {
     #[command(flatten)]
     json: JsonFlag,
     /// A file, link or directory that exists or existed
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 
@@ -164,7 +163,7 @@ fn other_names(version: &Version) -> [Option<&OtherName>; 2] {
 }
 
 fn words(row: &Row, zone: &TimeZone) -> String {
-    let path = |path: &Option<Vec<u8>>| crate::paths::escape(path.as_deref().unwrap_or_default());
+    let path = |path: &Option<Vec<u8>>| escape(path.as_deref().unwrap_or_default());
     let came = match row.version.came {
         Came::Created => match row.earlier {
             Earlier::Known => "created".to_owned(),

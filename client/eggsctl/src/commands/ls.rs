@@ -8,19 +8,17 @@ use std::io::IsTerminal as _;
 use clap::{ArgGroup, Args, ValueEnum};
 use eggs_client::Entry;
 use eggs_proto::Time;
-use eggs_trees::{ClusterPath, Event, ListedEntry, ListingOptions, Order, TreePath, glob};
+use eggs_trees::{ClusterPath, Event, ListedEntry, ListingOptions, Moment, Order, TreePath, glob, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::moment::Moment;
 use crate::output::{
     JsonAttributes, JsonLink, JsonName, JsonPath, Out, device, json_time, known, permissions, size,
 };
 use crate::printer::Printer;
-use crate::times;
 
 /// List directories
 #[derive(Debug, Args)]
@@ -51,10 +49,10 @@ pub struct Ls {
     #[arg(long)]
     deleted: bool,
     /// Only what was deleted or moved at this time or later
-    #[arg(long, value_name = "TIME", requires = "past", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", requires = "past", value_parser = crate::moment::typed)]
     since: Option<Moment>,
     /// Only what was deleted or moved before this time
-    #[arg(long, value_name = "TIME", requires = "past", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", requires = "past", value_parser = crate::moment::typed)]
     until: Option<Moment>,
     #[command(flatten)]
     at: AtArg,
@@ -75,7 +73,7 @@ pub struct Ls {
     #[command(flatten)]
     json: JsonFlag,
     /// Directories and files; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -5,11 +5,11 @@ use clap::Args;
 use eggs_client::{AttributeChanges, Client, MoreAttributes, NewAttributes, Refusal};
 use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
+use eggs_trees::ClusterPath;
 
 use crate::context::{Context, attributes, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::modes::octal_mode;
-use crate::paths::ClusterPath;
 
 /// Create directories
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub struct Mkdir {
     #[arg(long, requires = "parents", conflicts_with = "spread")]
     no_spread: bool,
     /// Directories to create
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -18,15 +18,15 @@ use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
 use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
 use eggs_proto::Time;
+use eggs_trees::path::quoted;
+use eggs_trees::times::{Typed, typed_duration};
+use eggs_trees::{ClusterPath, posix_words, sizes};
 use tokio::io::AsyncReadExt as _;
 
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome, posix_words};
+use crate::failure::{Failure, Outcome};
 use crate::logs::leave_terminal;
-use crate::paths::{ClusterPath, quoted};
-use crate::sizes;
-use crate::times::{Typed, typed_duration};
 
 const INTERRUPTED: &str = "interrupted before it was mounted";
 
@@ -44,7 +44,7 @@ pub struct Mount {
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
     /// The directory of the cluster to mount
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
     path: ClusterPath,
     #[command(flatten)]
     at: AtArg,

@@ -11,14 +11,14 @@ use eggs_mount::{Mounted, Running, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
 use eggs_report::doctor::{CLOSERS_ADVICE, CLOSERS_UNKNOWN};
+use eggs_trees::path::{escape, quoted};
+use eggs_trees::times;
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, shuckle_address};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, complain, json_time, table, table_text};
-use crate::paths::{escape, quoted};
-use crate::times;
 
 /// How long the registry is asked at most: people also look at their mounts when the cluster is down.
 const ASK_MAX: Duration = Duration::from_secs(3);

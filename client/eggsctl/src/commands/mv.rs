@@ -7,8 +7,7 @@ use eggs_proto::Time;
 use crate::context::{Context, failure};
 use crate::destination::{inside, into_directory, split};
 use crate::failure::{Failure, Operands, Outcome};
-use crate::paths::ClusterPath;
-use eggs_trees::glob;
+use eggs_trees::{ClusterPath, glob};
 
 /// Move or rename files, links and directories
 ///
@@ -29,7 +28,7 @@ pub struct Mv {
     #[arg(long, conflicts_with = "exchange")]
     glob: bool,
     /// What to move, and where to
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::paths::parser())]
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use eggs_client::DirectoryPolicies;
 use eggs_proto::Time;
 use eggs_trees::policy::{self, Kinds, Line, PoliciesChanged, PolicyChange, Setting};
-use eggs_trees::{Collectable, FormerPolicy, Trees, glob};
+use eggs_trees::{ClusterPath, Collectable, FormerPolicy, Trees, glob, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
@@ -12,8 +12,6 @@ use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
 use crate::output::{JsonPath, Out, complain, count, json_time, size};
-use crate::paths::ClusterPath;
-use crate::times;
 
 /// Show and change policies: how files are cut, stored and kept
 ///
@@ -41,7 +39,7 @@ struct PolicyGet {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory; with --json a pattern gives an array
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 
@@ -79,7 +77,7 @@ struct PolicySet {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
     /// KIND=RULES
     #[arg(required = true, value_name = "POLICY")]
@@ -95,7 +93,7 @@ struct PolicyUnset {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
     /// span, block, stripe, keep, versions, daily, weekly, snapshot (keep and versions), or all
     #[arg(required = true, value_name = "KIND")]

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use eggs_client::{DroppedPolicy, Publication, PublishError};
-use eggs_trees::Published;
+use eggs_trees::path::{escape, quoted};
+use eggs_trees::{ClusterPath, Published, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
@@ -10,8 +11,6 @@ use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, complain, json_time};
-use crate::paths::{ClusterPath, escape, quoted};
-use crate::times;
 
 /// Put a finished directory or file in the place of another one, at one instant
 ///
@@ -26,10 +25,10 @@ use crate::times;
 #[derive(Debug, Args)]
 pub struct Publish {
     /// The finished directory or file
-    #[arg(value_name = "STAGING", value_parser = crate::paths::parser())]
+    #[arg(value_name = "STAGING", value_parser = crate::cli::path())]
     staging: ClusterPath,
     /// The name it gets
-    #[arg(value_name = "DST", value_parser = crate::paths::parser())]
+    #[arg(value_name = "DST", value_parser = crate::cli::path())]
     destination: ClusterPath,
     #[command(flatten)]
     json: JsonFlag,

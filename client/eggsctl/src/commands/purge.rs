@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use eggs_trees::{ErrorKind, Progress, PurgeOnly, PurgeOptions, Purged};
+use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, times};
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::moment::Moment;
 use crate::output::{JsonPath, count, counts};
-use crate::paths::ClusterPath;
-use crate::{progress, times};
+use crate::progress;
 
 /// Remove deleted files and directories for good
 ///
@@ -27,10 +25,10 @@ use crate::{progress, times};
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Purge {
     /// Only what was deleted longer ago than this: 30d, 12h
-    #[arg(long, value_name = "AGE", value_parser = times::typed_age, conflicts_with = "before")]
+    #[arg(long, value_name = "AGE", value_parser = crate::moment::typed_age, conflicts_with = "before")]
     older_than: Option<Duration>,
     /// Only what was deleted before this time
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     before: Option<Moment>,
     /// What to purge if PATH exists, and others with this name were deleted
     #[arg(long, value_name = "WHAT")]
@@ -41,7 +39,7 @@ pub struct Purge {
     #[command(flatten)]
     json: JsonFlag,
     /// A deleted name, or a directory
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 

@@ -3,12 +3,11 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use eggs_trees::{CopyOptions, Input};
+use eggs_trees::{ClusterPath, CopyOptions, Input};
 
 use crate::context::Context;
 use crate::destination::split;
 use crate::failure::{Failure, Outcome};
-use crate::paths::ClusterPath;
 use crate::{copies, progress};
 
 /// Copy local files and directories into the cluster

@@ -5,14 +5,13 @@ use eggs_proto::Time;
 
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::paths::ClusterPath;
-use eggs_trees::glob;
+use eggs_trees::{ClusterPath, glob};
 
 /// Print the targets of symbolic links
 #[derive(Debug, Args)]
 pub struct Readlink {
     /// Links
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::pb;
 use eggs_report::{Task, heard_map};
+use eggs_trees::path::escape;
 use pb::JanitorTaskKind as Kind;
 
 use crate::cli::JsonFlag;
@@ -13,7 +14,6 @@ use crate::cluster::unreachable;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{size, table, table_text};
-use crate::paths::escape;
 
 /// The time between two tables of --watch.
 const WATCH: Duration = Duration::from_secs(1);

@@ -3,13 +3,14 @@
 use clap::{Args, Subcommand};
 use eggs_proto::pb;
 use eggs_report::{Job, heard_map};
+use eggs_trees::ClusterPath;
+use eggs_trees::path::escape;
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{size, table, table_text};
-use crate::paths::{ClusterPath, escape};
 
 /// Rewrite the files below a directory as its policies are now
 ///
@@ -22,7 +23,7 @@ pub struct Restripe {
     #[command(subcommand)]
     command: Option<RestripeCommand>,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser(), required = true)]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path(), required = true)]
     path: Option<ClusterPath>,
     /// Wait until it is done, without end unless --timeout is given
     #[arg(long)]

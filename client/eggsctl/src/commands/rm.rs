@@ -2,13 +2,11 @@
 
 use clap::Args;
 use eggs_proto::Time;
-use eggs_trees::{RemoveOptions, Trees};
+use eggs_trees::{ClusterPath, RemoveOptions, Trees, glob};
 
 use crate::context::Context;
 use crate::failure::{Failure, Operands, Outcome};
-use crate::paths::ClusterPath;
 use crate::prompt;
-use eggs_trees::glob;
 
 /// Remove files, links and (with -r) directories
 ///
@@ -33,7 +31,7 @@ pub struct Rm {
     #[arg(long, conflicts_with_all = ["recursive", "glob"])]
     unfinished: bool,
     /// What to remove
-    #[arg(required_unless_present = "force", value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required_unless_present = "force", value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -1,10 +1,10 @@
 //! `rmdir`: removes empty directories.
 
 use clap::Args;
+use eggs_trees::ClusterPath;
 
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::paths::ClusterPath;
 
 /// Remove empty directories
 ///
@@ -15,7 +15,7 @@ pub struct Rmdir {
     #[arg(short, long)]
     parents: bool,
     /// Directories to remove
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

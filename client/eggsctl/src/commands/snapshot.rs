@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use eggs_proto::InodeId;
-use eggs_trees::{SnapshotOf, SnapshotOptions, Trees};
+use eggs_trees::path::{escape, quoted};
+use eggs_trees::times::{self, Typed};
+use eggs_trees::{ClusterPath, Moment, SnapshotOf, SnapshotOptions, Trees};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::moment::{self, Moment};
+use crate::moment;
 use crate::output::{json_time, table, table_text, warn};
-use crate::paths::{ClusterPath, escape, quoted};
-use crate::times::{self, Typed};
 
 /// Keep directories readable as they are now
 ///
@@ -51,7 +51,7 @@ struct SnapshotCreate {
     #[arg(value_name = "NAME")]
     name: String,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path(), default_value = "/")]
     path: ClusterPath,
 }
 
@@ -60,7 +60,7 @@ struct SnapshotList {
     #[command(flatten)]
     json: JsonFlag,
     /// Only snapshots of directories that have or had this path
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: Option<ClusterPath>,
 }
 
@@ -162,7 +162,7 @@ impl SnapshotRemove {
 fn lifetime(text: &str) -> Result<Duration, String> {
     /// A hundred years. Times are printed up to the year 2262.
     const MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
-    match times::typed_age(text)? {
+    match moment::typed_age(text)? {
         lasts if lasts <= MAX => Ok(lasts),
         _ => Err("at most 100 years; without --for, a snapshot stays until you remove it".to_owned()),
     }

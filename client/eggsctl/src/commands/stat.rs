@@ -4,17 +4,16 @@ use clap::Args;
 use eggs_client::{Metadata, Span, View};
 use eggs_proto::policy::{class_name, layout_name};
 use eggs_proto::{BlockServiceId, InodeType};
+use eggs_trees::path::escape;
 use eggs_trees::policy::{self, Line};
-use eggs_trees::{Details, Disks, Inspection, KeptUntil, Trees, glob};
+use eggs_trees::{ClusterPath, Details, Disks, Inspection, KeptUntil, Trees, glob, times};
 use serde_json::{Value, json};
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Operands, Outcome};
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
-use crate::paths::{ClusterPath, escape};
 use crate::spans::{disk_words, json_span};
-use crate::times;
 
 /// Print everything about files and directories
 ///
@@ -28,7 +27,7 @@ pub struct Stat {
     #[command(flatten)]
     json: JsonFlag,
     /// Files and directories; with --json one is an object, several are an array
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

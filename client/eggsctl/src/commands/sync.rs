@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 use eggs_client::View;
-use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob};
+use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob, sizes};
 use serde::Serialize;
 
 use crate::cli::{AtArg, JsonFlag};
@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, complain, count, size};
 use crate::printer::Printer;
-use crate::{copies, progress, sizes};
+use crate::{copies, progress};
 
 /// Make a directory like another one: copy what differs
 ///

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use clap::Args;
 use eggs_client::{AttributeChanges, Client, Replace, file_time};
 use eggs_proto::Time;
+use eggs_trees::ClusterPath;
+use eggs_trees::path::behind_links;
 
 use crate::context::{Context, create_options, failure};
 use crate::failure::{Operands, Outcome};
-use crate::paths::{ClusterPath, behind_links};
-use crate::times;
 
 /// Set modification times, and create files that do not exist; links are followed
 #[derive(Debug, Args)]
@@ -19,10 +19,10 @@ pub struct Touch {
     #[arg(short = 'c', long)]
     no_create: bool,
     /// The time to set, instead of now
-    #[arg(short = 'd', long, value_name = "TIME", value_parser = times::typed_of_file)]
+    #[arg(short = 'd', long, value_name = "TIME", value_parser = crate::moment::typed_of_file)]
     date: Option<SystemTime>,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

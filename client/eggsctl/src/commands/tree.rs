@@ -31,7 +31,7 @@ pub struct Tree {
     #[command(flatten)]
     human: HumanFlag,
     /// Directories; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand};
 use eggs_proto::{Time, TransactionId};
+use eggs_trees::times;
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::output::{json_time, table, table_text};
-use crate::times;
 
 /// Show the transactions of the coordinator: mkdir, rmdir, and moves between directories
 #[derive(Debug, Args)]

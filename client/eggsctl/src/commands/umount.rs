@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use eggs_mount::UmountError;
+use eggs_trees::posix_words;
 
 use crate::context::Context;
-use crate::failure::{Failure, Operands, Outcome, posix_words};
+use crate::failure::{Failure, Operands, Outcome};
 
 /// Unmount what `eggsctl mount` has mounted
 ///

@@ -1,16 +1,15 @@
 //! `undelete`: restores what was deleted, one name or a whole tree.
 
 use clap::Args;
-use eggs_trees::{Event, Progress, UndeleteOptions, Undeleted, UndeletedContents};
+use eggs_trees::{ClusterPath, Event, Progress, UndeleteOptions, Undeleted, UndeletedContents, times};
 use serde::Serialize;
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, Out, count, counts, json_time};
-use crate::paths::ClusterPath;
 use crate::printer::Printer;
-use crate::{progress, times};
+use crate::progress;
 
 /// Restore what was deleted
 ///
@@ -34,7 +33,7 @@ pub struct Undelete {
     #[command(flatten)]
     at: AtArg,
     /// Restore it under exactly this name
-    #[arg(long, value_name = "NEWPATH", value_parser = crate::paths::parser())]
+    #[arg(long, value_name = "NEWPATH", value_parser = crate::cli::path())]
     to: Option<ClusterPath>,
     /// Restore the contents of a directory, too
     #[arg(short, long, visible_short_alias = 'R')]
@@ -52,7 +51,7 @@ pub struct Undelete {
     #[command(flatten)]
     json: JsonFlag,
     /// What was deleted
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 

@@ -13,6 +13,7 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
 use eggs_proto::limits::REPLICAS;
+use eggs_trees::path::quoted;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -20,7 +21,6 @@ use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
 use crate::output::count;
-use crate::paths::quoted;
 
 /// Start a whole cluster in one process
 ///

@@ -4,13 +4,13 @@ use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand, ValueEnum};
 use eggs_client::UserRole;
+use eggs_trees::times;
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::output::{complain, json_time, table, table_text};
-use crate::times;
 
 /// Manage the users of a closed cluster
 ///

@@ -44,7 +44,7 @@ pub struct Verify {
     #[command(flatten)]
     json: JsonFlag,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
     paths: Vec<ClusterPath>,
 }
 

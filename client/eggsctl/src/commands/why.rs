@@ -7,14 +7,13 @@ use clap::Args;
 use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Span};
 use eggs_proto::Time;
 use eggs_proto::policy::{class_name, layout_name as layout};
-use eggs_trees::{Disks, glob, rebuilt_blocks};
+use eggs_trees::{ClusterPath, Disks, glob, rebuilt_blocks};
 use serde_json::{Value, json};
 
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Operands, Outcome};
 use crate::output::{Out, count, extend, json_crc, size, with_path};
-use crate::paths::ClusterPath;
 use crate::spans::{disk_words, json_block, json_span};
 
 /// Read a file and explain how that went
@@ -37,7 +36,7 @@ pub struct Why {
     #[command(flatten)]
     json: JsonFlag,
     /// The file; with --json a pattern gives an array
-    #[arg(value_name = "PATH", value_parser = crate::paths::parser())]
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
 }
 

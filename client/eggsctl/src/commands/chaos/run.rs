@@ -8,13 +8,13 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use eggs_chaos::{CLIENTS_MAX, Event, Finding, Hunt, REPLAYS, Verdict};
 use eggs_daemon::CancellationToken;
+use eggs_trees::path::quoted;
 
 use super::knobs::{KnobArgs, without_empty_variable};
 use super::{INTERRUPTED, signals, tell, warn};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{complain, count};
-use crate::paths::quoted;
 
 /// Longer than NFS keeps anything, so that a command may wait for that.
 const TIMEOUT: Duration = Duration::from_secs(120);

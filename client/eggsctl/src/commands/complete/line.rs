@@ -3,9 +3,8 @@
 use std::any::TypeId;
 
 use clap::{Arg, ArgAction, Command};
-
-use crate::moment::Moment;
-use crate::paths::IN_CLUSTER;
+use eggs_trees::Moment;
+use eggs_trees::path::IN_CLUSTER;
 
 /// What fits at the end of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,7 +158,7 @@ mod tests {
 
     use super::*;
     use crate::command_line::Cli;
-    use crate::paths::ClusterPath;
+    use eggs_trees::ClusterPath;
 
     fn root() -> Command {
         let mut root = Cli::command();

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use eggs_client::Invitation;
+use eggs_trees::path::quoted;
 
 use crate::cli::SecretArgs;
 use crate::cluster::close_advice;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{complain, hex};
-use crate::paths::quoted;
 
 #[derive(Debug, Args)]
 pub struct HostInvite {
