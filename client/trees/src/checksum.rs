@@ -4,6 +4,7 @@ use eggs_client::{Metadata, View};
 use futures_util::future::BoxFuture;
 use sha2::Digest as _;
 
+use crate::options::options;
 use crate::{ClusterPath, Error, Result, Trees};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -16,26 +17,13 @@ pub enum Algorithm {
     Blake3,
 }
 
-/// Options of [`Trees::checksum`].
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct ChecksumOptions {
-    algorithm: Algorithm,
-    always_read: bool,
-}
-
-impl ChecksumOptions {
-    pub fn new() -> ChecksumOptions {
-        ChecksumOptions::default()
-    }
-
-    pub fn algorithm(self, algorithm: Algorithm) -> ChecksumOptions {
-        ChecksumOptions { algorithm, ..self }
-    }
-
-    /// Reads the file even for its CRC-32.
-    pub fn always_read(self, always_read: bool) -> ChecksumOptions {
-        ChecksumOptions { always_read, ..self }
+options! {
+    /// Options of [`Trees::checksum`].
+    pub struct ChecksumOptions {
+        /// CRC-32 at first.
+        algorithm: Algorithm,
+        /// Reads the file even for its CRC-32.
+        always_read: bool,
     }
 }
 

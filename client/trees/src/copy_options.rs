@@ -5,42 +5,24 @@ use std::ops::AddAssign;
 use eggs_client::Replace;
 use eggs_proto::Time;
 
-/// Options of [`Trees::put`](crate::Trees::put), [`Trees::get`](crate::Trees::get) and [`Trees::copy`](crate::Trees::copy). All are off at
-/// first.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct CopyOptions {
-    pub(crate) recursive: bool,
-    pub(crate) no_clobber: bool,
-    pub(crate) preserve: bool,
-    pub(crate) at: Time,
+use crate::options::options;
+
+options! {
+    /// Options of [`Trees::put`](crate::Trees::put), [`Trees::get`](crate::Trees::get) and [`Trees::copy`](crate::Trees::copy). All are off at
+    /// first.
+    pub struct CopyOptions {
+        /// Copies directories with everything in them. Links, pipes, sockets and devices in them are copied as such.
+        recursive: bool,
+        /// Refuses to replace a file.
+        no_clobber: bool,
+        /// Within the cluster, also keeps owners, groups, access lists, and modification and access times.
+        preserve: bool,
+        /// Reads sources in the cluster as they were at this time. An unset time is the present.
+        at: Time,
+    }
 }
 
 impl CopyOptions {
-    pub fn new() -> CopyOptions {
-        CopyOptions::default()
-    }
-
-    /// Copies directories with everything in them. Links, pipes, sockets and devices in them are copied as such.
-    pub fn recursive(self, recursive: bool) -> CopyOptions {
-        CopyOptions { recursive, ..self }
-    }
-
-    /// Refuses to replace a file.
-    pub fn no_clobber(self, no_clobber: bool) -> CopyOptions {
-        CopyOptions { no_clobber, ..self }
-    }
-
-    /// Within the cluster, also keeps owners, groups, access lists, and modification and access times.
-    pub fn preserve(self, preserve: bool) -> CopyOptions {
-        CopyOptions { preserve, ..self }
-    }
-
-    /// Reads sources in the cluster as they were at this time. An unset time is the present.
-    pub fn at(self, at: Time) -> CopyOptions {
-        CopyOptions { at, ..self }
-    }
-
     pub(crate) fn replace(&self) -> Replace {
         if self.no_clobber { Replace::Refuse } else { Replace::File }
     }

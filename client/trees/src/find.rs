@@ -9,27 +9,33 @@ use eggs_proto::{InodeId, InodeType, SpecialFile};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
 
-/// The conditions of [`Trees::find`]. Without any, everything matches.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct FindOptions {
-    names: Vec<Pattern>,
-    kind: Option<(InodeType, Option<SpecialFile>)>,
-    size: (Option<u64>, Option<u64>),
-    modified: (Option<SystemTime>, Option<SystemTime>),
-    max_depth: Option<u32>,
+options! {
+    /// The conditions of [`Trees::find`]. Without any, everything matches.
+    pub struct FindOptions {
+        /// Only files of at least this many bytes.
+        min_size: Option<u64>,
+        /// Only files of at most this many bytes.
+        max_size: Option<u64>,
+        /// Only what was modified at this time or later.
+        modified_since: Option<SystemTime>,
+        /// Only what was modified before this time.
+        modified_before: Option<SystemTime>,
+        /// Only what is at most this far below the path.
+        max_depth: Option<u32>,
+    }
+    without setters {
+        names: Vec<Pattern>,
+        kind: Option<(InodeType, Option<SpecialFile>)>,
+    }
 }
 
 impl FindOptions {
-    pub fn new() -> FindOptions {
-        FindOptions::default()
-    }
-
     /// Only names that match this pattern, and those of earlier calls.
     pub fn name(mut self, pattern: Pattern) -> FindOptions {
         self.names.push(pattern);
@@ -46,29 +52,14 @@ impl FindOptions {
         FindOptions { kind: Some((InodeType::File, Some(kind))), ..self }
     }
 
-    /// Only files of at least `min` and at most `max` bytes.
-    pub fn size(self, min: Option<u64>, max: Option<u64>) -> FindOptions {
-        FindOptions { size: (min, max), ..self }
-    }
-
-    /// Only what was modified at `since` or later, and before `until`.
-    pub fn modified(self, since: Option<SystemTime>, until: Option<SystemTime>) -> FindOptions {
-        FindOptions { modified: (since, until), ..self }
-    }
-
-    /// Only what is at most this far below the path.
-    pub fn max_depth(self, max_depth: Option<u32>) -> FindOptions {
-        FindOptions { max_depth, ..self }
-    }
-
     fn matches(&self, name: &[u8], found: &Metadata) -> bool {
-        let ((min, max), (since, until), modified) = (self.size, self.modified, system_time(found.mtime));
+        let modified = system_time(found.mtime);
         self.names.iter().all(|pattern| pattern.matches(name))
             && self.kind.is_none_or(|kind| kind == (found.kind, found.special_file()))
-            && min.is_none_or(|min| found.is_file() && found.size >= min)
-            && max.is_none_or(|max| found.is_file() && found.size <= max)
-            && since.is_none_or(|since| modified.is_some_and(|modified| modified >= since))
-            && until.is_none_or(|until| modified.is_some_and(|modified| modified < until))
+            && self.min_size.is_none_or(|min| found.is_file() && found.size >= min)
+            && self.max_size.is_none_or(|max| found.is_file() && found.size <= max)
+            && self.modified_since.is_none_or(|since| modified.is_some_and(|modified| modified >= since))
+            && self.modified_before.is_none_or(|before| modified.is_some_and(|modified| modified < before))
     }
 }
 

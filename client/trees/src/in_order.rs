@@ -5,36 +5,20 @@
 use eggs_client::{Entry, ListOptions, Listing, View};
 use futures_util::future::BoxFuture;
 
+use crate::options::options;
 use crate::path::behind_links;
 use crate::run::Run;
 use crate::{ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees};
 
-/// Options of [`Trees::walk`]. All are off at first.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct WalkOptions {
-    only_directories: bool,
-    attributes: bool,
-    max_depth: Option<u32>,
-}
-
-impl WalkOptions {
-    pub fn new() -> WalkOptions {
-        WalkOptions::default()
-    }
-
-    pub fn only_directories(self, only_directories: bool) -> WalkOptions {
-        WalkOptions { only_directories, ..self }
-    }
-
-    /// Fills in [`Entry::metadata`] and [`Totals::bytes`].
-    pub fn attributes(self, attributes: bool) -> WalkOptions {
-        WalkOptions { attributes, ..self }
-    }
-
-    /// Enters no directory that is this far below the path.
-    pub fn max_depth(self, max_depth: Option<u32>) -> WalkOptions {
-        WalkOptions { max_depth, ..self }
+options! {
+    /// Options of [`Trees::walk`]. All are off at first.
+    pub struct WalkOptions {
+        /// Reports and counts nothing but directories.
+        only_directories: bool,
+        /// Fills in [`Entry::metadata`] and [`Totals::bytes`].
+        attributes: bool,
+        /// Enters no directory that is this far below the path.
+        max_depth: Option<u32>,
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Each operation is a method of [`Trees`]. It takes options, prints nothing, and returns a summary of what it did.
 //!
+//! To read the past, pass a [`View`](eggs_client::View) of it. Operations that also write have the option `at` instead.
+//!
 //! Like `cp -r`, an operation continues after a path that is refused. It reports each one to the [`Observer`] at once, and fails at
 //! the end with [`ErrorKind::Incomplete`]. A [`Failed`] operation still has its summary.
 //!
@@ -49,6 +51,7 @@ mod list;
 mod local;
 pub mod moment;
 mod observer;
+mod options;
 mod overlap;
 pub mod path;
 pub mod policy;

@@ -7,25 +7,37 @@ use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use crate::options::options;
 use crate::run::Run;
 use crate::{ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees, walk};
 
 /// Symbolic links read at the same time.
 const LINKS_AT_ONCE: usize = 16;
 
-/// Options of [`Trees::list`]. All are off at first.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct ListingOptions {
-    itself: bool,
-    follow_link: bool,
-    recursive: bool,
-    details: bool,
-    dead: bool,
-    only_deleted: bool,
-    died: (Option<Time>, Option<Time>),
-    order: Order,
-    reverse: bool,
+options! {
+    /// Options of [`Trees::list`]. All are off at first.
+    pub struct ListingOptions {
+        /// Lists a directory itself instead of its contents.
+        itself: bool,
+        /// If the path is a link to a directory, lists that directory. A path that ends with `/` always does.
+        follow_link: bool,
+        /// After a directory, lists each directory in it.
+        recursive: bool,
+        /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
+        details: bool,
+        /// Lists what was deleted, replaced or moved away. If the path is not a directory now, lists the deaths of that name.
+        dead: bool,
+        /// Of dead entries, lists only those that can be undeleted.
+        only_deleted: bool,
+        /// Of dead entries, lists only those that died at this time or later.
+        died_since: Option<Time>,
+        /// Of dead entries, lists only those that died before this time.
+        died_before: Option<Time>,
+        /// The order within each directory.
+        order: Order,
+        /// Reverses that order, which holds a whole directory in memory.
+        reverse: bool,
+    }
 }
 
 /// The order of a listing. Any but the default holds a whole directory in memory.
@@ -40,51 +52,8 @@ pub enum Order {
 }
 
 impl ListingOptions {
-    pub fn new() -> ListingOptions {
-        ListingOptions::default()
-    }
-
-    /// Lists a directory itself instead of its contents.
-    pub fn itself(self, itself: bool) -> ListingOptions {
-        ListingOptions { itself, ..self }
-    }
-
-    /// If the path is a link to a directory, lists that directory. A path that ends with `/` always does.
-    pub fn follow_link(self, follow_link: bool) -> ListingOptions {
-        ListingOptions { follow_link, ..self }
-    }
-
-    /// After a directory, lists each directory in it.
-    pub fn recursive(self, recursive: bool) -> ListingOptions {
-        ListingOptions { recursive, ..self }
-    }
-
-    /// Fills in [`Entry::metadata`] and [`ListedEntry::link`].
-    pub fn details(self, details: bool) -> ListingOptions {
-        ListingOptions { details, ..self }
-    }
-
-    /// Lists what was deleted, replaced or moved away. If the path is not a directory now, lists the deaths of that name.
-    pub fn dead(self, dead: bool) -> ListingOptions {
-        ListingOptions { dead, ..self }
-    }
-
-    /// Of dead entries, lists only those that can be undeleted.
-    pub fn only_deleted(self, only_deleted: bool) -> ListingOptions {
-        ListingOptions { only_deleted, ..self }
-    }
-
-    /// Of dead entries, lists only those that died at `since` or later, and before `until`.
-    pub fn died(self, since: Option<Time>, until: Option<Time>) -> ListingOptions {
-        ListingOptions { died: (since, until), ..self }
-    }
-
-    pub fn order(self, order: Order, reverse: bool) -> ListingOptions {
-        ListingOptions { order, reverse, ..self }
-    }
-
     fn wants(&self, entry: &Entry) -> bool {
-        let (since, until) = self.died;
+        let (since, until) = (self.died_since, self.died_before);
         let is_then = |at| since.is_none_or(|since| since <= at) && until.is_none_or(|until| at < until);
         (entry.owned || !self.only_deleted) && entry.died_at.is_none_or(is_then)
     }
@@ -161,9 +130,9 @@ impl Lister<'_> {
         inode: InodeId,
         below: &mut Vec<(TreePath, InodeId)>,
     ) -> Result {
-        let ListingOptions { dead, died: (since, until), details, order, reverse, recursive, .. } =
+        let ListingOptions { dead, died_since, died_before, details, order, reverse, recursive, .. } =
             *self.options;
-        let (since, until) = (since.unwrap_or_default(), until.unwrap_or_default());
+        let (since, until) = (died_since.unwrap_or_default(), died_before.unwrap_or_default());
         let attributes = details || order != Order::Name;
         let options = ListOptions { dead, since, until, attributes, ..ListOptions::default() };
         let (mut listing, mut all) = (self.view.list_inode(inode, options), Vec::new());

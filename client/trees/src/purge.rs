@@ -9,6 +9,7 @@ use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
@@ -16,39 +17,17 @@ use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
 
-/// Options of [`Trees::purge`]. Without any, it purges all that was deleted, however recently.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct PurgeOptions {
-    older_than: Option<Duration>,
-    before: Option<Time>,
-    only: Option<PurgeOnly>,
-    dry_run: bool,
-}
-
-impl PurgeOptions {
-    pub fn new() -> PurgeOptions {
-        PurgeOptions::default()
-    }
-
-    /// Purges only what was deleted longer ago than this. The cluster's time counts, so a wrong clock here purges nothing younger.
-    pub fn older_than(self, age: impl Into<Option<Duration>>) -> PurgeOptions {
-        PurgeOptions { older_than: age.into(), ..self }
-    }
-
-    /// Purges only what was deleted before this instant.
-    pub fn before(self, instant: impl Into<Option<Time>>) -> PurgeOptions {
-        PurgeOptions { before: instant.into(), ..self }
-    }
-
-    /// Required if the path is a directory, and other entries with its name were deleted.
-    pub fn only(self, only: impl Into<Option<PurgeOnly>>) -> PurgeOptions {
-        PurgeOptions { only: only.into(), ..self }
-    }
-
-    /// Counts what would be purged, and changes nothing.
-    pub fn dry_run(self, dry_run: bool) -> PurgeOptions {
-        PurgeOptions { dry_run, ..self }
+options! {
+    /// Options of [`Trees::purge`]. Without any, it purges all that was deleted, however recently.
+    pub struct PurgeOptions {
+        /// Purges only what was deleted longer ago than this. The cluster's time counts, so a wrong clock here purges nothing younger.
+        older_than: Option<Duration>,
+        /// Purges only what was deleted before this instant.
+        before: Option<Time>,
+        /// Required if the path is a directory, and other entries with its name were deleted.
+        only: Option<PurgeOnly>,
+        /// Counts what would be purged, and changes nothing.
+        dry_run: bool,
     }
 }
 

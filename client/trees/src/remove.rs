@@ -9,6 +9,7 @@ use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
@@ -16,27 +17,13 @@ use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
 
-/// Options of [`Trees::remove`]. All are off at first.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct RemoveOptions {
-    recursive: bool,
-    ignore_missing: bool,
-}
-
-impl RemoveOptions {
-    pub fn new() -> RemoveOptions {
-        RemoveOptions::default()
-    }
-
-    /// Removes a directory with everything in it.
-    pub fn recursive(self, recursive: bool) -> RemoveOptions {
-        RemoveOptions { recursive, ..self }
-    }
-
-    /// Succeeds if the path does not exist.
-    pub fn ignore_missing(self, ignore_missing: bool) -> RemoveOptions {
-        RemoveOptions { ignore_missing, ..self }
+options! {
+    /// Options of [`Trees::remove`]. All are off at first.
+    pub struct RemoveOptions {
+        /// Removes a directory with everything in it.
+        recursive: bool,
+        /// Succeeds if the path does not exist.
+        ignore_missing: bool,
     }
 }
 

@@ -9,6 +9,7 @@ use eggs_client::{Client, ListOptions, Snapshot};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
+use crate::options::options;
 use crate::path::escape;
 use crate::retention::collect_soon;
 use crate::{ClusterPath, DirectoryPaths, Error, Result, Trees, times};
@@ -16,27 +17,13 @@ use crate::{ClusterPath, DirectoryPaths, Error, Result, Trees, times};
 /// The most directories that a refusal names.
 const NAMED_MAX: usize = 8;
 
-/// Options of [`Trees::create_snapshot`]. Without any, the snapshot is of this instant and stays until it is removed.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct SnapshotOptions {
-    at: Time,
-    lifetime: Option<Duration>,
-}
-
-impl SnapshotOptions {
-    pub fn new() -> SnapshotOptions {
-        SnapshotOptions::default()
-    }
-
-    /// Keeps the directory that had the path at this instant, as it was then. It may have been deleted since.
-    pub fn at(self, at: Time) -> SnapshotOptions {
-        SnapshotOptions { at, ..self }
-    }
-
-    /// The cluster removes the snapshot after this time.
-    pub fn lifetime(self, lifetime: impl Into<Option<Duration>>) -> SnapshotOptions {
-        SnapshotOptions { lifetime: lifetime.into(), ..self }
+options! {
+    /// Options of [`Trees::create_snapshot`]. Without any, the snapshot is of this instant and stays until it is removed.
+    pub struct SnapshotOptions {
+        /// Keeps the directory that had the path at this instant, as it was then. It may have been deleted since.
+        at: Time,
+        /// The cluster removes the snapshot after this time.
+        lifetime: Option<Duration>,
     }
 }
 

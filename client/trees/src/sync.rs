@@ -84,7 +84,7 @@ async fn sync(
     };
     let mut transfer = Transfer::new(run);
     if let Some(rate) = options.bytes_per_second {
-        transfer.progress = transfer.progress.limited(rate);
+        transfer.progress = transfer.progress.limited(rate.max(SyncOptions::BYTES_PER_SECOND_MIN));
     }
     let view = run.client().at(options.at).with_whole_trees();
     let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum);

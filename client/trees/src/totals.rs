@@ -7,26 +7,17 @@ use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
 
-/// Options of [`Trees::totals`].
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct TotalsOptions {
-    report_depth: u32,
-}
-
-impl TotalsOptions {
-    pub fn new() -> TotalsOptions {
-        TotalsOptions::default()
-    }
-
-    /// Also reports the directories that are at most this far below the path. The default is 0: only the path itself.
-    pub fn report_depth(self, report_depth: u32) -> TotalsOptions {
-        TotalsOptions { report_depth }
+options! {
+    /// Options of [`Trees::totals`].
+    pub struct TotalsOptions {
+        /// Also reports the directories that are at most this far below the path. The default is 0: only the path itself.
+        report_depth: u32,
     }
 }
 

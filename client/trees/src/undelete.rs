@@ -14,55 +14,26 @@ use parking_lot::Mutex;
 use self::search::search;
 use self::tree::{ENTRIES_MAX, Node, UndeleteTree};
 use crate::copy::CopyTree;
+use crate::options::options;
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::{ClusterPath, Error, Failed, Hint, Result, Trees};
 
-/// Options of [`Trees::undelete`]. All are off at first.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct UndeleteOptions {
-    at: Time,
-    to: Option<ClusterPath>,
-    recursive: bool,
-    replace: bool,
-    copy_moved: bool,
-    dry_run: bool,
-}
-
-impl UndeleteOptions {
-    pub fn new() -> UndeleteOptions {
-        UndeleteOptions::default()
-    }
-
-    /// Restores what had the path at this instant, instead of what was deleted last.
-    pub fn at(self, at: Time) -> UndeleteOptions {
-        UndeleteOptions { at, ..self }
-    }
-
-    /// Restores it under exactly this path.
-    pub fn to(self, to: impl Into<Option<ClusterPath>>) -> UndeleteOptions {
-        UndeleteOptions { to: to.into(), ..self }
-    }
-
-    /// Restores the contents of a directory, too. With [`at`](Self::at), the directory may still exist.
-    pub fn recursive(self, recursive: bool) -> UndeleteOptions {
-        UndeleteOptions { recursive, ..self }
-    }
-
-    /// Deletes what has a name that is needed.
-    pub fn replace(self, replace: bool) -> UndeleteOptions {
-        UndeleteOptions { replace, ..self }
-    }
-
-    /// With [`at`](Self::at): copies what was moved away back to its old place.
-    pub fn copy_moved(self, copy_moved: bool) -> UndeleteOptions {
-        UndeleteOptions { copy_moved, ..self }
-    }
-
-    /// Reports the same events and refusals, but changes nothing.
-    pub fn dry_run(self, dry_run: bool) -> UndeleteOptions {
-        UndeleteOptions { dry_run, ..self }
+options! {
+    /// Options of [`Trees::undelete`]. All are off at first.
+    pub struct UndeleteOptions {
+        /// Restores what had the path at this instant, instead of what was deleted last.
+        at: Time,
+        /// Restores it under exactly this path.
+        to: Option<ClusterPath>,
+        /// Restores the contents of a directory, too. With [`at`](Self::at), the directory may still exist.
+        recursive: bool,
+        /// Deletes what has a name that is needed.
+        replace: bool,
+        /// With [`at`](Self::at): copies what was moved away back to its old place.
+        copy_moved: bool,
+        /// Reports the same events and refusals, but changes nothing.
+        dry_run: bool,
     }
 }
 

@@ -7,6 +7,7 @@ use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::transfer::Budget;
@@ -16,27 +17,13 @@ use crate::{ClusterPath, Error, Event, Failed, Hint, Result, TreePath, Trees};
 /// The most memory for one file: a round of a span's blocks, decoded.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
-/// Options of [`Trees::verify`].
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct VerifyOptions {
-    recursive: bool,
-    no_repair: bool,
-}
-
-impl VerifyOptions {
-    pub fn new() -> VerifyOptions {
-        VerifyOptions::default()
-    }
-
-    /// Verifies directories with everything in them. Off at first.
-    pub fn recursive(self, recursive: bool) -> VerifyOptions {
-        VerifyOptions { recursive, ..self }
-    }
-
-    /// Reports missing and damaged blocks to the registry, so that they are repaired. On at first.
-    pub fn repair(self, repair: bool) -> VerifyOptions {
-        VerifyOptions { no_repair: !repair, ..self }
+options! {
+    /// Options of [`Trees::verify`]. All are off at first.
+    pub struct VerifyOptions {
+        /// Verifies directories with everything in them.
+        recursive: bool,
+        /// Does not report missing and damaged blocks to the registry, which would have them repaired.
+        no_repair: bool,
     }
 }
 

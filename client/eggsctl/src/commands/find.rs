@@ -118,8 +118,10 @@ impl Find {
         }
         let options = (self.name.iter().chain(&self.iname).cloned())
             .fold(FindOptions::new(), FindOptions::name)
-            .size(self.min_size, self.max_size)
-            .modified(modified[0], modified[1])
+            .min_size(self.min_size)
+            .max_size(self.max_size)
+            .modified_since(modified[0])
+            .modified_before(modified[1])
             .max_depth(self.max_depth);
         Ok(match self.kind {
             None => options,

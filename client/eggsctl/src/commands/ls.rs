@@ -141,8 +141,10 @@ impl Ls {
             .details(!matches!(form, Form::Names | Form::Dead))
             .dead(dead)
             .only_deleted(self.deleted)
-            .died(died[0], died[1])
-            .order(self.order(), self.reverse);
+            .died_since(died[0])
+            .died_before(died[1])
+            .order(self.order())
+            .reverse(self.reverse);
         let titled = !json && (self.recursive || paths.len() > 1);
         let mut lines = Lines {
             form,

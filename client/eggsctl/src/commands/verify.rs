@@ -81,7 +81,7 @@ impl Verify {
             Ok(())
         });
         let (progress, shown) = crate::progress::start();
-        let options = VerifyOptions::new().recursive(self.recursive).repair(self.report);
+        let options = VerifyOptions::new().recursive(self.recursive).no_repair(!self.report);
         let sum = printer.note(printer.trees.clone().progress(&progress).verify(&paths, &options).await)?;
         drop(shown);
         printer.finish(|out| {

@@ -7,40 +7,35 @@ use std::str::FromStr;
 use eggs_glob::Pattern;
 use eggs_proto::Time;
 
+use crate::options::options;
 use crate::{ClusterPath, Error, Result, TreePath};
 
-/// Options of [`Trees::sync`](crate::Trees::sync). All are off at first.
-#[derive(Debug, Clone, Default)]
-#[must_use]
-pub struct SyncOptions {
-    pub(crate) delete: bool,
-    pub(crate) checksum: bool,
-    pub(crate) exclude: Vec<SyncPattern>,
-    include: Vec<SyncPattern>,
-    pub(crate) one_file_system: bool,
-    pub(crate) dry_run: bool,
-    pub(crate) bytes_per_second: Option<u64>,
-    pub(crate) at: Time,
+options! {
+    /// Options of [`Trees::sync`](crate::Trees::sync). All are off at first.
+    pub struct SyncOptions {
+        /// Removes what the source does not have, after everything was copied. Nothing is removed if a part of the source could not be
+        /// read or copied, or if the source is empty.
+        delete: bool,
+        /// Compares the checksums of files of the same size, not their modification times.
+        checksum: bool,
+        /// Neither reads nor changes other file systems that are mounted below the local directory.
+        one_file_system: bool,
+        /// Changes nothing, and reports each difference as [`Event::WouldSync`](crate::Event::WouldSync).
+        dry_run: bool,
+        /// Copies no faster than this. A rate below [`SyncOptions::BYTES_PER_SECOND_MIN`] is raised to it.
+        bytes_per_second: Option<u64>,
+        /// Reads the source, which must be in the cluster, as it was at this time. An unset time is the present.
+        at: Time,
+    }
+    without setters {
+        exclude: Vec<SyncPattern>,
+        include: Vec<SyncPattern>,
+    }
 }
 
 impl SyncOptions {
     /// At a lower rate, a span of a large file would take longer than a writer may be silent.
     pub const BYTES_PER_SECOND_MIN: u64 = 100 << 10;
-
-    pub fn new() -> SyncOptions {
-        SyncOptions::default()
-    }
-
-    /// Removes what the source does not have, after everything was copied. Nothing is removed if a part of the source could not be
-    /// read or copied, or if the source is empty.
-    pub fn delete(self, delete: bool) -> SyncOptions {
-        SyncOptions { delete, ..self }
-    }
-
-    /// Compares the checksums of files of the same size, not their modification times.
-    pub fn checksum(self, checksum: bool) -> SyncOptions {
-        SyncOptions { checksum, ..self }
-    }
 
     /// Neither copies nor removes what matches. Each call adds a pattern.
     pub fn exclude(mut self, pattern: SyncPattern) -> SyncOptions {
@@ -52,26 +47,6 @@ impl SyncOptions {
     pub fn include(mut self, pattern: SyncPattern) -> SyncOptions {
         self.include.push(pattern);
         self
-    }
-
-    /// Neither reads nor changes other file systems that are mounted below the local directory.
-    pub fn one_file_system(self, one_file_system: bool) -> SyncOptions {
-        SyncOptions { one_file_system, ..self }
-    }
-
-    /// Changes nothing, and reports each difference as [`Event::WouldSync`](crate::Event::WouldSync).
-    pub fn dry_run(self, dry_run: bool) -> SyncOptions {
-        SyncOptions { dry_run, ..self }
-    }
-
-    /// Copies no faster than this. A rate below [`SyncOptions::BYTES_PER_SECOND_MIN`] is raised to it.
-    pub fn bytes_per_second(self, rate: Option<u64>) -> SyncOptions {
-        SyncOptions { bytes_per_second: rate.map(|rate| rate.max(Self::BYTES_PER_SECOND_MIN)), ..self }
-    }
-
-    /// Reads the source, which must be in the cluster, as it was at this time. An unset time is the present.
-    pub fn at(self, at: Time) -> SyncOptions {
-        SyncOptions { at, ..self }
     }
 
     pub(crate) fn leaves_out(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {

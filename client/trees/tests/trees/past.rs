@@ -23,8 +23,8 @@ async fn a_purge_takes_only_what_is_deleted_old_enough_and_in_no_snapshot() {
 
     let failed = trees.purge(&path("/d"), &all).await.unwrap_err();
     assert_eq!(failed.error().hint(), Some(&Hint::PurgeOnly));
-    let name = all.clone().only(PurgeOnly::Name);
-    trees.purge(&path("/d"), &name.clone().older_than(Duration::from_secs(3600))).await.unwrap_err();
+    let name = all.clone().only(Some(PurgeOnly::Name));
+    trees.purge(&path("/d"), &name.clone().older_than(Some(Duration::from_secs(3600)))).await.unwrap_err();
     let counted = trees.purge(&path("/d"), &name.clone().dry_run(true)).await.unwrap();
     assert_eq!((counted.files, counted.directories), (2, 2));
     assert_eq!(trees.purge(&path("/d"), &name).await.unwrap(), counted);

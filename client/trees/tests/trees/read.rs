@@ -49,7 +49,7 @@ async fn a_tree_is_added_up_searched_and_walked() {
     let logs = FindOptions::new().name(Pattern::typed("*.log").unwrap());
     assert_eq!(trees.find(&view, &top, &logs).await.unwrap().files, 2);
     assert_eq!(sorted(events()), ["/d/e/b.log", "/d/e/f/c.log"]);
-    trees.find(&view, &top, &FindOptions::new().size(Some(5), Some(10))).await.unwrap();
+    trees.find(&view, &top, &FindOptions::new().min_size(Some(5)).max_size(Some(10))).await.unwrap();
     assert_eq!(sorted(events()), ["/d/e/b.log", "/d/zzz"]);
     trees.find(&view, &top, &FindOptions::new().kind(InodeType::Directory).max_depth(Some(1))).await.unwrap();
     assert_eq!(events(), ["/d", "/d/e"]);
@@ -94,7 +94,7 @@ async fn living_and_dead_entries_are_listed() {
 
     let all = list("/d/e", ListingOptions::new().recursive(true)).await.unwrap();
     assert_eq!(all, ["/d/e:", "/d/e/b.log", "/d/e/f", "/d/e/f:", "/d/e/f/c.log"]);
-    let by_size = list("/d", ListingOptions::new().order(Order::LargestFirst, false)).await.unwrap();
+    let by_size = list("/d", ListingOptions::new().order(Order::LargestFirst)).await.unwrap();
     assert_eq!(by_size, ["/d:", "/d/zzz", "/d/a", "/d/e"]);
     assert_eq!(list("/d", ListingOptions::new().itself(true)).await.unwrap(), ["/d"]);
 
@@ -102,7 +102,7 @@ async fn living_and_dead_entries_are_listed() {
     let dead = ListingOptions::new().dead(true);
     assert_eq!(list("/d", dead.clone()).await.unwrap(), ["/d:", "/d/zzz"]);
     assert_eq!(list("/d/zzz", dead.clone()).await.unwrap(), ["/d/zzz"]);
-    assert!(list("/d/zzz", dead.clone().died(None, Some(Time(1)))).await.unwrap().is_empty());
+    assert!(list("/d/zzz", dead.clone().died_before(Some(Time(1)))).await.unwrap().is_empty());
     assert_eq!(list("/d/z", dead).await.unwrap_err().error().refusal(), Some(Refusal::NotFound));
     world.stop().await;
 }
