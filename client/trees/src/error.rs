@@ -146,7 +146,7 @@ impl Error {
     }
 
     /// A client's error about a copy between the cluster and this host. What failed on this host is said of `local`.
-    pub fn of_copy(local: impl fmt::Display, subject: impl fmt::Display, error: ClientError) -> Error {
+    pub(crate) fn of_copy(local: impl fmt::Display, subject: impl fmt::Display, error: ClientError) -> Error {
         match error {
             ClientError::Local { error, .. } => Error::io(local, &error),
             error => Error::of(subject, error),
@@ -154,7 +154,7 @@ impl Error {
     }
 
     /// A client's error about the contents of a file. It is not final if only the blocks of this file are unreachable.
-    pub async fn of_contents(
+    pub(crate) async fn of_contents(
         client: &Client,
         file: InodeId,
         subject: impl fmt::Display,

@@ -141,8 +141,4 @@ impl Visitor for FindTree {
         }
         Ok(entered)
     }
-
-    async fn leave(&self, _: &Node, _: bool) -> Result {
-        Ok(())
-    }
 }

@@ -196,7 +196,7 @@ pub fn escape(bytes: &[u8]) -> String {
 }
 
 /// The bytes that [`escape`] has made a text of.
-pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+pub(crate) fn unescape(mut text: &[u8]) -> Vec<u8> {
     let byte_of = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
     let mut bytes = Vec::with_capacity(text.len());
     while let Some(&first) = text.first() {

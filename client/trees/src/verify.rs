@@ -163,8 +163,4 @@ impl Visitor for VerifyTree {
         }
         Ok(entered)
     }
-
-    async fn leave(&self, _: &Node, _: bool) -> Result {
-        Ok(())
-    }
 }

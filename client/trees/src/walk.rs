@@ -4,7 +4,6 @@
 //! its width. A directory in which something was refused is left as *broken*, and so are those above it.
 
 use std::fmt::Display;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -32,12 +31,8 @@ pub(crate) async fn open_listed(
             Err(error) if error.is_not_found() && view.time().is_unset() => {}
             opened => return opened.map(Some),
         }
-        file = match view
-            .client()
-            .names_in(directory, format!("inode {directory}"))?
-            .lookup(&entry.name)
-            .await
-        {
+        let names = view.client().names_in(directory, format!("inode {directory}"))?;
+        file = match names.lookup(&entry.name).await {
             Ok(found) if found.inode.is_file() && found.inode != file => found.inode,
             Err(error) if !error.is_not_found() => return Err(error),
             _ => return Ok(None),
@@ -52,8 +47,10 @@ pub(crate) trait Visitor: Send + Sync + 'static {
     /// Works on the directory and the files in it.
     fn enter(&self, node: &Self::Node) -> impl Future<Output = Result<Entered<Self::Node>>> + Send;
 
-    /// Everything below is done. `broken`: something at or below it was refused.
-    fn leave(&self, node: &Self::Node, broken: bool) -> impl Future<Output = Result> + Send;
+    /// Everything below is done. `_broken`: something at or below it was refused.
+    fn leave(&self, _node: &Self::Node, _broken: bool) -> impl Future<Output = Result> + Send {
+        std::future::ready(Ok(()))
+    }
 }
 
 /// The result of entering a directory.
@@ -326,10 +323,6 @@ mod tests {
                 depth if depth == self.0 => Err(Error::stopped()),
                 depth => Ok(Entered { children: vec![depth + 1], broken: false }),
             }
-        }
-
-        async fn leave(&self, _: &usize, _: bool) -> Result {
-            Ok(())
         }
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Operands, Outcome};
-use crate::output::{JsonPath, Out, complain, count, json_time, size};
+use crate::output::{Out, complain, count, json_time, size, with_path};
 
 /// Show and change policies: how files are cut, stored and kept
 ///
@@ -183,21 +183,16 @@ async fn read(trees: &Trees, path: &ClusterPath) -> Outcome<(DirectoryPolicies, 
 }
 
 fn document(path: &ClusterPath, found: &DirectoryPolicies, former: &[FormerPolicy]) -> Value {
-    let JsonPath { path, path_hex } = JsonPath::of(path.as_bytes());
     let former = former.iter().map(|FormerPolicy { name, text, until, .. }| {
         json!({ "policy": name, "text": text, "until_ns": until.0, "until": json_time(*until) })
     });
-    let mut document = json!({
-        "path": path,
+    let document = json!({
         "own": policy::json(&found.own),
         "effective": policy::json(&found.effective),
         "text": Value::from_iter(policy::texts(&found.effective)),
         "still_holds": Value::from_iter(former),
     });
-    if let Some(hex) = path_hex {
-        document["path_hex"] = hex.into();
-    }
-    document
+    with_path(path.as_bytes(), document)
 }
 
 fn json_estimate(estimate: &Collectable) -> Value {

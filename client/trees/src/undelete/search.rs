@@ -96,8 +96,4 @@ impl Visitor for Search {
         }
         Ok(Entered { children, broken: false })
     }
-
-    async fn leave(&self, _: &Self::Node, _: bool) -> Result {
-        Ok(())
-    }
 }

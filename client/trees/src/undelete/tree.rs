@@ -394,10 +394,6 @@ impl Visitor for UndeleteTree {
         }
         Ok(entered)
     }
-
-    async fn leave(&self, _node: &Node, _broken: bool) -> Result {
-        Ok(())
-    }
 }
 
 /// Finds the death to undo for each name in a listing of the dead.
