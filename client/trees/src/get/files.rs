@@ -228,6 +228,9 @@ impl Small {
     fn write(self, no_clobber: bool) -> Result<(u64, NotKept)> {
         let Small { local, metadata, contents } = self;
         let write = || {
+            if no_clobber && local.symlink_metadata().is_ok() {
+                return Err(rustix::io::Errno::EXIST.into());
+            }
             check_replaceable(&local, no_clobber)?;
             let (partial, mut output) = Partial::create(&local)?;
             output.write_all(&contents)?;
