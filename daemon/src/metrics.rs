@@ -62,7 +62,7 @@ pub fn render() -> String {
     withdrawn::without_unknown(&handle.render()).replace(&format!("{CPU}gauge"), &format!("{CPU}counter"))
 }
 
-/// `/metrics` alone, for a process that is not a service. The page ends with the text of `more`.
+/// `/metrics` alone. The page ends with the text of `more`.
 pub fn router_with(more: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
     install();
     let page = move || ready(([(header::CONTENT_TYPE, TEXT_FORMAT)], render() + &more()));
@@ -78,16 +78,14 @@ pub(crate) fn upkeep() {
 
 /// `/metrics` and `/healthz`. `health` returns an error if the process does not work as it should.
 pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
-    install();
     let health = Arc::new(health);
-    let metrics = || async { ([(header::CONTENT_TYPE, TEXT_FORMAT)], render()) };
     let healthz = move || {
         ready(match health() {
             Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
             Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         })
     };
-    Router::new().route("/metrics", get(metrics)).route("/healthz", get(healthz))
+    router_with(String::new).route("/healthz", get(healthz))
 }
 
 /// The usual `process_*` figures, read from /proc at every scrape.

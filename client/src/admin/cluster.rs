@@ -30,12 +30,10 @@ impl Client {
         self.cluster_map().await?;
         let asks = stream::iter(ShardId::all()).map(|shard| async move {
             let op = shard_request::Op::Status(pb::ShardStatus {});
-            let status = match self.shared.shard_read(shard, op).await {
-                Ok(Ok(shard_reply::Result::Status(status))) => Ok(status),
-                Ok(Ok(_)) => Err(ClientError::other_reply("status")),
-                Ok(Err(error)) => Err(ClientError::from_shard(&error, format_args!("shard {shard}"))),
-                Err(error) => Err(error),
-            };
+            let status = self.shared.ask_shard(shard, op).await.and_then(|reply| match reply {
+                shard_reply::Result::Status(status) => Ok(status),
+                _ => Err(ClientError::other_reply("status")),
+            });
             ShardState { shard: shard.0.into(), status }
         });
         Ok(asks.buffered(SHARDS_IN_FLIGHT).collect().await)
@@ -123,10 +121,9 @@ impl Client {
         loop {
             let after_file = files.last().map_or(0, |file| file.file);
             let op = shard_request::Op::ListEden(pb::ListEden { after_file, limit: EDEN_PAGE });
-            let page = match self.shared.shard_read(shard, op).await? {
-                Ok(shard_reply::Result::ListEden(page)) => page,
-                Ok(_) => return Err(ClientError::other_reply("unfinished files")),
-                Err(error) => return Err(ClientError::from_shard(&error, format_args!("shard {shard}"))),
+            let page = match self.shared.ask_shard(shard, op).await? {
+                shard_reply::Result::ListEden(page) => page,
+                _ => return Err(ClientError::other_reply("unfinished files")),
             };
             let forward = page.files.last().is_some_and(|last| last.file > after_file);
             if page.more && !forward {

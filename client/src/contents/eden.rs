@@ -10,7 +10,7 @@ use eggs_client_core::encode::{Encoded, encode, is_zero};
 use eggs_client_core::layout::{Rules, Storage};
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_client_core::write::WriteSpan;
-use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op, write_result};
+use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op};
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -463,10 +463,7 @@ impl EdenFile {
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };
         let result = self.client.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
-        if let Some(write_result::Result::Error(error)) = &result.result {
-            return Err(ClientError::from_shard(error, format_args!("inode {published}")));
-        }
-        result.result.ok_or_else(|| ClientError::other_reply("write"))?;
+        by_path::done(result, &format_args!("inode {published}"))?;
         // What it holds now is garbage already.
         begun.published(eden);
         Ok(self.sum.length)

@@ -51,20 +51,9 @@ pub struct FileWriter {
 
 impl FileWriter {
     pub(crate) fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
-        let what: Arc<str> = directory.what(name).into();
+        let what = directory.what(name);
         let name = Bytes::copy_from_slice(check_name(name, &what)?);
-        let eden = EdenFile::new(directory, what.clone(), file_attributes(options));
-        Ok(FileWriter {
-            directory: directory.clone(),
-            name,
-            what,
-            options: options.clone(),
-            buffer: BytesMut::new(),
-            spare: Spare::default(),
-            eden,
-            failed: false,
-            may_be_put: false,
-        })
+        Ok(FileWriter { name, ..FileWriter::nameless(directory, what, options) })
     }
 
     /// Of contents that will get no name but take the place of others.

@@ -102,6 +102,16 @@ impl Shared {
         self.shard_call(shard, op, READ, self.patience())
     }
 
+    /// As [`Shared::shard_read`], for a request about the shard as a whole: a refusal is an error that names the shard.
+    pub async fn ask_shard(
+        self: &Arc<Self>,
+        shard: ShardId,
+        op: shard_request::Op,
+    ) -> Result<shard_reply::Result> {
+        let reply = self.shard_read(shard, op).await?;
+        reply.map_err(|error| ClientError::from_shard(&error, format_args!("shard {shard}")))
+    }
+
     /// Runs operations on one shard in one request. Returns the result of each, in order. Operations that are
     /// refused only for now (a locked edge) are tried again until the deadline.
     pub fn shard_write<'a>(

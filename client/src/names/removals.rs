@@ -167,14 +167,10 @@ impl Client {
             return Ok(InodeId::NULL);
         }
         let op = shard_request::Op::GetPlaces(pb::GetPlaces { directories: vec![removed.0] });
-        let places = match self.shared.shard_read(removed.shard(), op).await? {
-            Ok(shard_reply::Result::GetPlaces(reply)) => reply.directories,
-            Ok(_) => return Err(ClientError::other_reply("places")),
-            Err(error) => {
-                return Err(ClientError::from_shard(&error, format_args!("shard {}", removed.shard())));
-            }
+        let shard_reply::Result::GetPlaces(reply) = self.shared.ask_shard(removed.shard(), op).await? else {
+            return Err(ClientError::other_reply("places"));
         };
-        let last = places.first().and_then(|places| places.was_in.last());
+        let last = reply.directories.first().and_then(|places| places.was_in.last());
         Ok(last.map_or(InodeId::NULL, |last| InodeId(last.directory)))
     }
 }

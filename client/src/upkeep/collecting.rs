@@ -58,7 +58,7 @@ impl Upkeep {
             for (&shard, directories) in &shards {
                 for page in directories.chunks(PAGE_ENTRIES_MAX as usize) {
                     let op = pb::GetPlaces { directories: page.to_vec() };
-                    asked.push(self.ask_shard(shard, shard_request::Op::GetPlaces(op)));
+                    asked.push(self.client.shared.ask_shard(shard, shard_request::Op::GetPlaces(op)));
                 }
             }
             let (mut replies, mut places) = (stream::iter(asked).buffered(PLACES_IN_FLIGHT), Vec::new());
@@ -82,7 +82,7 @@ impl Upkeep {
     ) -> Result<pb::ListPoliciesReply> {
         let op = pb::ListPolicies { after_directory: after.0, with_dead };
         let op = shard_request::Op::ListPolicies(op);
-        match self.ask_shard(shard, op).await? {
+        match self.client.shared.ask_shard(shard, op).await? {
             shard_reply::Result::ListPolicies(reply) if reply.looked_at == 0 || reply.looked_at > after.0 => {
                 Ok(reply)
             }
@@ -107,7 +107,7 @@ impl Upkeep {
 
     /// Directories that the collector should look at, of all shards that the leader of this one leads.
     pub async fn due_directories(&self, host: ShardId, op: pb::ListDue) -> Result<pb::ListDueReply> {
-        match self.ask_shard(host, shard_request::Op::ListDue(op)).await? {
+        match self.client.shared.ask_shard(host, shard_request::Op::ListDue(op)).await? {
             shard_reply::Result::ListDue(reply) => Ok(reply),
             _ => Err(ClientError::other_reply("directories that are due")),
         }

@@ -26,7 +26,7 @@ impl Upkeep {
         limit: u32,
     ) -> Result<pb::ListFilesReply> {
         let op = shard_request::Op::ListFiles(pb::ListFiles { after_file: after.0, limit });
-        match self.ask_shard(shard, op).await? {
+        match self.client.shared.ask_shard(shard, op).await? {
             shard_reply::Result::ListFiles(page) => {
                 let ids = page.files.iter().map(|file| file.file);
                 follows(after, ids, page.more)?;
@@ -45,7 +45,7 @@ impl Upkeep {
         limit: u32,
     ) -> Result<pb::ListUnderSpreadReply> {
         let op = pb::ListUnderSpread { shape: Some(shape), after_file: after.0, limit };
-        match self.ask_shard(shard, shard_request::Op::ListUnderSpread(op)).await? {
+        match self.client.shared.ask_shard(shard, shard_request::Op::ListUnderSpread(op)).await? {
             shard_reply::Result::ListUnderSpread(page) => {
                 follows(after, page.files.iter().copied(), page.more)?;
                 Ok(page)
@@ -63,7 +63,7 @@ impl Upkeep {
         limit: u32,
     ) -> Result<pb::ListServiceFilesReply> {
         let list = pb::ListServiceFiles { block_service: service, after_file: after.0, limit };
-        match self.ask_shard(shard, shard_request::Op::ListServiceFiles(list)).await? {
+        match self.client.shared.ask_shard(shard, shard_request::Op::ListServiceFiles(list)).await? {
             shard_reply::Result::ListServiceFiles(page) => {
                 follows(after, page.files.iter().map(|file| file.file), page.more)?;
                 Ok(page)
@@ -80,7 +80,7 @@ impl Upkeep {
         limit: u32,
     ) -> Result<pb::ListGarbageReply> {
         let op = shard_request::Op::ListGarbage(pb::ListGarbage { after_file: after.0, limit });
-        match self.ask_shard(shard, op).await? {
+        match self.client.shared.ask_shard(shard, op).await? {
             shard_reply::Result::ListGarbage(page) => {
                 if page.more && page.blocks.last().is_none_or(|last| last.file <= after.0) {
                     return Err(ClientError::protocol("a page of garbage does not follow the one before"));
@@ -193,15 +193,6 @@ impl Upkeep {
         let options = CreateOptions { size_hint: Some(reader.size()), ..CreateOptions::default() };
         let writer = FileWriter::nameless(directory, format!("inode {file}, rewritten"), &options);
         Ok(Rewrite { file, stream: reader.stream(0), writer })
-    }
-
-    pub(crate) async fn ask_shard(
-        &self,
-        shard: ShardId,
-        op: shard_request::Op,
-    ) -> Result<shard_reply::Result> {
-        let reply = self.client.shared.shard_read(shard, op).await?;
-        reply.map_err(|error| ClientError::from_shard(&error, format_args!("shard {shard}")))
     }
 
     async fn write_ops(&self, shard: ShardId, ops: Vec<write_op::Op>) -> Result<Vec<pb::WriteResult>> {
