@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_client::{Client, ClientError, ClusterSecret, Options};
+use eggs_client::{Client, ClientBuilder, ClientError, ClusterSecret, Options};
 use eggs_daemon::registry::{JoinError, Registry, RegistryCallError};
 use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::ClusterId;
@@ -132,7 +132,7 @@ async fn withdraw_gauges(context: &Context) {
 /// Tries until it reaches the cluster.
 async fn connect(options: Options) -> Result<Client, ClientError> {
     loop {
-        match Client::connect(options.clone()).await {
+        match ClientBuilder::from(options.clone()).connect().await {
             Err(ClientError::Unreachable { tried, .. }) => {
                 tracing::debug!(tried, "the cluster is not there yet");
                 tokio::time::sleep(RETRY).await;

@@ -163,21 +163,21 @@ impl Cluster {
         let directory = self.directory(place.directory)?;
         let attributes = Some(NewAttributes { mode, uid: owner.uid, gid: owner.gid, mtime: None });
         let options = CreateOptions { attributes, replace: Replace::Refuse, size_hint: None };
+        let new = || directory.make(&place.name).options(&options);
         Ok(match what {
             New::Directory => {
+                // Unlike `NewEntry::directory`, this returns the time.
                 directory.make_directory(&place.name, attributes, MoreAttributes::default()).await?
             }
             New::File => {
                 let published = match is_written {
                     true => directory.put_placeholder(&place.name, &options).await?,
-                    false => directory.put_bytes(&place.name, Bytes::new(), &options).await?,
+                    false => new().file("").await?,
                 };
                 Made { inode: published.inode, at: Some(published.created_at) }
             }
-            New::Link(target) => directory.make_link(&place.name, target, &options).await?,
-            New::SpecialFile(special, device) => {
-                directory.mknod(&place.name, *special, *device, &options).await?
-            }
+            New::Link(target) => new().symlink(target).await?,
+            New::SpecialFile(special, device) => new().special_file(*special, *device).await?,
         })
     }
 

@@ -7,7 +7,8 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use eggs_client::{
-    Client, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options, Refusal, Replace,
+    Client, ClientBuilder, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options, Refusal,
+    Replace,
 };
 use eggs_report::view::is_closed;
 use eggs_trees::{Event, Trees};
@@ -134,7 +135,8 @@ impl Context {
             ..Options::default()
         };
         let started = Instant::now();
-        let client = self.patiently(&shuckle, options.timeout, Client::connect(options)).await?;
+        let client =
+            self.patiently(&shuckle, options.timeout, ClientBuilder::from(options).connect()).await?;
         tracing::debug!(cluster = %client.cluster_id(), took = ?started.elapsed(), "connected");
         Ok(client)
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use eggs_client::{AttributeChanges, Client, ClientError, ClusterSecret, Options};
+use eggs_client::{AttributeChanges, Client, ClientError, ClusterSecret};
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret, descriptors, metrics, server};
 use eggs_proto::limits::{REPLICAS, SHARDS};
@@ -239,13 +239,13 @@ impl Cluster {
     pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
         let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
         // With the secret, it does not matter what login this user has.
-        let secret = Some(ClusterSecret::new(self.common.secret.to_bytes()));
-        let options = Options { timeout: NOTE_MAX, secret, ..Options::new(self.address().to_string()) };
+        let secret = ClusterSecret::new(self.common.secret.to_bytes());
+        let builder = Client::builder().address(self.address()).secret(secret).timeout(NOTE_MAX);
         Box::pin(async move {
             if uid.is_root() {
                 return Ok(());
             }
-            let client = Client::connect(options).await?;
+            let client = builder.connect().await?;
             let root = client.stat("/").await?;
             let is_new = root.uid == 0 && root.changed_at.is_unset();
             let changes = AttributeChanges {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use eggs_client::MountReport;
+use eggs_client::{MountReport, MountWarnings};
 use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::names::mount_text;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,7 @@ pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: 
         () = record_warnings(&mount) => {}
         () = unmounted.cancelled() => {}
     }
-    if let Err(error) = mount.cluster.client.report_mount(first, true).await {
+    if let Err(error) = mount.cluster.client.report_mount_with(first, MountWarnings::default(), true).await {
         tracing::debug!(%error, "cannot report the unmount to the registry");
     }
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::{
-    AttributeChanges, ClientError, CreateOptions, Death, FileWriter, MoreAttributes, NewAttributes, Refusal,
-    Replace,
+    AttributeChanges, ClientError, Death, FileWriter, MoreAttributes, NewAttributes, Refusal, Replace,
 };
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::plan::{Contents, Plan, PlanStep, WINDOW_BYTES};
@@ -129,12 +128,9 @@ impl Upload {
             None => self.shared.room(plan.size(), &self.moved).await?,
         };
         let directory = self.shared.directory(self.place.directory).await?;
-        let options = CreateOptions {
-            attributes: Some(self.given.new),
-            replace: Replace::File,
-            size_hint: Some(plan.size()),
-        };
-        let writer = directory.create(&self.place.name, &options).await?.with(self.given.more.clone());
+        let new = directory.make(&self.place.name).replace(Replace::File).size_hint(plan.size());
+        let writer =
+            new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         let mut stream = Stream { writer, given: self.given.clone(), is_while_written, _room: room };
         self.extend(&mut stream, plan).await?;
         Ok(stream)

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use eggs_client::{Client, ClusterSecret, Options};
+use eggs_client::{Client, ClientBuilder, ClusterSecret, Options};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{measure, process};
@@ -160,7 +160,10 @@ impl Cluster {
     pub async fn client_with(&self, change: impl FnOnce(Options) -> Options) -> Result<Client> {
         let (shuckle, secret) = (self.addrs.clone(), self.secret.clone());
         let options = change(Options { shuckle, secret, ..Options::default() });
-        Client::connect(options).await.with_context(|| format!("no cluster at {}", self.addrs.join(", ")))
+        ClientBuilder::from(options)
+            .connect()
+            .await
+            .with_context(|| format!("no cluster at {}", self.addrs.join(", ")))
     }
 
     /// The sum of a counter over all of its labels, as the process counts it.

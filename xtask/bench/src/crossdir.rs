@@ -10,8 +10,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use bytes::Bytes;
-use eggs_client::{CreateOptions, Directory, Replace};
+use eggs_client::{Directory, Replace};
 
 use super::Setup;
 use super::counted::Counted;
@@ -39,7 +38,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let load = Load::new(setup, &cluster, "crossdir", most).await?;
     let nothing = |_: Arc<Worker>, _| async { Ok(()) };
     let mkdir = |worker: Arc<Worker>, n| async move {
-        worker.directory.mkdir(format!("directory-{}-{n}", worker.number), None).await?;
+        worker.directory.make(format!("directory-{}-{n}", worker.number)).directory().await?;
         Ok(())
     };
     let rmdir = |worker: Arc<Worker>, n| async move {
@@ -61,7 +60,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         for rows in rows("move_file").into_iter().filter(|rows| setup.wants(&rows.0)) {
             let make = |worker: Arc<Worker>, _| async move {
                 let [here, _] = sides(&worker).await?;
-                here.put_bytes(thing(&worker), Bytes::new(), &CreateOptions::default()).await?;
+                here.make(thing(&worker)).file("").await?;
                 Ok(())
             };
             measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, to_and_fro)).await?;
@@ -71,7 +70,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         for rows in rows("move_directory").into_iter().filter(|rows| setup.wants(&rows.0)) {
             let make = |worker: Arc<Worker>, _| async move {
                 let [here, _] = sides(&worker).await?;
-                here.mkdir(thing(&worker), None).await?;
+                here.make(thing(&worker)).directory().await?;
                 Ok(())
             };
             measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, to_and_fro)).await?;

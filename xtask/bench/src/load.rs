@@ -192,13 +192,13 @@ impl<'a> Load<'a> {
 }
 
 pub async fn new_directory(client: &Client, path: &str) -> Result<Directory> {
-    client.mkdir(path, None).await?;
+    client.make(path).directory().await?;
     Ok(client.directory(path).await?)
 }
 
 /// Makes a directory. `spreads`: what is made in it goes to all shards in turn.
 async fn make(client: &Client, path: &str, spreads: bool) -> Result<()> {
-    client.mkdir(path, None).await?;
+    client.make(path).directory().await?;
     if spreads {
         let mark = (Bytes::from_static(SPREAD), Bytes::from_static(b"1"));
         let changes = AttributeChanges { set_xattrs: vec![mark], ..AttributeChanges::default() };

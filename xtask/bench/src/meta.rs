@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use eggs_client::{CreateOptions, Directory, ListOptions, Replace, SmallFile};
+use eggs_client::{Directory, ListOptions, Replace, SmallFile};
 use eggs_proto::InodeId;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -52,7 +52,7 @@ impl Bench<'_> {
     async fn create(&self, report: &mut Report) -> Result<()> {
         let create = |worker: Arc<Worker>, n| async move {
             let name = format!("file-{}-{n}", worker.number);
-            worker.directory.put_bytes(name, Bytes::new(), &CreateOptions::default()).await?;
+            worker.directory.make(name).file("").await?;
             Ok(())
         };
         self.rate(report, "create_empty", 1, Workspace::Own, create).await?;
@@ -64,7 +64,7 @@ impl Bench<'_> {
     async fn small(&self, report: &mut Report) -> Result<()> {
         let put = |worker: Arc<Worker>, n| async move {
             let contents = Bytes::from_static(&[0xe9; 1024]);
-            worker.directory.put_bytes(format!("small-{n}"), contents, &CreateOptions::default()).await?;
+            worker.directory.make(format!("small-{n}")).file(contents).await?;
             Ok(())
         };
         self.rate(report, "put_1kib", 1, Workspace::Own, put).await?;
@@ -74,7 +74,7 @@ impl Bench<'_> {
 
     async fn mkdir(&self, report: &mut Report) -> Result<()> {
         let mkdir = |worker: Arc<Worker>, n| async move {
-            worker.directory.mkdir(format!("directory-{}-{n}", worker.number), None).await?;
+            worker.directory.make(format!("directory-{}-{n}", worker.number)).directory().await?;
             Ok(())
         };
         self.counted(report, "mkdir", 1, Workspace::Own, mkdir).await?;
@@ -121,7 +121,7 @@ impl Bench<'_> {
     async fn rmdir(&self, report: &mut Report) -> Result<()> {
         let brief = |worker: Arc<Worker>, n| async move {
             let name = format!("brief-{n}");
-            worker.directory.mkdir(&name, None).await?;
+            worker.directory.make(&name).directory().await?;
             worker.directory.rmdir(&name).await?;
             Ok(())
         };
@@ -133,7 +133,7 @@ impl Bench<'_> {
     async fn rename(&self, report: &mut Report) -> Result<()> {
         let rename = |worker: Arc<Worker>, n: u64| async move {
             if n == 0 {
-                worker.directory.put_bytes("name-0", Bytes::new(), &CreateOptions::default()).await?;
+                worker.directory.make("name-0").file("").await?;
             }
             let (from, to) = (format!("name-{n}"), format!("name-{}", n + 1));
             worker.directory.rename(from, to, Replace::Refuse).await?;
@@ -150,10 +150,10 @@ impl Bench<'_> {
             let (here, there) = (place(n % 2), place((n + 1) % 2));
             async move {
                 if n == 0 {
-                    worker.client.mkdir(&here, None).await?;
-                    worker.client.mkdir(&there, None).await?;
+                    worker.client.make(&here).directory().await?;
+                    worker.client.make(&there).directory().await?;
                     let file = format!("{here}/file");
-                    worker.client.put_bytes(file, Bytes::new(), &CreateOptions::default()).await?;
+                    worker.client.make(file).file("").await?;
                 }
                 let (from, to) = (format!("{here}/file"), format!("{there}/file"));
                 worker.client.rename(from, to, Replace::Refuse).await?;
@@ -168,7 +168,7 @@ impl Bench<'_> {
     async fn unlink(&self, report: &mut Report) -> Result<()> {
         let brief = |worker: Arc<Worker>, n| async move {
             let name = format!("brief-{n}");
-            worker.directory.put_bytes(&name, Bytes::new(), &CreateOptions::default()).await?;
+            worker.directory.make(&name).file("").await?;
             worker.directory.unlink(&name).await?;
             Ok(())
         };
@@ -177,7 +177,7 @@ impl Bench<'_> {
 
     async fn read(&self, report: &mut Report) -> Result<()> {
         let path = format!("{}/listed", self.load.root);
-        self.load.clients[0].mkdir(&path, None).await?;
+        self.load.clients[0].make(&path).directory().await?;
         let files: Arc<[InodeId]> = fill(&self.load.clients[0].directory(&path).await?).await?.into();
         let by_id = move |worker: Arc<Worker>, n: u64| {
             let mut random = ChaCha8Rng::seed_from_u64((u64::from(worker.number) << 32) | n);

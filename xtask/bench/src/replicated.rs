@@ -13,8 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use bytes::Bytes;
-use eggs_client::CreateOptions;
 
 use super::Setup;
 use super::cluster::Cluster;
@@ -44,11 +42,11 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         Load::new(setup, &replicated, "replicated", most).await?,
     );
     let create = |worker: Arc<Worker>, n| async move {
-        worker.directory.put_bytes(format!("file-{n}"), Bytes::new(), &CreateOptions::default()).await?;
+        worker.directory.make(format!("file-{n}")).file("").await?;
         Ok(())
     };
     let mkdir = |worker: Arc<Worker>, n| async move {
-        worker.directory.mkdir(format!("directory-{n}"), None).await?;
+        worker.directory.make(format!("directory-{n}")).directory().await?;
         Ok(())
     };
     for clients in CLIENTS {

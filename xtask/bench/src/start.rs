@@ -110,7 +110,7 @@ async fn fill(cluster: &Cluster) -> Result<()> {
 
 /// Makes a directory of small files.
 pub async fn put_files(client: &Client, path: &str, files: u32) -> Result<()> {
-    client.mkdir(path, None).await?;
+    client.make(path).directory().await?;
     let files = (0..files).map(|n| SmallFile {
         name: Bytes::from(format!("file-{n}")),
         contents: Bytes::from(format!("contents of file {n}")),

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{
-    Client, CreateOptions, Directory, KeptPast, ListOptions, Options, Replace, SmallFile, Snapshot,
-};
+use eggs_client::{Client, Directory, KeptPast, ListOptions, Options, Replace, SmallFile, Snapshot};
 use eggs_janitor_core::effort::Effort;
 use eggs_proto::limits::LEVEL;
 use eggs_proto::{Time, pb};
@@ -211,7 +209,7 @@ async fn stats(setup: &Setup, client: &Client, at: Time) -> Result<f64> {
 // ---- bringing back ----
 
 async fn bring_back(setup: &Setup, report: &mut Report, cluster: &Cluster, client: &Client) -> Result<()> {
-    client.mkdir("/tree", None).await?;
+    client.make("/tree").directory().await?;
     for n in 0..DIRECTORIES {
         put(&new_directory(client, &format!("/tree/{n}")).await?, FILES_IN_EACH, &Bytes::from_static(b"1"))
             .await?;
@@ -376,7 +374,7 @@ async fn creates(setup: &Setup, directory: &Directory, prefix: &str) -> Result<V
     while began.elapsed() < setup.run_time {
         let asked = Instant::now();
         let name = format!("{prefix}-{}", took.len());
-        directory.put_bytes(name, Bytes::new(), &CreateOptions::default()).await?;
+        directory.make(name).file("").await?;
         took.push(asked.elapsed());
     }
     Ok(took)

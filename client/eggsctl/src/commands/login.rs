@@ -1,7 +1,7 @@
 //! `login`: keeps the login of this user, with which a closed cluster lets its commands and programs in.
 
 use clap::Args;
-use eggs_client::{Client, Options, UserRole};
+use eggs_client::{Client, UserRole};
 
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
@@ -65,7 +65,7 @@ impl Login {
 async fn role_at(context: &Context, login: &eggs_client::Login, addresses: &[String]) -> Outcome<UserRole> {
     let (mut login, timeout) = (login.clone(), context.global.timeout());
     login.addresses = addresses.to_vec();
-    let connecting = Client::connect_as(Options { timeout, ..Options::default() }, login);
+    let connecting = Client::builder().login(login).timeout(timeout).connect();
     let client = context.patiently(addresses, timeout, connecting).await;
     // An open cluster answers everybody.
     client.map_err(|error| failure("", error))?.role().ok_or_else(|| {

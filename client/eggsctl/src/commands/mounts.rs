@@ -6,7 +6,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use eggs_client::{Client, ClientError, KnownMount, KnownMounts, MountWarnings, Options, Refusal};
+use eggs_client::{
+    Client, ClientBuilder, ClientError, KnownMount, KnownMounts, MountWarnings, Options, Refusal,
+};
 use eggs_mount::{Mounted, Running, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
@@ -159,7 +161,7 @@ async fn ask(
     timeout: Duration,
 ) -> Result<(KnownMounts, Vec<MountWarnings>), ClientError> {
     let options = Options { shuckle, timeout: timeout.min(ASK_MAX), ..Options::default() };
-    Client::connect(options).await?.mounts_with_warnings().await
+    ClientBuilder::from(options).connect().await?.mounts_with_warnings().await
 }
 
 /// Adds what the registry has heard. More is known here of the mounts of this host, but for those of other users.

@@ -31,7 +31,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     let cluster = setup.cluster()?;
     setup.settle(&cluster).await;
     let client = cluster.client().await?;
-    client.mkdir("/bench-command", None).await?;
+    client.make("/bench-command").directory().await?;
     let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
     let [mut puts, mut gets, mut put_ratios, mut get_ratios]: [Vec<Sample>; 4] = Default::default();
     let paths = |run| ["library", "eggsctl"].map(|name| format!("/bench-command/{name}-{run}"));

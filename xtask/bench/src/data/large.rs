@@ -77,7 +77,7 @@ pub async fn put(
     random: &Bytes,
     options: &CreateOptions,
 ) -> Result<()> {
-    let mut writer = client.create(path, options).await?;
+    let mut writer = client.make(path).options(options).writer().await?;
     for chunk in raw::chunks(total, random) {
         writer.write(&chunk).await?;
     }

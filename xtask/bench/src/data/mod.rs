@@ -77,7 +77,7 @@ struct Code {
 
 /// Makes a directory whose files are cut into spans of at most `span_bytes` of this code, and nothing else.
 async fn coded_directory(client: &Client, path: &str, code: Code, span_bytes: u32) -> Result<()> {
-    client.mkdir(path, None).await?;
+    client.make(path).directory().await?;
     let rule = pb::SpanRule { max_size: span_bytes, data: code.data, parity: code.parity };
     let span = pb::SpanPolicy { rules: vec![rule] };
     let policies = pb::Policies { span: Some(span), ..pb::Policies::default() };

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use eggs_client::CreateOptions;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -76,16 +75,16 @@ impl Operation {
         let (new, old) = (format!("file-{n}"), format!("file-{}", n % FILES));
         match self {
             Operation::Create => {
-                directory.put_bytes(new, Bytes::new(), &CreateOptions::default()).await?;
+                directory.make(new).file("").await?;
             }
             Operation::Mkdir => {
-                directory.mkdir(new, None).await?;
+                directory.make(new).directory().await?;
             }
             Operation::Stat => {
                 worker.client.stat(format!("{}/{old}", worker.path)).await?;
             }
             Operation::Put => {
-                directory.put_bytes(new, contents, &CreateOptions::default()).await?;
+                directory.make(new).file(contents).await?;
             }
             Operation::Get => {
                 let read = directory.open(old).await?.read_all(MIB as u64).await?;

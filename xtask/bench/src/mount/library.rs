@@ -44,15 +44,14 @@ impl Library {
     }
 
     async fn ask(&self, operation: &Operation) -> Result<()> {
-        let options = CreateOptions::default();
         match operation {
             Operation::Create(path) => {
                 let (directory, name) = self.place(path).await?;
-                directory.put_bytes(name, Bytes::new(), &options).await?;
+                directory.make(name).file("").await?;
             }
             Operation::Mkdir(path) => {
                 let (directory, name) = self.place(path).await?;
-                directory.mkdir(name, None).await?;
+                directory.make(name).directory().await?;
             }
             Operation::Stat(path) => {
                 let (directory, name) = self.place(path).await?;
@@ -61,10 +60,7 @@ impl Library {
             Operation::Rename(from, to) => {
                 let (directory, name) = self.place(from).await?;
                 let (new_directory, new_name) = self.place(to).await?;
-                match directory.inode() == new_directory.inode() {
-                    true => directory.rename(name, new_name, Replace::File).await?,
-                    false => directory.rename_to(name, &new_directory, new_name, Replace::File).await?,
-                };
+                directory.rename_to(name, &new_directory, new_name, Replace::File).await?;
             }
             Operation::Unlink(path) => {
                 let (directory, name) = self.place(path).await?;
@@ -72,7 +68,7 @@ impl Library {
             }
             Operation::WriteSmall(path) => {
                 let (directory, name) = self.place(path).await?;
-                directory.put_bytes(name, self.random.slice(..SMALL_BYTES), &options).await?;
+                directory.make(name).file(self.random.slice(..SMALL_BYTES)).await?;
             }
             Operation::ReadSmall(path) => {
                 let (directory, name) = self.place(path).await?;
@@ -80,7 +76,7 @@ impl Library {
                 ensure!(read == self.random[..SMALL_BYTES], "not what was written");
             }
             Operation::WriteLarge(path) => {
-                let options = CreateOptions { size_hint: Some(GIB), ..options };
+                let options = CreateOptions { size_hint: Some(GIB), ..CreateOptions::default() };
                 large::put(&self.client, path, GIB, &self.random, &options).await?;
             }
             Operation::ReadLarge(path) => large::get(&self.client, path).await?,

@@ -75,8 +75,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let client = cluster.client().await?;
     let [for_mount, for_library] =
         ["mount", "library"].map(|name| format!("/bench-{name}-{}", std::process::id()));
-    client.mkdir(&for_mount, None).await?;
-    client.mkdir(&for_library, None).await?;
+    client.make(&for_mount).directory().await?;
+    client.make(&for_library).directory().await?;
     let [mountpoint, empty, ext4] = ["mount", "empty", "ext4"].map(|name| scratch.join(name));
 
     let mut mount = local("", &mountpoint, &contents)?;
