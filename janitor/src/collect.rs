@@ -52,6 +52,7 @@ pub(crate) async fn run(context: &Context) {
             context.backlog.lock().pause();
             context.lateness.lock().stop();
             if context.map.get().collection_paused {
+                // `eggs_shuckle_core::released` looks for the first word.
                 context.board.say(Collect, 0, context.now(), "paused: `eggsctl gc run` continues it");
                 was_paused = true;
             }

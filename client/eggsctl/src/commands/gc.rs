@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use eggs_client::upkeep::Upkeep;
 use eggs_report::{Collection, Job, heard_map, old_policies};
+use eggs_shuckle_core::released::says_paused;
 use eggs_trees::path::{escape, quoted};
 use eggs_trees::{ClusterPath, Event};
 use serde::Serialize;
@@ -102,7 +103,7 @@ impl GcStatus {
         }
         out.line(collection_line(&collection))?;
         // The line above says whether it is paused. The janitor's own report is some seconds late.
-        if !collection.state.is_empty() && !collection.paused && !collection.state.starts_with("paused") {
+        if !collection.state.is_empty() && !collection.paused && !says_paused(&collection.state) {
             out.line(escape(collection.state.as_bytes()))?;
         }
         for path in old_policies(client, &map).await {
