@@ -52,11 +52,11 @@ pub struct Settings {
     #[arg(long, value_name = "MB", default_value_t = 0)]
     pub scrub_rate: u64,
 
-    /// A disk that is down for this long is drained: its blocks are rebuilt on others; 0s: only operators drain disks
+    /// A disk that is down for this long is removed: its blocks are rebuilt on others; 0s: only operators remove disks
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = duration)]
     pub lost_after: Duration,
 
-    /// The most disks that the janitor drains at the same time. A host that is down with all of its disks counts as
+    /// The most disks that the janitor removes at the same time. A host that is down with all of its disks counts as
     /// one. If more disks, several such hosts, or half of all disks are down, an operator must decide
     #[arg(long, value_name = "N", default_value_t = Limits::default().disks)]
     pub lost_max: u32,

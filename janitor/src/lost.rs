@@ -60,13 +60,13 @@ fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
         |count: usize, be: [&str; 2]| format!("{} {}", plural(count, "disk"), be[usize::from(count != 1)]);
     let mut text = format!("{} down and may be lost", disks(away, ["is", "are"]));
     if given_up > 0 {
-        let before = disks(given_up, ["is still being drained", "are still being drained"]);
+        let before = disks(given_up, ["is still being repaired", "are still being repaired"]);
         text.push_str(&format!(", {before}: together"));
     } else {
         text.push(',');
     }
     text.push_str(&format!(
-        " more than the janitor drains by itself ({unasked}): bring them back, or `eggsctl disk decommission` those that are lost"
+        " more than the janitor removes by itself ({unasked}): bring them back, or `eggsctl disk decommission` those that are lost"
     ));
     text
 }
@@ -87,7 +87,7 @@ fn can_be_believed(map: &pb::ClusterMapReply, boot: u64) -> bool {
 async fn give_up(context: &Context, map: &pb::ClusterMapReply, disks: &[BlockServiceId]) {
     for id in disks {
         let path = map.block_services.iter().find(|info| info.id == id.0).map_or("", |info| &info.path);
-        tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "draining a lost disk: its blocks are rebuilt on other disks");
+        tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "removing a lost disk: its blocks are rebuilt on other disks");
     }
     metrics::counter!("eggs_janitor_disks_given_up_total").increment(disks.len() as u64);
     let block_services = disks.iter().map(|id| id.0).collect();
@@ -97,7 +97,7 @@ async fn give_up(context: &Context, map: &pb::ClusterMapReply, disks: &[BlockSer
             context.map.refresh();
             context.damage.notify_one();
         }
-        Err(error) => tracing::warn!(%error, "cannot begin to drain the lost disks yet"),
+        Err(error) => tracing::warn!(%error, "cannot remove the lost disks yet"),
     }
 }
 
@@ -112,14 +112,14 @@ mod tests {
         assert_eq!(unasked, "2 disks or, while most disks are up, 1 whole host");
         let text = too_many(3, 0, &unasked);
         assert!(
-            text.starts_with("3 disks are down and may be lost, more than the janitor drains by itself (2"),
+            text.starts_with("3 disks are down and may be lost, more than the janitor removes by itself (2"),
             "{text}"
         );
         let text = too_many(2, 4, &unasked);
         assert!(
             text.starts_with(
-                "2 disks are down and may be lost, 4 disks are still being drained: together \
-                 more than the janitor drains by itself (2 disks"
+                "2 disks are down and may be lost, 4 disks are still being repaired: together \
+                 more than the janitor removes by itself (2 disks"
             ),
             "{text}"
         );

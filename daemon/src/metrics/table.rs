@@ -140,9 +140,9 @@ sections! {
         Gauge "eggs_shuckle_reported_blocks" [] "blocks":
             "Blocks that were reported missing or corrupt, and are not repaired yet";
         Gauge "eggs_shuckle_repair_bytes" [] "bytes":
-            "Blocks of disks that are being drained, and that are not on other disks yet";
+            "Blocks of disks that are being drained or were removed, and that are not on other disks yet";
         Gauge "eggs_shuckle_disks_awaiting_decision" [] "disks":
-            "Disks that are down, and that the janitor will not drain by itself";
+            "Disks that are down, and that the janitor will not remove by itself";
         Gauge "eggs_shuckle_janitor_alive" [] "0 or 1":
             "1 while a janitor works";
         Gauge "eggs_shuckle_mounts" ["state"] "mounts":
@@ -222,7 +222,7 @@ sections! {
         Gauge "eggs_janitor_lost_spans" [] "spans":
             "Pieces of files in the share of this janitor that have lost more blocks than their parity replaces";
         Counter "eggs_janitor_disks_given_up_total" [] "disks":
-            "Disks that the janitor drained because they were down for too long";
+            "Disks that the janitor removed because they were down for too long";
         Counter "eggs_janitor_bad_blocks_total" [] "blocks":
             "Missing or corrupt blocks that the regular check has found";
         Counter "eggs_janitor_scrubbed_bytes_total" [] "bytes":

@@ -69,8 +69,7 @@ async fn role_at(context: &Context, login: &eggs_client::Login, addresses: &[Str
     let client = context.patiently(addresses, timeout, connecting).await;
     // An open cluster answers everybody.
     client.map_err(|error| failure("", error))?.role().ok_or_else(|| {
-        let why =
-            "permission denied: the cluster does not accept this login; ask whoever runs it for a new one";
+        let why = "permission denied: the cluster does not accept this login; ask an admin for a new one";
         Failure::refused("", why)
     })
 }
