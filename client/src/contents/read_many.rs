@@ -118,12 +118,11 @@ impl Client {
     /// Of the first of the inodes, at least one.
     pub(crate) async fn open_page(&self, shard: ShardId, inodes: &[u64]) -> Result<Vec<pb::Opened>> {
         let op = shard_request::Op::OpenMany(pb::OpenMany { inodes: inodes.to_vec() });
-        match self.shared.shard_read(shard, op).await? {
-            Ok(shard_reply::Result::OpenMany(reply)) if (1..=inodes.len()).contains(&reply.inodes.len()) => {
+        match self.shared.ask_shard(shard, op).await? {
+            shard_reply::Result::OpenMany(reply) if (1..=inodes.len()).contains(&reply.inodes.len()) => {
                 Ok(reply.inodes)
             }
-            Ok(_) => Err(ClientError::other_reply("open")),
-            Err(error) => Err(ClientError::from_shard(&error, format_args!("shard {shard}"))),
+            _ => Err(ClientError::other_reply("open")),
         }
     }
 

@@ -139,15 +139,12 @@ impl Client {
     /// The next page of a shard's check of its rows. The last one has no cursor.
     pub(super) async fn check_page(&self, shard: ShardId, cursor: &Bytes) -> Result<pb::CheckReply> {
         let check = pb::Check { cursor: cursor.clone(), limit_rows: CHECK_ROWS };
-        match self.shared.shard_read(shard, shard_request::Op::Check(check)).await? {
-            Ok(shard_reply::Result::Check(page)) if page.cursor.is_empty() || page.cursor > *cursor => {
-                Ok(page)
-            }
-            Ok(shard_reply::Result::Check(_)) => {
+        match self.shared.ask_shard(shard, shard_request::Op::Check(check)).await? {
+            shard_reply::Result::Check(page) if page.cursor.is_empty() || page.cursor > *cursor => Ok(page),
+            shard_reply::Result::Check(_) => {
                 Err(ClientError::protocol("a page of a check does not follow the one before"))
             }
-            Ok(_) => Err(ClientError::other_reply("check")),
-            Err(error) => Err(ClientError::from_shard(&error, format_args!("shard {shard}"))),
+            _ => Err(ClientError::other_reply("check")),
         }
     }
 
