@@ -41,6 +41,11 @@ impl ClientBuilder {
         self
     }
 
+    /// Adds several addresses, as [`address`](Self::address) does.
+    pub fn addresses(self, addresses: impl IntoIterator<Item = impl ToString>) -> Self {
+        addresses.into_iter().fold(self, Self::address)
+    }
+
     /// Connects to the cluster of this login, as its user. The login has the addresses, so other addresses and the secret are ignored.
     pub fn login(mut self, login: Login) -> Self {
         self.login = Some(login);

@@ -127,16 +127,10 @@ impl Context {
     }
 
     async fn connect(&self, secret: Option<ClusterSecret>) -> Result<Client, ClientError> {
-        let shuckle = self.global.shuckle();
-        let options = Options {
-            shuckle: shuckle.clone(),
-            timeout: self.global.timeout(),
-            secret,
-            ..Options::default()
-        };
+        let (shuckle, timeout) = (self.global.shuckle(), self.global.timeout());
+        let options = Options { shuckle: shuckle.clone(), timeout, secret, ..Options::default() };
         let started = Instant::now();
-        let client =
-            self.patiently(&shuckle, options.timeout, ClientBuilder::from(options).connect()).await?;
+        let client = self.patiently(&shuckle, timeout, ClientBuilder::from(options).connect()).await?;
         tracing::debug!(cluster = %client.cluster_id(), took = ?started.elapsed(), "connected");
         Ok(client)
     }

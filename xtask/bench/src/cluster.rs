@@ -160,10 +160,8 @@ impl Cluster {
     pub async fn client_with(&self, change: impl FnOnce(Options) -> Options) -> Result<Client> {
         let (shuckle, secret) = (self.addrs.clone(), self.secret.clone());
         let options = change(Options { shuckle, secret, ..Options::default() });
-        ClientBuilder::from(options)
-            .connect()
-            .await
-            .with_context(|| format!("no cluster at {}", self.addrs.join(", ")))
+        let connected = ClientBuilder::from(options).connect().await;
+        connected.with_context(|| format!("no cluster at {}", self.addrs.join(", ")))
     }
 
     /// The sum of a counter over all of its labels, as the process counts it.

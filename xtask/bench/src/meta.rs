@@ -136,7 +136,7 @@ impl Bench<'_> {
                 worker.directory.make("name-0").file("").await?;
             }
             let (from, to) = (format!("name-{n}"), format!("name-{}", n + 1));
-            worker.directory.rename(from, to, Replace::Refuse).await?;
+            worker.directory.rename_to(from, &worker.directory, to, Replace::Refuse).await?;
             Ok(())
         };
         self.rate(report, "rename_same_dir", 1, Workspace::Own, rename).await?;

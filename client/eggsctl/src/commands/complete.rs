@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use eggs_client::{Client, ClientBuilder, Entry, ListOptions, Options, Result};
+use eggs_client::{Client, Entry, ListOptions, Result};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, address, pb};
 use eggs_report::disks::is_on;
@@ -85,8 +85,7 @@ async fn names(asked: &Asked, shuckle: Vec<String>) -> Vec<String> {
 
 /// Returns false if there are more names.
 async fn look(asked: &Asked, shuckle: Vec<String>, names: &mut Vec<String>) -> Result<bool> {
-    let connect =
-        || ClientBuilder::from(Options { shuckle, timeout: PATIENCE, ..Options::default() }).connect();
+    let connect = || Client::builder().addresses(shuckle).timeout(PATIENCE).connect();
     match asked.kind {
         Kind::Path | Kind::Deleted => return paths(&connect().await?, asked, names).await,
         Kind::Disk => names.extend(disks(&connect().await?.cluster_map().await?, &asked.typed)),

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use eggs_client::{Client, ClientBuilder, ClientError};
+use eggs_client::{Client, ClientError};
 use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
 use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
@@ -272,9 +272,7 @@ impl Mount {
 
     /// Tries for the grace time, as all calls of the mount do, or for that of `--timeout` if it is shorter.
     async fn connect(&self, context: &Context, shuckle: &[String]) -> Result<Client, ClientError> {
-        let options =
-            eggs_client::Options { shuckle: shuckle.to_vec(), timeout: self.grace, ..Default::default() };
-        let connecting = ClientBuilder::from(options).connect();
+        let connecting = Client::builder().addresses(shuckle).timeout(self.grace).connect();
         let Some(timeout) = context.global.typed_timeout.filter(|typed| *typed < self.grace) else {
             return context.patiently(shuckle, self.grace, connecting).await;
         };

@@ -6,9 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use eggs_client::{
-    Client, ClientBuilder, ClientError, KnownMount, KnownMounts, MountWarnings, Options, Refusal,
-};
+use eggs_client::{Client, ClientError, KnownMount, KnownMounts, MountWarnings, Refusal};
 use eggs_mount::{Mounted, Running, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
@@ -160,8 +158,8 @@ async fn ask(
     shuckle: Vec<String>,
     timeout: Duration,
 ) -> Result<(KnownMounts, Vec<MountWarnings>), ClientError> {
-    let options = Options { shuckle, timeout: timeout.min(ASK_MAX), ..Options::default() };
-    ClientBuilder::from(options).connect().await?.mounts_with_warnings().await
+    let builder = Client::builder().addresses(shuckle).timeout(timeout.min(ASK_MAX));
+    builder.connect().await?.mounts_with_warnings().await
 }
 
 /// Adds what the registry has heard. More is known here of the mounts of this host, but for those of other users.
