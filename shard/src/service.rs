@@ -35,6 +35,8 @@ pub struct Service {
     store: Store,
 }
 
+eggs_replica::methods_of_0_2_0!(Service);
+
 impl StoreService for Service {
     fn open(config: Config) -> Result<Service, StartError> {
         let secret = config.secret.clone();

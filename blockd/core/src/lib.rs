@@ -41,3 +41,7 @@ pub use admission::{Receiving, WriteAdmission};
 pub use identity::{DISK_FORMAT, Identity, IdentityError};
 pub use index::{Index, Location, Totals};
 pub use record::{Extent, Record};
+
+// The names of 0.2.0.
+#[doc(hidden)]
+pub use index::Location as Place;

@@ -56,3 +56,7 @@ pub mod snapshot_paths;
 pub mod span;
 pub mod verify;
 pub mod write;
+
+// The names of 0.2.0.
+#[doc(hidden)]
+pub use {ancestry as ways, keepalive as keep, single_shard as alone};

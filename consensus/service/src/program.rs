@@ -91,3 +91,43 @@ impl StoreArgs {
         Ok(result?)
     }
 }
+
+/// Gives a service the methods that it had in 0.2.0, which need no import of [`StoreService`].
+#[doc(hidden)]
+#[macro_export]
+macro_rules! methods_of_0_2_0 {
+    ($service:ty) => {
+        #[doc(hidden)]
+        impl $service {
+            pub fn open(config: $crate::Config) -> Result<Self, $crate::StartError> {
+                $crate::StoreService::open(config)
+            }
+            pub fn router(&self) -> axum::Router {
+                $crate::StoreService::router(self)
+            }
+            pub fn peers(&self) -> eggs_consensus::PeerHandler {
+                self.store.peers()
+            }
+            pub fn encrypted(
+                &self,
+                routes: eggs_daemon::server::Routes,
+                advertised: &str,
+            ) -> eggs_daemon::server::Routes {
+                self.store.encrypted(routes, advertised)
+            }
+            pub fn health(&self) -> Result<(), String> {
+                self.store.health()
+            }
+            pub fn run<'a>(
+                &'a self,
+                advertised: &'a str,
+                stop: eggs_daemon::CancellationToken,
+            ) -> eggs_daemon::BoxFuture<'a, Result<(), $crate::StartError>> {
+                $crate::StoreService::run(self, advertised, stop)
+            }
+            pub fn stop(self) {
+                $crate::StoreService::stop(self);
+            }
+        }
+    };
+}

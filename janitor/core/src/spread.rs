@@ -167,6 +167,10 @@ fn thousands(count: u64) -> String {
     text
 }
 
+// The names of 0.2.0.
+#[doc(hidden)]
+pub use self::{BlockMove as Step, SharedPart as Place};
+
 #[cfg(test)]
 mod tests {
     use eggs_proto::flags::{DECOMMISSIONED, LOST, NO_WRITE, STALE};

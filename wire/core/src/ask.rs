@@ -301,5 +301,9 @@ pub fn shortened(message: &str) -> String {
     message.chars().filter(|c| !c.is_control()).take(300).collect()
 }
 
+// The names of 0.2.0.
+#[doc(hidden)]
+pub use self::Strategy as Manner;
+
 #[cfg(test)]
 mod tests;
