@@ -99,7 +99,7 @@ fn tell(context: &Context, round: &Round, shards: u64, last: Option<Time>) {
         task.bytes_total = 0;
         let ago = |at: Time| humantime::format_duration(Duration::from_secs(now.since(at).as_secs()));
         let oldest = match round.oldest.is_unset() {
-            true => "no file is stored".to_owned(),
+            true => "there were no files at the last pass".to_owned(),
             false => format!("every file was looked at within {}", ago(round.oldest)),
         };
         task.state = match (shards, last) {

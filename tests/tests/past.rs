@@ -93,6 +93,8 @@ fn commands_that_read_take_a_time() {
         ctl.refused(&format!("{words} --at 1h"), &["/e did not exist then; it was created at "]);
     }
     ctl.refused("ls /d --at 1h", &["/d did not exist then"]);
+    ctl.ok("mv /e/old /e/renamed");
+    ctl.refused(&format!("cat /e/renamed --at {then}"), &["did not exist then; it was moved here at "]);
     ctl.refused("ls /never --at 1h", &["/never: no such file or directory"]);
     up.stop();
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_client::Refusal;
 use eggs_proto::Time;
+use eggs_trees::moment::CreatedLater;
 use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, posix_words, times};
 use parking_lot::Mutex;
 
@@ -38,9 +39,11 @@ pub fn was_denied() -> bool {
 /// For paths that were missing at the time of `--at`: what to print instead of "no such file or directory".
 static CREATED_LATER: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
-/// `missing` is `path`, or a directory above it. The library may name either.
-pub fn note_created_later(path: &ClusterPath, missing: &ClusterPath, at: Time) {
-    let words = format!("{missing} did not exist then; it was created at {}", times::readable(at));
+/// `later` is about `path`, or a directory above it. The library may name either.
+pub fn note_created_later(path: &ClusterPath, later: &CreatedLater, asked: Time) {
+    let (missing, how) = (&later.path, if later.was_moved { "moved here" } else { "created" });
+    let words =
+        format!("{missing} did not exist then; it was {how} at {}", times::readable_beside(later.at, asked));
     CREATED_LATER.lock().extend([path, missing].map(|subject| (subject.to_string(), words.clone())));
 }
 

@@ -53,8 +53,8 @@ pub fn typed_age(text: &str) -> Result<Duration, String> {
 pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
     let noting = async {
         for path in paths {
-            if let Ok(Some((missing, at))) = created_later(view, path).await {
-                note_created_later(path, &missing, at);
+            if let Ok(Some(later)) = created_later(view, path).await {
+                note_created_later(path, &later, view.time());
             }
         }
     };

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use eggs_client::{Client, ClientError, ListOptions, View};
+use eggs_client::{Came, Client, ClientError, ListOptions, View};
 use eggs_proto::Time;
 
 use crate::path::quoted;
@@ -95,12 +95,19 @@ impl Moment {
     }
 }
 
-/// If `path` was missing at the time of `view`: the first name on the way that was missing, and when it was created after that.
+/// A name that was missing at some time, and came later.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct CreatedLater {
+    pub path: ClusterPath,
+    pub at: Time,
+    /// It had another name before.
+    pub was_moved: bool,
+}
+
+/// If `path` was missing at the time of `view`: the first name on the way that was missing, and how it came after that.
 /// `None` if it was there, or has not been created since.
-pub async fn created_later(
-    view: &View,
-    path: &ClusterPath,
-) -> Result<Option<(ClusterPath, Time)>, ClientError> {
+pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<CreatedLater>, ClientError> {
     if !view.resolve(path).await.is_err_and(|error| error.is_not_found()) {
         return Ok(None);
     }
@@ -118,7 +125,12 @@ pub async fn created_later(
         if let Some(first) =
             view.client().list_inode(above, options).next().await?.filter(|entry| entry.name == name)
         {
-            return Ok((first.created_at > then).then_some((missing, first.created_at)));
+            let (at, mut versions) = (first.created_at, view.versions(&missing).await?);
+            let mut was_moved = false;
+            while let Some(version) = versions.next().await?.filter(|version| version.created_at >= at) {
+                was_moved = matches!(version.came, Came::From(_));
+            }
+            return Ok((at > then).then_some(CreatedLater { path: missing, at, was_moved }));
         }
     }
     Ok(None)

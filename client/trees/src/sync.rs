@@ -74,7 +74,7 @@ async fn sync(
     let invalid = |why| Err(Error::invalid(why).with_hint(Hint::NameClusterPath));
     let keeps_owners = match (source, destination) {
         (Location::Local(_), _) if !options.at.is_unset() => {
-            return invalid("only a source in the cluster has a past");
+            return invalid("an earlier time can only be read from a source in the cluster");
         }
         (Location::Local(_), Location::Local(_)) => {
             return invalid("the source or the destination must be in the cluster");

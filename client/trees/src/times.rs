@@ -231,6 +231,14 @@ pub fn readable(time: Time) -> String {
     readable_at(time, now(), &TimeZone::system())
 }
 
+/// The same, with seconds if it would read like `other` without them.
+pub fn readable_beside(time: Time, other: Time) -> String {
+    match readable(time) {
+        text if text == readable(other) => format!("{text}:{:02}", timestamp(time).as_second() % 60),
+        text => text,
+    }
+}
+
 fn readable_at(time: Time, now: Time, zone: &TimeZone) -> String {
     let [time, now] = [time, now].map(|time| zone.to_datetime(timestamp(time)));
     time.strftime(if time.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" }).to_string()

@@ -275,7 +275,7 @@ fn dead_line(entry: &Entry) -> String {
 }
 
 /// The columns have fixed widths, so that all pages are aligned.
-const DEAD_HEADING: &str = "GONE SINCE           CREATED              HOW            SIZE  NAME";
+const DEAD_HEADING: &str = "REMOVED              CREATED              REASON         SIZE  NAME";
 
 fn dead_line_for_people(entry: &Entry, zone: &TimeZone) -> String {
     let [died, created] =
@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(
             [DEAD_HEADING, &lines[0], &lines[1]],
             [
-                "GONE SINCE           CREATED              HOW            SIZE  NAME",
+                "REMOVED              CREATED              REASON         SIZE  NAME",
                 "2023-11-14 22:13:21  2023-11-14 22:13:20  deleted     1.5 GiB  f",
                 "2023-11-14 22:13:21  2023-11-14 22:13:20  deleted           -  d",
             ]

@@ -97,7 +97,7 @@ impl Purge {
         ]);
         let words = match (counted, self.yes) {
             (Some(counted), true) => format!("purged {counted}"),
-            (Some(counted), false) => format!("would purge {counted}; add --yes to remove them for good"),
+            (Some(counted), false) => format!("would purge {counted}; add --yes to confirm"),
             (None, _) if error.is_some() => "nothing can be purged".to_owned(),
             (None, _) => "nothing to purge".to_owned(),
         };
