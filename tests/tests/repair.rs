@@ -191,7 +191,7 @@ fn more_disks_than_may_be_given_up_are_waited_for() {
     }
     until("it says that it waits", LIMIT, || {
         let status = cluster.ctl().run(["status", "--json"]).json();
-        status["problems"].to_string().contains("2 disks are away").then_some(())
+        status["problems"].to_string().contains("2 disks are down").then_some(())
     });
     assert_eq!(cluster.listed("01")["flags"], serde_json::json!(["LOST"]), "it is not given up");
     cluster.ctl().refused(
@@ -317,7 +317,7 @@ fn a_host_that_is_gone_with_all_its_disks_is_repaired_unasked() {
     daemons.kill("blockd-c");
     until("it says that it waits", LIMIT, || {
         let status = ctl.run(["status", "--json"]).json()["problems"].to_string();
-        status.contains("4 disks are away").then_some(())
+        status.contains("4 disks are down").then_some(())
     });
     daemons.launch("blockd-c");
     ctl.ok("get -r /data back");

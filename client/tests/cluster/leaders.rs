@@ -612,7 +612,7 @@ async fn a_client_whose_pass_cannot_be_renewed_says_so() {
     *cluster.world.shuckle_away.lock().unwrap() = true;
     only_good("second");
     let error = stat(&client).await.unwrap_err();
-    assert!(error.is_unreachable() && error.to_string().contains("the pass of ann has ended"), "{error}");
+    assert!(error.is_unreachable() && error.to_string().contains("the pass of ann has expired"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

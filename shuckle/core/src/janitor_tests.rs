@@ -237,7 +237,7 @@ fn a_collection_that_is_asked_for_again_begins_again() {
 fn a_job_is_to_restripe_a_directory() {
     let mut registry = Registry::new();
     registry.refused(Op::PutJob(pb::PutJob { kind: JanitorTaskScrub.into(), ..restripe(1) }), "restripe");
-    registry.refused(Op::PutJob(pb::PutJob { directory: 0, ..restripe(1) }), "no directory");
+    registry.refused(Op::PutJob(pb::PutJob { directory: 0, ..restripe(1) }), "not a directory");
     registry.refused(Op::PutJob(pb::PutJob { id: 7, ..restripe(1) }), "id from the registry");
     registry.refused(Op::PutJob(pb::PutJob { path: "/a\nb".into(), ..restripe(1) }), "control");
     (0..validate::JOBS_MAX as u64).for_each(|counter| drop(registry.job(counter)));

@@ -175,7 +175,7 @@ fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
     let mounted = [&dead, &busy, &beside, &foreign].map(|mountpoint| is_mounted(mountpoint));
     finish(Command::new("umount").arg(&foreign)).ok();
     swept.ok();
-    named.refused(&["no chaos mount"]);
+    named.refused(&["not a chaos mount"]);
     assert_eq!(mounted, [false, false, true, true]);
     open.set_len(3).unwrap();
     assert_eq!(read(scene.path("backing/f")).len(), 3);

@@ -89,7 +89,7 @@ async fn strangers_are_refused_and_harm_nothing() {
     refused(&address, &[damaged], "checksum").await;
     let nonsense =
         [&2_u32.to_le_bytes()[..], &crc32fast::hash(&[0xff; 2]).to_le_bytes(), &[0xff; 2]].concat();
-    refused(&address, &[nonsense], "no message").await;
+    refused(&address, &[nonsense], "not a valid message").await;
     refused(&address, &[frame(&good)[..20].to_vec()], "bytes remaining").await;
     refused(&address, &[frame(&good), vec![0xff; 8]], "too long").await;
     assert_eq!(say(&address, &[]).await, None);
