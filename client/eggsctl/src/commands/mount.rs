@@ -67,8 +67,8 @@ pub struct Mount {
     /// How long a program waits for a cluster that does not answer before it gets an error
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = typed_duration)]
     grace: Duration,
-    /// Where written data waits until it is stored in the cluster. It must not be in a mount of a cluster [default: /var/cache/eggsfs for
-    /// root, otherwise $XDG_CACHE_HOME/eggsfs]
+    /// Where written data waits until it is stored in the cluster. It must not be in a mount of a cluster [default: /var/cache/eggsfs; of
+    /// users other than root: $XDG_CACHE_HOME/eggsfs]
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
     /// How much data may wait there. A program that writes more out of order before it closes its file gets "no space left on device"
@@ -84,7 +84,7 @@ pub struct Mount {
     /// unmount. Unfinished files do not count, since they can be undeleted
     #[arg(long)]
     foreground: bool,
-    /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log for root, otherwise $XDG_STATE_HOME/eggsfs/mount.log]
+    /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log; of users other than root: $XDG_STATE_HOME/eggsfs/mount.log]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
     /// Serve Prometheus metrics at /metrics on this address, such as 127.0.0.1:9500. They need no login
