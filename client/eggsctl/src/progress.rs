@@ -124,14 +124,18 @@ fn rest(files: u64, bytes: u64, total: u64, elapsed: Duration) -> String {
     }
 }
 
-/// Does the work, and prints its progress if it takes a while.
-pub async fn beside<T>(so_far: impl Fn() -> String, work: impl Future<Output = T>) -> T {
+/// Does the work, and prints how many names it has counted if it takes a while.
+pub async fn beside<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let mut line = None;
     loop {
         match tokio::time::timeout(SHOWN_AFTER, &mut work).await {
             Ok(done) => return done,
-            Err(_) => line.get_or_insert_with(Line::start).say(&so_far()),
+            Err(_) if progress.counts().files == 0 => {}
+            Err(_) => {
+                let names = count(progress.counts().files, "name", "names");
+                line.get_or_insert_with(Line::start).say(&format!("{names} so far"));
+            }
         }
     }
 }

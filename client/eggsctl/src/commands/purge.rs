@@ -78,8 +78,7 @@ impl Purge {
         });
         let options =
             PurgeOptions::new().older_than(self.older_than).before(before).only(only).dry_run(!self.yes);
-        let so_far = || format!("{} so far", count(progress.counts().files, "name", "names"));
-        let (purged, error) = match progress::beside(so_far, trees.purge(&self.path, &options)).await {
+        let (purged, error) = match progress::beside(&progress, trees.purge(&self.path, &options)).await {
             Ok(purged) => (purged, None),
             Err(failed)
                 if *failed.summary() == Purged::default()

@@ -93,8 +93,7 @@ impl Undelete {
             .replace(self.replace)
             .copy_moved(self.copy)
             .dry_run(dry_run);
-        let so_far = || format!("{} so far", count(progress.counts().files, "name", "names"));
-        let result = progress::beside(so_far, trees.undelete(&self.path, &options)).await;
+        let result = progress::beside(&progress, trees.undelete(&self.path, &options)).await;
         let (undeleted, has_failed) =
             (*result.as_ref().unwrap_or_else(|failed| failed.summary()), result.is_err());
         match printer.note(result).and(printer.finish(|out| self.print(out, &undeleted))) {
