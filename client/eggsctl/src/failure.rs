@@ -44,6 +44,7 @@ pub fn note_created_later(path: &ClusterPath, later: &CreatedLater, asked: Time)
     let (missing, how) = (&later.path, if later.was_moved { "moved here" } else { "created" });
     let words =
         format!("{missing} did not exist then; it was {how} at {}", times::readable_beside(later.at, asked));
+    let words = if path == missing { words } else { format!("{path}: {words}") };
     CREATED_LATER.lock().extend([path, missing].map(|subject| (subject.to_string(), words.clone())));
 }
 
