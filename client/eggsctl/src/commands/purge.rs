@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{JsonPath, count, counts};
+use crate::output::{JsonPath, counts};
 use crate::progress;
 
 /// Remove deleted files and directories for good

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{JsonPath, Out, count, counts, json_time};
+use crate::output::{JsonPath, Out, counts, json_time};
 use crate::printer::Printer;
 use crate::progress;
 
