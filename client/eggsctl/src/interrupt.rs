@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::mpsc;
 use std::time::Duration;
 use std::{process, thread};
 
@@ -21,8 +22,11 @@ static WRITING: AtomicUsize = AtomicUsize::new(0);
 /// The cluster gives up unfinished files by itself.
 pub fn interrupted() -> impl Future<Output = u8> {
     let (heard, hears) = oneshot::channel();
+    let (starting, started) = mpsc::channel();
     // Without this thread there are no handlers, and a signal ends the process at once.
-    let _ = thread::Builder::new().name("signals".to_owned()).spawn(move || listen(heard));
+    let _ = thread::Builder::new().name("signals".to_owned()).spawn(move || listen(starting, heard));
+    // The command must not begin before the handlers are there.
+    let _ = started.recv();
     async move {
         match hears.await {
             Ok(number) => number,
@@ -31,9 +35,9 @@ pub fn interrupted() -> impl Future<Output = u8> {
     }
 }
 
-fn listen(heard: oneshot::Sender<u8>) {
+fn listen(starting: mpsc::Sender<()>, heard: oneshot::Sender<u8>) {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
-    let Ok(number) = runtime.block_on(next_signal()) else { return };
+    let Ok(number) = runtime.block_on(next_signal(starting)) else { return };
     // This comes before the command is dropped, because its tasks may fail while they end.
     crate::failure::stop_printing();
     let _ = heard.send(number);
@@ -45,10 +49,11 @@ fn listen(heard: oneshot::Sender<u8>) {
     process::exit(128 + i32::from(number));
 }
 
-async fn next_signal() -> io::Result<u8> {
+async fn next_signal(starting: mpsc::Sender<()>) -> io::Result<u8> {
     const SIGINT: u8 = 2;
     const SIGTERM: u8 = 15;
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    drop(starting);
     Ok(tokio::select! {
         _ = interrupt.recv() => SIGINT,
         _ = terminate.recv() => SIGTERM,
