@@ -21,6 +21,8 @@ pub fn binary(name: &str) -> PathBuf {
 }
 
 /// The folder with the programs of a release, where `cargo xtask old` puts them. If they are not there, the test is skipped.
+///
+/// A test that calls this is in `upgrade`, or its name ends like `_with_0_2_0`. CI runs these after it has built the releases.
 pub fn old_programs(release: &str) -> Option<PathBuf> {
     let folder = profile_folder().with_file_name("old").join(release).join("release");
     if let Some(missing) = PACKAGES.iter().find(|program| !folder.join(program).is_file()) {

@@ -137,7 +137,7 @@ fn the_janitor_leaves_the_way_to_a_snapshot() {
 }
 
 #[test]
-fn snapshots_of_0_2_0_keep_their_ways() {
+fn snapshots_keep_their_ways_if_made_with_0_2_0() {
     let Some(old) = old_programs("0.2.0") else { return };
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

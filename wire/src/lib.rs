@@ -27,7 +27,7 @@
 //!   cluster to be closed or upgraded, which it remembers beside the secret, and a store also in `FORMAT`. At any address of its own host,
 //!   the port must also belong to its own user, root, or the owner of the secret's file
 //!   (`a_program_on_the_port_of_a_service_learns_nothing`, `plain_text_ends_when_the_cluster_is_closed_or_upgraded`,
-//!   `a_process_knows_from_its_start_that_the_cluster_was_upgraded`, `the_port_of_another_user_gets_no_secret`).
+//!   `a_process_knows_from_its_start_that_the_cluster_was_upgraded`, `another_users_port_gets_no_secret_with_0_1_0`).
 //! - **WI-15** A request that a replica passes on has the role of its caller at the leader, never that of the daemon, also if the leader
 //!   is of an earlier version (`a_request_that_is_passed_on_has_the_role_of_its_caller`).
 

@@ -15,7 +15,7 @@ use crate::programs;
 use crate::steps::{Steps, cargo, cargo_has, root, run};
 
 /// The tests that need the programs of the releases.
-const UPGRADES: &str = "package(eggs-tests) & test(/^upgrade::/)";
+const UPGRADES: &str = "package(eggs-tests) & test(/^upgrade::|_with_0_[0-9]+_[0-9]+$/)";
 /// Where `tests/` finds the programs.
 const BIN_DIR: &str = "EGGS_BIN_DIR";
 /// As `DISK_BYTES` of tests/src/command.rs, for block services that run inside a test's process.

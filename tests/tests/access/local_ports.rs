@@ -112,7 +112,7 @@ fn a_process_knows_from_its_start_that_the_cluster_was_upgraded() {
 
 /// With a bare copy of the secret, a process cannot know that its open cluster has no programs of 0.1.0.
 #[test]
-fn the_port_of_another_user_gets_no_secret() {
+fn another_users_port_gets_no_secret_with_0_1_0() {
     /// A system account, such as that of a web server.
     const SYSTEM: u32 = 333;
     let (Some(user), Some(old)) = (OtherUser::new(), old_programs("0.1.0")) else { return };
@@ -248,7 +248,7 @@ fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
 
 /// Services of 0.2.0 speak plain text within a host, and are upgraded one after the other.
 #[test]
-fn the_services_of_one_host_may_be_of_both_versions() {
+fn services_share_a_host_with_0_2_0() {
     let Some(old) = old_programs("0.2.0") else { return };
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
