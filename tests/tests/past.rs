@@ -90,9 +90,9 @@ fn commands_that_read_take_a_time() {
     // Before there was anything.
     assert_eq!(ctl.run(["ls", "--at", "yesterday 18:00", "/"]).ok().text(), "");
     for words in ["ls /e", "cat /e/f", "du /e/f", "get -r /e early", "cp /e/f /early"] {
-        ctl.refused(&format!("{words} --at 1h"), &["/e did not exist then; it was created at "]);
+        ctl.refused(&format!("{words} --at 1h"), &["/e did not exist then; it was moved here at "]);
     }
-    ctl.refused("ls /d --at 1h", &["/d did not exist then"]);
+    ctl.refused("ls /d --at 1h", &["/d did not exist then; it was created at "]);
     ctl.ok("mv /e/old /e/renamed");
     ctl.refused(&format!("cat /e/renamed --at {then}"), &["did not exist then; it was moved here at "]);
     ctl.refused("ls /never --at 1h", &["/never: no such file or directory"]);
