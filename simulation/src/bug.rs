@@ -133,7 +133,7 @@ bugs! {
     /// An inode is collected although an older name of it is still there.
     OwnerFirst = "owner-first", seed 6;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 10;
+    OnlyTodaysPlace = "only-todays-place", seed 58;
     /// A name that has lost old versions says that it was not there.
     ThinnedIsAbsent = "thinned-is-absent", seed 13;
     /// An order to collect says that the snapshots were read later than they were.
