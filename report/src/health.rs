@@ -18,11 +18,11 @@ use crate::{Error, GroupCounts, Result, Wait};
 const COUNTED_WITHIN: Duration = Duration::from_secs(10);
 /// How long the paths of directories are searched for. Their shards may be down.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
-/// The pause between requests to a registry that has not heard of all hosts yet.
+/// The pause between requests to a registry that still waits for the first heartbeat of some host.
 const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The cluster map. If the leader of the registry was elected a moment ago, this waits until it has heard of the hosts:
-/// before that, it cannot know their state.
+/// The cluster map. If the leader of the registry was elected a moment ago, this waits until the hosts have sent it heartbeats.
+/// Before that, it cannot know their state.
 pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
     let deadline = tokio::time::Instant::now() + SUSPECTING_MAX.min(client.options().timeout) + LISTEN_PAUSE;
     loop {

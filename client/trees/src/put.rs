@@ -199,7 +199,7 @@ impl PutPlan<'_> {
     }
 }
 
-/// Returns `None` if there is no directory, and none is needed.
+/// Returns `None` if `path` is not a directory. With `is_needed`, that is an error.
 async fn find_directory(client: &Client, path: &ClusterPath, is_needed: bool) -> Result<Option<Directory>> {
     match client.directory(path).await {
         Ok(directory) => Ok(Some(directory)),

@@ -11,7 +11,8 @@ const BALLAST_BYTES_MAX: u64 = 2 << 30;
 pub const STATE_FACTOR: u64 = 8;
 /// A new file is up to this many times as long as they are.
 pub const COPY_FACTOR: u64 = 4;
-/// Freeing goes on for this many looks after the disk was tight. The first steps end that, but the last one frees most.
+/// Freeing goes on for this many looks after the disk was tight. Snapshots and the log make room before the copy of the
+/// state is due, and that copy frees the most.
 const LOOKS_AFTER_TIGHT: u8 = 10;
 
 /// A store's file system, in bytes.

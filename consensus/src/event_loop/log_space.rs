@@ -28,7 +28,7 @@ const WAIT_FOR_CUTS: u64 = 2;
 const SHORTEN_AFTER: Duration = Duration::from_secs(60);
 /// The free space and the log are looked at before a turn, but at most this often.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// The files are added up this long after something was written, and this often while the disk is tight.
+/// The files are added up this long after something was written, and this often while space is being freed.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct LogSpace {

@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 6;
 pub const ADVICE: &str = "they are removed after this time, unless the same command is run again. \
                           `eggsctl rm --unfinished PATH` removes one now, on the host and for the user that started it";
 
-/// Names the first of the files that have at least `bytes_min`, with the time they stay. `None` if there are none.
+/// Lists a few files of at least `bytes_min`, and when they expire. Returns `None` if no file is that large.
 pub fn named(mut files: Vec<UnfinishedFile>, bytes_min: u64, now: Time) -> Option<String> {
     files.retain(|file| file.size >= bytes_min);
     if files.is_empty() {
