@@ -60,12 +60,14 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     assert!(near == all && all > 0, "two failure domains are too few for any of {all}: {near}");
 
     daemons.launch("janitor-spread");
-    let task = wait_until_told(&daemons, &ctl, (near, all));
-    let kinds = ctl.ok("repairs --json").json()["under_spread"].clone();
-    assert_eq!(
-        task["state"],
-        format!("spans: {} exposed and {} crowded of {all}", kinds["exposed"], kinds["crowded"])
-    );
+    // Spans that were placed before the shards knew the second host are spread first.
+    let kinds = until("nothing more can be spread", LIMIT, || {
+        let task = wait_until_told(&daemons, &ctl, (near, all));
+        let kinds = ctl.ok("repairs --json").json()["under_spread"].clone();
+        let settled =
+            format!("spans: {} exposed and {} crowded of {all}", kinds["exposed"], kinds["crowded"]);
+        (task["state"] == settled).then_some(kinds)
+    });
     assert!(
         kinds["exposed"] != 0 && kinds["crowded"] != 0,
         "mirrors survive one of two domains, 4+2 does not: {kinds}"
