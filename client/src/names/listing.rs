@@ -8,7 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::pb::{shard_reply, shard_request};
-use eggs_proto::{InodeId, Time, pb};
+use eggs_proto::{InodeId, Time, TransactionId, pb};
 use futures_util::{StreamExt, stream};
 
 use crate::Client;
@@ -30,6 +30,7 @@ pub struct Listing {
     after_name: Bytes,
     after_died_at: u64,
     ready: VecDeque<Entry>,
+    has_begun: bool,
     ended: bool,
     locked_are_there: bool,
     only_near: bool,
@@ -46,6 +47,7 @@ pub(crate) struct Listed {
     pub entry: Entry,
     pub came_from: Option<pb::OtherName>,
     pub went_to: Option<pb::OtherName>,
+    locked_by: u64,
 }
 
 /// Attributes asked for at once that the directory's own shard does not have.
@@ -64,6 +66,7 @@ impl Listing {
             after_name,
             after_died_at,
             ready: VecDeque::new(),
+            has_begun: false,
             ended: false,
             locked_are_there: false,
             only_near: false,
@@ -203,6 +206,11 @@ impl Listing {
                 Ok(_) => return Err(ClientError::other_reply("list")),
                 Err(error) => return Err(ClientError::from_shard(&error, &self.what)),
             };
+            let is_first = !std::mem::replace(&mut self.has_begun, true);
+            if reply.may_lack_moves && is_first && !self.locked_are_there && !self.only_settled {
+                self.await_moves().await?;
+                return self.fetch_listed().await;
+            }
             self.go_on(&reply)?;
             if let Some(first) = reply.unknown.first() {
                 let (count, known) = &mut self.unknown;
@@ -228,6 +236,25 @@ impl Listing {
             }
             Ok(page)
         })
+    }
+
+    /// Waits until the dead map has the names that were moved away. A move is answered while its old name is still a locked entry of
+    /// the living map (XD-12).
+    async fn await_moves(&self) -> Result<()> {
+        let options = ListOptions { prefix: self.options.prefix.clone(), ..ListOptions::default() };
+        let mut living =
+            Listing::new(&self.client, self.directory, options, self.what.clone()).with_what_is_locked();
+        while !living.ended {
+            let page = match living.fetch_listed().await {
+                // A removed directory has only a dead map.
+                Err(error) if error.is_not_found() => break,
+                page => page?,
+            };
+            for locked in page.iter().filter(|listed| listed.locked_by != 0) {
+                self.client.await_move(TransactionId(locked.locked_by), &self.what).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Notes where the next page begins. Pages must go on, or a listing would never end.
@@ -313,7 +340,7 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         return Err(ClientError::protocol("an entry leads to no inode"));
     }
     let metadata = entry.attributes.map(|attributes| Metadata::from_wire(target, attributes)).transpose()?;
-    let (came_from, went_to) = (entry.came_from, entry.went_to);
+    let pb::Entry { came_from, went_to, locked_by, .. } = entry;
     let entry = Entry {
         name: entry.name,
         target,
@@ -322,5 +349,5 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         owned: entry.owned,
         metadata,
     };
-    Ok(Listed { entry, came_from, went_to })
+    Ok(Listed { entry, came_from, went_to, locked_by })
 }

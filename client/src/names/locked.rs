@@ -6,7 +6,7 @@ use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 
 use crate::Client;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Refusal, Result};
 use crate::link::ask::Patience;
 
 /// What a locked name is.
@@ -80,6 +80,19 @@ impl Moves {
 }
 
 impl Client {
+    /// Waits for the last step of a move that has happened. Does not wait for a move that has not.
+    pub(crate) async fn await_move(&self, transaction: TransactionId, what: &str) -> Result<()> {
+        let (patience, mut backoff) = (self.shared.patience(), Backoff::default());
+        while let pb::MoveOutcome::MoveMade | pb::MoveOutcome::MoveExchanged =
+            self.resolve_move(transaction).await?.outcome()
+        {
+            if !patience.sleep(backoff.pause(entropy())).await {
+                return Err(ClientError::refused(Refusal::Busy, "a move is not finished", what));
+            }
+        }
+        Ok(())
+    }
+
     /// What has become of a move that locks a name.
     pub(crate) async fn resolve_move(&self, transaction: TransactionId) -> Result<pb::ResolveMoveReply> {
         let op = crossdir_request::Op::ResolveMove(pb::ResolveMove { transaction: transaction.0 });

@@ -271,3 +271,30 @@ async fn new_files_have_their_extended_attributes_and_old_times() {
     }
     world.stop().await;
 }
+
+/// The coordinator answers before its last step, so each round races that step.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_dead_map_has_a_name_as_soon_as_its_move_is_answered() {
+    let world = World::start().await;
+    let client = &world.client;
+    client.mkdir_all("/d").await.unwrap();
+    let directory = client.resolve("/d").await.unwrap();
+    for round in 0..300 {
+        let name = format!("{round:03}");
+        let (old, new) = (format!("/d/{name}"), format!("/{name}"));
+        let (is_directory, exchanges) = (round % 2 == 0, round % 3 == 0);
+        match is_directory {
+            true => drop(client.mkdir_all(&old).await.unwrap()),
+            false => put(client, &old, "old").await,
+        }
+        if exchanges {
+            put(client, &new, "new").await;
+            client.exchange(&old, &new).await.unwrap();
+        } else {
+            client.rename(&old, &new, Replace::Refuse).await.unwrap();
+        }
+        let options = ListOptions { dead: true, prefix: name.into(), ..ListOptions::default() };
+        assert_eq!(client.list_inode(directory, options).all().await.unwrap().len(), 1, "{old}");
+    }
+    world.stop().await;
+}

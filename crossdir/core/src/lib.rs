@@ -46,7 +46,8 @@
 //!   at all.
 //! - **XD-12** At every moment a moved inode has exactly one name. The old name dies at the time the new one appears,
 //!   and a reader that finds the old name locked asks the coordinator what became of the move. The same holds for two
-//!   inodes that are exchanged, and each of the two names always leads to one of them.
+//!   inodes that are exchanged, and each of the two names always leads to one of them. A reader of the dead map waits
+//!   until the old name has arrived there.
 //! - **XD-13** A shard may remove a directory that a transaction holds, as it does not know the coordinator's locks. But
 //!   the directory does not come back before the transaction is over: only an undelete brings it back, and that needs
 //!   the directory for itself. So if the directory exists when a transaction changes it, it has existed since the

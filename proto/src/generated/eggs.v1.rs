@@ -697,6 +697,9 @@ pub struct ListReply {
     /// Living map at an instant: names that may have been there, in this page. What they led to is not kept any more.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub unknown: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Dead map: a transaction may have locked a name of this shard. If it has moved that name, the death is not listed yet.
+    #[prost(bool, tag = "6")]
+    pub may_lack_moves: bool,
 }
 /// Attributes and spans of many inodes of the shard.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5,6 +5,7 @@
 //! many, the listing seeks the next name, so that its cost does not grow with the versions.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
@@ -15,7 +16,7 @@ use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 use crate::context::{Stop, local_directory};
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
 use crate::removal;
-use crate::schema::{self, Key};
+use crate::schema::{self, Key, Step};
 
 /// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries: names that were not
 /// visible, versions of other times.
@@ -60,6 +61,7 @@ pub(crate) fn list<T: Table + ?Sized>(
     let mut page = Page { shard, view, op, limit: page_limit(op.limit), bytes: 0, reply: Default::default() };
     if op.dead {
         page.dead(directory)?;
+        page.reply.may_lack_moves = may_have_locked_names(view)?;
     } else if now {
         page.living(directory)?;
     } else {
@@ -84,6 +86,21 @@ pub(crate) fn whole<T: Table + ?Sized>(
         return Ok(Ok(()));
     }
     Ok(Err(not_kept(format_args!("directory {directory}"), Time(row.whole_since))))
+}
+
+/// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many transactions, that is assumed.
+fn may_have_locked_names<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+    let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
+    let (mut locked, mut ended) = (BTreeSet::new(), BTreeSet::new());
+    for (key, _) in &rows {
+        let Some(Key::Transaction(transaction, step)) = Key::parse(key) else { continue };
+        match step {
+            Step::LockEdge => locked.insert(transaction),
+            Step::UnlockEdge | Step::UnlinkEdge | Step::SettleEdge => ended.insert(transaction),
+            _ => continue,
+        };
+    }
+    Ok(rows.len() == ROWS_AT_ONCE || !locked.is_subset(&ended))
 }
 
 struct Page<'a, T: ?Sized> {
