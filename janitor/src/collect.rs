@@ -52,14 +52,17 @@ pub(crate) async fn run(context: &Context) {
             context.backlog.lock().pause();
             context.lateness.lock().stop();
             if context.map.get().collection_paused {
-                // `eggs_shuckle_core::released` looks for the first word.
-                context.board.say(Collect, 0, context.now(), "paused: `eggsctl gc run` continues it");
+                context.board.update(Collect, 0, context.now(), |task| {
+                    (task.paused, task.state) = (true, "paused: `eggsctl gc run` continues it".to_owned());
+                });
                 was_paused = true;
             }
             continue;
         }
         if std::mem::take(&mut was_paused) {
-            context.board.say(Collect, 0, context.now(), "");
+            context
+                .board
+                .update(Collect, 0, context.now(), |task| (task.paused, task.state) = (false, String::new()));
             wait = Duration::ZERO;
         }
         let open = jobs::open(context, Collect);

@@ -4050,6 +4050,9 @@ pub struct JanitorTask {
     /// Of collection: it has been late for long, and is not catching up.
     #[prost(bool, tag = "19")]
     pub falls_behind: bool,
+    /// Of collection: the janitor made this report during a pause.
+    #[prost(bool, tag = "20")]
+    pub paused: bool,
 }
 /// Work somebody asked for. The last few that are done are kept, to be looked at.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -257,7 +257,8 @@ impl Collection {
             falls_behind: task.falls_behind,
             old_policies: task.old_policies.iter().map(|&inode| InodeId(inode).to_string()).collect(),
             old_policies_total: task.old_policies_total,
-            state: task.state,
+            // The janitor's report is some seconds late.
+            state: if task.paused && !map.collection_paused { String::new() } else { task.state },
         }
     }
 }

@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use eggs_proto::address::{host, is_local};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, GroupPlace};
 use eggs_proto::{BlockServiceId, flags};
+use futures_util::future::join_all;
+
+use super::probe;
 
 /// What `status` and `doctor` say of an open cluster.
 pub const OPEN: &str = "this cluster is open: everybody who reaches it can read, change and delete files";
@@ -15,12 +18,13 @@ pub const CLOSERS_UNKNOWN: &str =
     "cannot tell who closes files, so a killed program may replace older contents with half a file";
 pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/mount.md, \"In containers\")";
 /// What to do if most replicas of the registry are down.
-const QUORUM_ADVICE: &str = "start the hosts that are missing: the cluster works while more than half of its replicas do. If most \
+const QUORUM_ADVICE: &str = "if hosts are down, start them: the cluster works while more than half of its replicas do. If most \
                              hosts are lost for good, `eggsctl recover` lets the last one continue (docs/operating.md, \"Lose a host\")";
 
-/// What to do about a cluster that does not answer, if what its hosts said (`why`) shows the cause.
-pub fn advice_without_answer(why: &str) -> Option<&'static str> {
-    eggs_shuckle_core::released::says_no_quorum(why).then_some(QUORUM_ADVICE)
+/// What to do about a cluster that serves no request. If a registry runs at one of its addresses, it most likely lacks a quorum.
+pub async fn advice_without_answer(shuckle: &[String]) -> Option<&'static str> {
+    let answers = join_all(shuckle.iter().map(|address| probe::ask_in_time(address))).await;
+    answers.iter().any(Result::is_ok).then_some(QUORUM_ADVICE)
 }
 
 /// What closes the cluster at these addresses, to type as it is.

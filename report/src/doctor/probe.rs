@@ -34,14 +34,10 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
     let stores = map.stores.iter().filter(|store| store.alive).map(|store| &store.address);
     let disks = map.block_services.iter().filter(|disk| disk.flags & (flags::STALE | flags::LOST) == 0);
     let addresses: BTreeSet<&String> = stores.chain(disks.map(|disk| &disk.address)).collect();
-    let asked = addresses.into_iter().filter(|address| !address.is_empty()).map(|address| async move {
-        let answer = match tokio::time::timeout(ANSWER_MAX, ask(address)).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => Err(eggs_trees::posix_words(&error)),
-            Err(_) => Err("no answer".to_owned()),
-        };
-        (address.clone(), answer)
-    });
+    let asked = addresses
+        .into_iter()
+        .filter(|address| !address.is_empty())
+        .map(|address| async move { (address.clone(), ask_in_time(address).await) });
     let mut probed = Probed::default();
     let mut answers = futures_util::stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(AT_ONCE);
     while let Some((address, answer)) = answers.next().await {
@@ -58,10 +54,16 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
     probed
 }
 
-struct Answer {
+pub struct Answer {
     version: String,
     /// It runs 0.1.0.
     is_earlier: bool,
+}
+
+/// The error says why no service of EggsFS has answered.
+pub async fn ask_in_time(address: &str) -> Result<Answer, String> {
+    let answer = tokio::time::timeout(ANSWER_MAX, ask(address)).await.map_err(|_| "no answer")?;
+    answer.map_err(|error| eggs_trees::posix_words(&error))
 }
 
 async fn ask(address: &str) -> std::io::Result<Answer> {

@@ -94,7 +94,7 @@ mod members;
 mod mounts;
 mod pins;
 pub mod planner;
-pub mod released;
+mod released;
 pub mod repairs;
 pub mod safety;
 mod schema;

@@ -11,13 +11,3 @@ pub(crate) fn is_round_owed(task: &pb::JanitorTask) -> bool {
     let says = |words| task.kind() == pb::JanitorTaskKind::JanitorTaskSpread && task.state.contains(words);
     task.round_owed || says("must read all files") || says("can be spread now")
 }
-
-/// Whether the janitor's last report on collection was made during a pause.
-pub fn says_paused(state: &str) -> bool {
-    state.starts_with("paused")
-}
-
-/// Whether the replicas that answered a failed request said that most of their group is down.
-pub fn says_no_quorum(answers: &str) -> bool {
-    answers.contains("no quorum")
-}

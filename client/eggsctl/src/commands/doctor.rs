@@ -24,9 +24,17 @@ pub struct Doctor {
 
 impl Doctor {
     pub async fn run(self, context: &Context) -> Outcome {
-        let client = context.client().await.map_err(with_advice)?;
-        let diagnosis = eggs_report::Doctor::new(client).write(self.write).run().await;
-        let diagnosis = diagnosis.map_err(|error| with_advice(error.into()))?;
+        let mut outcome = self.diagnose(context).await;
+        if let Err(Failure::Unreachable(why)) = &mut outcome
+            && let Some(advice) = advice_without_answer(&context.global.shuckle()).await
+        {
+            *why = format!("{why}; {advice}");
+        }
+        outcome
+    }
+
+    async fn diagnose(self, context: &Context) -> Outcome {
+        let diagnosis = eggs_report::Doctor::new(context.client().await?).write(self.write).run().await?;
         let mut out = context.out();
         if self.json.json {
             out.json(&diagnosis)?;
@@ -51,32 +59,5 @@ impl Doctor {
         }
         out.finish()?;
         if diagnosis.problems.is_empty() { Ok(()) } else { Err(Failure::Reported) }
-    }
-}
-
-fn with_advice(mut failure: Failure) -> Failure {
-    if let Failure::Unreachable(why) = &mut failure
-        && let Some(advice) = advice_without_answer(why)
-    {
-        *why = format!("{why}; {advice}");
-    }
-    failure
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn without_a_quorum_the_way_back_is_said() {
-        let line = |why: &str| {
-            let failure = with_advice(Failure::Unreachable(why.to_owned()));
-            assert_eq!(failure.exit_code(), 3);
-            failure.line("doctor").unwrap()
-        };
-        let missing = "the registry: no quorum: 1 of 3 replicas answer; missing hosts host-3, host-2";
-        let said = line(missing);
-        assert!(said.contains(missing) && said.contains("`eggsctl recover`"), "{said}");
-        assert!(!line("127.0.0.1:5000: connection refused").contains("recover"));
     }
 }

@@ -3,7 +3,6 @@
 use clap::{Args, Subcommand};
 use eggs_client::upkeep::Upkeep;
 use eggs_report::{Collection, Job, heard_map, old_policies};
-use eggs_shuckle_core::released::says_paused;
 use eggs_trees::path::{escape, quoted};
 use eggs_trees::{ClusterPath, Event};
 use serde::Serialize;
@@ -102,8 +101,8 @@ impl GcStatus {
             return out.finish();
         }
         out.line(collection_line(&collection))?;
-        // The line above says whether it is paused. The janitor's own report is some seconds late.
-        if !collection.state.is_empty() && !collection.paused && !says_paused(&collection.state) {
+        // The line above says whether it is paused.
+        if !collection.state.is_empty() && !collection.paused {
             out.line(escape(collection.state.as_bytes()))?;
         }
         for path in old_policies(client, &map).await {
