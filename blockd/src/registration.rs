@@ -53,8 +53,7 @@ impl Service {
             };
             let registered = || tracing::info!(address, "registered");
             let answered = |refusal: Option<&pb::Error>| self.answered(&told.lock(), refusal);
-            let no_news = tokio::sync::Notify::new();
-            let mut heartbeat = pin!(registry.heartbeat_with(report, registered, answered, &no_news, stop));
+            let mut heartbeat = pin!(registry.heartbeat_with_answers(report, registered, answered, stop));
             tokio::select! {
                 ended = &mut heartbeat => ended,
                 () = registry.until_upgraded() => heartbeat.await,

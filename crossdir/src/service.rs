@@ -40,7 +40,7 @@ impl StoreService for Service {
             let _ = told.send(Event::Consensus(event));
         };
         let machine = |group: GroupId| (group == GROUP).then_some(CrossdirMachine);
-        let store = Store::open(pb::StoreKind::StoreCrossdir, config, machine, on_event)?;
+        let store = Store::open(config.with_kind(pb::StoreKind::StoreCrossdir), machine, on_event)?;
         let handler =
             Handler { shell: store.shell(SHELL), driving, secret, joined: Arc::new(OnceLock::new()) };
         Ok(Service { handler, events: Mutex::new(Some(events)), store })

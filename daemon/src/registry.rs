@@ -71,6 +71,15 @@ impl Registry {
         })
     }
 
+    /// Waits until shuckle has accepted the secret, or `stop`. This comes before anything is made that only a member of
+    /// the cluster may make.
+    ///
+    /// # Errors
+    /// If the secret is not that of the cluster, or is missing.
+    pub fn check_secret<'a>(&'a self, stop: &'a CancellationToken) -> BoxFuture<'a, Result<(), JoinError>> {
+        Box::pin(async move { self.replicas.wait_for(|| self.map(true), stop).await.map(drop) })
+    }
+
     /// Asks for the level until the cluster was upgraded. A daemon that watches no map must do this, because only from then on does it
     /// keep the secret from ports that seem to be of 0.1.0 (WI-14).
     pub async fn until_upgraded(&self) {

@@ -41,7 +41,7 @@ impl StoreService for Service {
     fn open(config: Config) -> Result<Service, StartError> {
         let secret = config.secret.clone();
         let machine = |group: GroupId| group.shard().map(|shard| ShardMachine { shard });
-        let store = Store::open(pb::StoreKind::StoreShard, config, machine, |_| {})?;
+        let store = Store::open(config.with_kind(pb::StoreKind::StoreShard), machine, |_| {})?;
         let (cluster, receiver) =
             watch::channel(Arc::new(Cluster::from_map(&pb::ClusterMapReply::default())));
         let handler = Handler {

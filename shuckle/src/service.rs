@@ -197,7 +197,8 @@ impl Service {
                 snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             };
             let machine = |group| (group == GROUP).then_some(RegistryMachine);
-            let open = move || Store::open(pb::StoreKind::StoreShuckle, settings, machine, on_event);
+            let open =
+                move || Store::open(settings.with_kind(pb::StoreKind::StoreShuckle), machine, on_event);
             let opened = tokio::task::spawn_blocking(open).await;
             let store = Arc::new(opened.map_err(|error| OpenError::Founding(error.to_string()))??);
             store.reachable_at(&config.advertised);

@@ -25,5 +25,5 @@ pub use program::{StoreArgs, StoreService};
 pub use quorum::Quorum;
 pub use relay::{Call, Relay};
 pub use shell::{Measured, Shell, ShellOptions, Unanswered};
-pub use start::StartError;
-pub use store::{Config, Joined, Reported, Store};
+pub use start::{StartError, StoreOptions, start};
+pub use store::{Config, Joined, Reported, Settings, Store};

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use eggs_consensus::{ConsensusError, Handle, Runner};
+use eggs_consensus::{ConsensusError, Event, GroupId, Handle, Options, Runner};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::DirectoryError;
 use eggs_daemon::registry::{JoinError, RegistryCallError};
+use eggs_machine::Machine;
 
 /// Why a daemon with replicas cannot start or continue, in one line each.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +28,16 @@ pub enum StartError {
     Failed { name: &'static str, why: String },
 }
 
-/// Calls `spawn`, which opens the log in `directory` and brings the state up to it.
+/// Options for the consensus of a store.
+#[derive(Debug, Clone)]
+pub struct StoreOptions {
+    /// The kind of its directory, in one word; also used in logs and metrics.
+    pub name: &'static str,
+    pub read_lease: bool,
+    pub snapshot_bytes_per_second: u64,
+}
+
+/// Opens the log in `directory` and brings the state up to it. Blocks; must be called within a tokio runtime.
 ///
 /// If the log has lost or damaged what it had acknowledged, the store would be a voter that forgets its
 /// promises. If `may_start_empty` allows it, the files are put aside, and the directory continues as a new,
@@ -35,13 +45,27 @@ pub enum StartError {
 ///
 /// # Errors
 /// The advice of `may_start_empty`, in [`StartError::Damaged`]; files that cannot be read or written.
-pub(crate) fn start(
+pub fn start<M, Of, On>(
     directory: &mut DataDirectory,
+    options: &StoreOptions,
     may_start_empty: impl FnOnce() -> Result<(), String>,
-    spawn: impl Fn(&DataDirectory) -> Result<(Handle, Runner), ConsensusError>,
-) -> Result<(Handle, Runner), StartError> {
+    machine_of: Of,
+    on_event: On,
+) -> Result<(Handle, Runner), StartError>
+where
+    M: Machine + Send + 'static,
+    M::Effect: Send + 'static,
+    Of: Fn(GroupId) -> Option<M> + Clone + Send + 'static,
+    On: FnMut(Event<M::Effect>) + Clone + Send + 'static,
+{
     let failed = |path: PathBuf| move |error| StartError::Consensus { path, error };
     let path = directory.path().to_owned();
+    let &StoreOptions { name, read_lease: lease, snapshot_bytes_per_second } = options;
+    let spawn = |directory: &DataDirectory| {
+        let (directory, store) = (directory.path().to_owned(), directory.store());
+        let options = Options { name, directory, store, lease, snapshot_bytes_per_second };
+        eggs_consensus::spawn(&options, machine_of.clone(), on_event.clone())
+    };
     let why = match spawn(directory) {
         Err(ConsensusError::Damaged(why)) => why,
         started => return started.map_err(failed(path)),

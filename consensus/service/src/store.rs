@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use eggs_consensus::{Event, GroupId, GroupStatus, Handle, Options, PeerHandler, Runner};
+use eggs_consensus::{Event, GroupId, GroupStatus, Handle, PeerHandler, Runner};
 use eggs_daemon::registry::{JoinError, MapWatch, Registry};
 use eggs_daemon::server::Routes;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret};
@@ -20,7 +20,7 @@ use crate::others;
 use crate::quorum::Quorum;
 use crate::relay::Relay;
 use crate::shell::{Shell, ShellOptions};
-use crate::start::{StartError, start};
+use crate::start::{StartError, StoreOptions, start};
 
 /// How long an orderly stop waits for others to take over leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
@@ -65,6 +65,25 @@ pub struct Config {
     pub snapshot_bytes_per_second: u64,
 }
 
+impl Config {
+    pub fn with_kind(self, kind: pb::StoreKind) -> Settings {
+        let Config { data, host, secret, shuckle, read_lease, snapshot_bytes_per_second } = self;
+        Settings { data, kind, host, secret, shuckle, read_lease, snapshot_bytes_per_second }
+    }
+}
+
+/// A [`Config`] with the kind of its store.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub data: PathBuf,
+    pub kind: pb::StoreKind,
+    pub host: String,
+    pub secret: Secret,
+    pub shuckle: Vec<String>,
+    pub read_lease: bool,
+    pub snapshot_bytes_per_second: u64,
+}
+
 /// One store of replicas in this process.
 #[derive(Debug)]
 pub struct Store {
@@ -106,12 +125,7 @@ impl Store {
     /// # Errors
     /// A directory that is not ours, a log that cannot be read, or a damaged log if no other replica has what
     /// it held.
-    pub fn open<M, Of, On>(
-        kind: pb::StoreKind,
-        config: Config,
-        machine_of: Of,
-        on_event: On,
-    ) -> Result<Store, StartError>
+    pub fn open<M, Of, On>(settings: Settings, machine_of: Of, on_event: On) -> Result<Store, StartError>
     where
         M: Machine + Send + 'static,
         M::Effect: Send + 'static,
@@ -126,7 +140,7 @@ impl Store {
             }
             on_event(event);
         };
-        let Config { data, host, secret, shuckle, read_lease, snapshot_bytes_per_second } = config;
+        let Settings { data, kind, host, secret, shuckle, read_lease, snapshot_bytes_per_second } = settings;
         let boot = getrandom::u64().map_err(|error| StartError::Entropy(error.to_string()))?;
         let name = name(kind);
         let mut directory = DataDirectory::open(&data, name)?;
@@ -140,11 +154,8 @@ impl Store {
                 tokio::runtime::Handle::current().block_on(others::have_it(store, &shuckle, &secret, cluster))
             }
         };
-        let (handle, runner) = start(&mut directory, may_start_empty, |directory| {
-            let (directory, store) = (directory.path().to_owned(), directory.store());
-            let options = Options { name, directory, store, lease: read_lease, snapshot_bytes_per_second };
-            eggs_consensus::spawn(&options, machine_of.clone(), on_event.clone())
-        })?;
+        let options = StoreOptions { name, read_lease, snapshot_bytes_per_second };
+        let (handle, runner) = start(&mut directory, &options, may_start_empty, machine_of, on_event)?;
         let known = OnceLock::new();
         if let Some(cluster) = cluster {
             // The cluster is known from an earlier run, so peers can be checked even without shuckle.
@@ -268,7 +279,7 @@ impl Store {
                 async { self.report(advertised, reported.await, &joined.map).await }
             };
             let registered = || tracing::info!(store = %self.handle.store(), host = self.host, "registered");
-            let heartbeat = joined.registry.heartbeat_with(report, registered, |_| false, &self.news, stop);
+            let heartbeat = joined.registry.heartbeat_with_news(report, registered, &self.news, stop);
             tokio::select! {
                 result = heartbeat => result?,
                 () = self.follow(joined.map.clone()) => {}

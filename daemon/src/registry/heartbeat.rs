@@ -30,16 +30,40 @@ impl Registry {
         registered: impl FnOnce(),
         stop: CancellationToken,
     ) -> Result<(), RegistryCallError> {
-        self.heartbeat_with(report, registered, |_| false, &Notify::new(), stop).await
+        self.heartbeat_with_news(report, registered, &Notify::new(), stop).await
     }
 
-    /// Like [`heartbeat`](Registry::heartbeat), but also reports soon after each of the `news` that other hosts wait for. It calls
-    /// `answered` with each answer and each refusal of shuckle, whose result says whether the next report has changed and should be
-    /// sent at once.
+    /// Like [`heartbeat`](Registry::heartbeat), but also reports soon after each of the `news` that other hosts wait
+    /// for.
     ///
     /// # Errors
     /// As [`heartbeat`](Registry::heartbeat).
-    pub async fn heartbeat_with<F: Future<Output = Op>>(
+    pub async fn heartbeat_with_news<F: Future<Output = Op>>(
+        &self,
+        report: impl FnMut() -> F,
+        registered: impl FnOnce(),
+        news: &Notify,
+        stop: CancellationToken,
+    ) -> Result<(), RegistryCallError> {
+        self.beat(report, registered, |_| false, news, stop).await
+    }
+
+    /// Like [`heartbeat`](Registry::heartbeat), but calls `answered` with each answer and each refusal of shuckle. Its
+    /// result says whether the next report has changed and should be sent at once.
+    ///
+    /// # Errors
+    /// As [`heartbeat`](Registry::heartbeat).
+    pub async fn heartbeat_with_answers<F: Future<Output = Op>>(
+        &self,
+        report: impl FnMut() -> F,
+        registered: impl FnOnce(),
+        answered: impl FnMut(Option<&pb::Error>) -> bool,
+        stop: CancellationToken,
+    ) -> Result<(), RegistryCallError> {
+        self.beat(report, registered, answered, &Notify::new(), stop).await
+    }
+
+    async fn beat<F: Future<Output = Op>>(
         &self,
         mut report: impl FnMut() -> F,
         registered: impl FnOnce(),

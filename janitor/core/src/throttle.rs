@@ -26,6 +26,10 @@ impl Throttle {
         Throttle { bytes_per_second, paid_until: Time(0) }
     }
 
+    pub fn bytes_per_second(&self) -> u64 {
+        self.bytes_per_second
+    }
+
     /// What was taken stays taken.
     pub fn set_rate(&mut self, bytes_per_second: u64) {
         self.bytes_per_second = bytes_per_second;
