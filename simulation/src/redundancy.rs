@@ -48,7 +48,7 @@ impl Redundancy {
             .map(|disk| (disk.identity.service.0, disk))
             .collect();
         let mut redundancy = Redundancy::default();
-        for shard in world.shards() {
+        for shard in world.cluster.shards() {
             let group = group_of(shard);
             let (id, status) = world.leading(group)?;
             if status.applied_index < world.kernel.oracle.committed(group) {

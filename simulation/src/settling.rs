@@ -156,7 +156,7 @@ impl World {
         }
         let is_raised =
             |shard: &ShardId| self.shard_host(*shard).is_some_and(|host| host.level(*shard) == LEVEL);
-        if let Some(shard) = self.shards().find(|shard| !is_raised(shard)) {
+        if let Some(shard) = self.cluster.shards().find(|shard| !is_raised(shard)) {
             return Some(format!("shard {shard} does not have the new level"));
         }
         map.groups.iter().find_map(|place| self.unsettled_group(&map, place))

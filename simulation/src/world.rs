@@ -4,12 +4,14 @@ mod build;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::mpsc::{Receiver, channel};
 
 use eggs_consensus_core::{GroupId, GroupStatus};
 use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
 use rand::{Rng, RngCore};
 
+use crate::client::port::Port;
 use crate::client::workload::{self, Common};
 use crate::client::{Client, Task, access, janitor};
 use crate::faults::Fault;
@@ -268,7 +270,7 @@ impl World {
         }
         self.levels_at = self.kernel.now + 100 * MILLISECOND;
         let is_raised = |shard| self.shard_host(shard).is_some_and(|host| host.level(shard) >= LEVEL_PAST);
-        if self.shards().all(is_raised) {
+        if self.cluster.shards().all(is_raised) {
             self.common.raised_at.set(Some(self.kernel.now));
         }
     }
@@ -456,10 +458,6 @@ impl World {
         }
     }
 
-    pub fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
-        (0..self.common.shards).map(|n| ShardId(n as u8))
-    }
-
     /// The host that leads a shard.
     pub fn shard_host(&self, shard: ShardId) -> Option<&ShardStore> {
         let (id, _) = self.leading(crate::nodes::shards::group_of(shard))?;
@@ -506,25 +504,26 @@ impl World {
         nodes.flat_map(groups).filter(|(_, status)| !status.asleep).collect()
     }
 
-    /// Begins one more task in the place of a client.
-    pub fn begin_task(&mut self, task: impl FnOnce(crate::client::port::Port) -> Task) -> Result<(), String> {
-        let id = self.nodes.len() - 1;
+    /// Begins one more task in the place of a client. [`World::end_task`] waits for its result.
+    pub fn begin_task<T: 'static>(
+        &mut self,
+        task: impl AsyncFnOnce(Port) -> T + 'static,
+    ) -> Result<Receiver<T>, String> {
+        let (id, (sender, result)) = (self.nodes.len() - 1, channel());
         let seed = self.kernel.rng.next_u64();
         let Node::Client(client) = &mut self.nodes[id] else { return Err("no client".to_owned()) };
         client.me.life += 1;
         self.up[id] = true;
-        client.start(&mut self.kernel, seed, task);
-        Ok(())
+        client
+            .start(&mut self.kernel, seed, |port| Box::pin(async move { _ = sender.send(task(port).await) }));
+        Ok(result)
     }
 
     /// Runs the task that was begun to its end.
-    pub fn end_task(&mut self) -> Result<(), String> {
-        let id = self.nodes.len() - 1;
+    pub fn end_task<T>(&mut self, result: &Receiver<T>) -> Result<T, String> {
         loop {
-            if let Node::Client(client) = &self.nodes[id]
-                && client.is_done()
-            {
-                return Ok(());
+            if let Ok(result) = result.try_recv() {
+                return Ok(result);
             }
             if !self.turn()? || self.kernel.trace.events() > EVENTS_MAX {
                 return Err("the audit does not come to an end".to_owned());
@@ -533,8 +532,8 @@ impl World {
     }
 
     /// Runs one more task in the place of a client, to its end.
-    pub fn run_task(&mut self, task: impl FnOnce(crate::client::port::Port) -> Task) -> Result<(), String> {
-        self.begin_task(task)?;
-        self.end_task()
+    pub fn run_task<T: 'static>(&mut self, task: impl AsyncFnOnce(Port) -> T + 'static) -> Result<T, String> {
+        let result = self.begin_task(task)?;
+        self.end_task(&result)
     }
 }

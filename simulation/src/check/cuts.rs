@@ -2,21 +2,17 @@
 //! every operation succeeds, and only the first ones wait for a time-out. The map names the cut and takes no part for dead, and leaders
 //! stay where they are. Afterwards no request is passed on.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use eggs_proto::pb::{crossdir_request, shard_request};
-use eggs_proto::{GroupId, InodeId, ShardId, flags, pb};
+use eggs_proto::{GroupId, InodeId, flags, pb};
 use eggs_wire_core::ask::Link as _;
 use rand::seq::IndexedRandom;
 
 use crate::bug::Bug;
-use crate::client::Task;
 use crate::client::calls::Calls;
 use crate::client::files::NewFile;
-use crate::client::port::Port;
 use crate::faults::Partition;
 use crate::kernel::{MILLISECOND, NodeId, SECOND};
 use crate::nodes::shards::group_of;
@@ -42,7 +38,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
     }
     world.quiet()?;
     let groups: Vec<GroupId> =
-        world.shards().map(group_of).chain([GroupId::CROSSDIR, GroupId::SHUCKLE]).collect();
+        world.cluster.shards().map(group_of).chain([GroupId::CROSSDIR, GroupId::SHUCKLE]).collect();
     // People may have left some with fewer.
     if !groups.iter().all(|&group| voters(world, group).len() >= 3) {
         return Ok(());
@@ -173,7 +169,7 @@ fn work(world: &mut World, name: &'static str) -> Result<Calls, String> {
 
 /// Every shard answers a read within `patience`.
 async fn look(calls: &Calls, patience: u64) -> Result<(), String> {
-    for shard in ShardId::all().take(calls.port.cluster.shards) {
+    for shard in calls.port.cluster.shards() {
         let stat = shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
         if calls.shard(shard, stat, None, calls.port.now() + patience).await.is_err() {
             return Err(format!("shard {shard} does not answer within {} ms", patience / MILLISECOND));
@@ -187,15 +183,10 @@ fn run(
     world: &mut World,
     client: impl AsyncFnOnce(&Calls) -> Result<(), String> + 'static,
 ) -> Result<Calls, String> {
-    let result = Rc::new(RefCell::new(Err("the client did not finish".to_owned())));
-    let report = Rc::clone(&result);
-    world.run_task(move |port: Port| -> Task {
-        Box::pin(async move {
-            let calls = Calls::new(port);
-            let done = client(&calls).await;
-            let complaint = calls.complaints.borrow_mut().pop();
-            *report.borrow_mut() = done.and(complaint.map_or(Ok(calls), Err));
-        })
-    })?;
-    result.replace(Err(String::new()))
+    world.run_task(async move |port| {
+        let calls = Calls::new(port);
+        client(&calls).await?;
+        let complaint = calls.complaints.borrow_mut().pop();
+        complaint.map_or(Ok(calls), Err)
+    })?
 }

@@ -92,7 +92,7 @@ pub(crate) struct Facts {
 impl Facts {
     pub fn read(world: &World) -> Result<Facts, String> {
         let (mut facts, mut recorded) = (Facts::default(), Vec::new());
-        for shard in world.shards() {
+        for shard in world.cluster.shards() {
             let Some(host) = world.shard_host(shard) else { return Err(format!("shard {shard} is not led")) };
             for (key, value) in host.store.rows(group_of(shard)) {
                 recorded.extend(placeholders::recorded(&key, &value));

@@ -4,7 +4,6 @@
 use eggs_proto::{InodeId, pb};
 use rand::seq::IndexedRandom;
 
-use super::silence::run;
 use crate::client::calls::Calls;
 use crate::client::files::{BLOCK_TIMEOUT, FileError, policies};
 use crate::history::contents;
@@ -50,7 +49,8 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 /// Returns [`Calls::waits`] of a new client. No host may count as silent soon after `thaw`.
 fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
-    let write = move |calls: Calls| async move {
+    world.run_task(async move |port| {
+        let calls = Calls::join(port).await;
         for _ in 0..FILES {
             let (attributes, until) = (pb::NewAttributes::default(), calls.port.now() + TROUBLE);
             match calls.write_spans(InodeId::ROOT, attributes, &bytes, &policies(), Some(1), until).await {
@@ -69,6 +69,5 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String>
             calls.port.sleep(SECOND).await;
         }
         Ok(calls.waits.take())
-    };
-    run(world, move |calls| Box::pin(write(calls)))
+    })?
 }

@@ -1,15 +1,12 @@
 //! The collector looks again in time: after long silences the directories that are due have everything that can go. A look at all
 //! directories finds nothing more.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use eggs_proto::limits::POLICY_DELAY;
 
 use crate::bug::Bug;
-use crate::client::Task;
 use crate::client::collecting::finish;
-use crate::client::port::Port;
 use crate::world::World;
 
 /// A check takes some seconds of a machine, so only one run in so many has it.
@@ -38,12 +35,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 
 /// Collects in the directories that are due, or in all of them. Returns how many entries went.
 fn collect(world: &mut World, all: bool) -> Result<u64, String> {
-    let gone = Rc::new(Cell::new(None));
-    let (common, report) = (Rc::clone(&world.common), Rc::clone(&gone));
-    world.run_task(move |port: Port| -> Task {
-        Box::pin(async move {
-            report.set(finish(port, common, all).await);
-        })
-    })?;
-    gone.get().ok_or_else(|| "collection does not come to an end".to_owned())
+    let common = Rc::clone(&world.common);
+    let gone = world.run_task(async move |port| finish(port, common, all).await)?;
+    gone.ok_or_else(|| "collection does not come to an end".to_owned())
 }

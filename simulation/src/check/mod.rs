@@ -38,8 +38,6 @@ pub(crate) mod safety;
 pub(crate) mod silence;
 pub(crate) mod tree;
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use eggs_proto::InodeId;
@@ -47,7 +45,6 @@ use eggs_proto::limits::EDEN_DEADLINE;
 
 use crate::client::calls::Calls;
 use crate::client::files::FileError;
-use crate::client::port::Port;
 use crate::history::contents;
 use crate::kernel::{Kernel, SECOND};
 use crate::world::{CLIENT_AHEAD, Node, World, with_store};
@@ -71,7 +68,7 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|error| vec![error])?;
     audit(world, &facts, &mut wrong);
-    repaired::work_off(world, &mut wrong);
+    wrong.extend(repaired::work_off(world).err());
     let facts = Facts::read(world).map_err(|error| vec![error])?;
     let mut audited = Audited {
         files: facts.files.len(),
@@ -135,7 +132,7 @@ fn expiry(world: &mut World, wrong: &mut Vec<String>) {
         wrong.push(format!("file {file} in writing is past its deadline and has not expired"));
     }
     wrong.extend(looks::check(world).err());
-    repaired::work_off(world, wrong);
+    wrong.extend(repaired::work_off(world).err());
     match Facts::read(world) {
         Ok(facts) => {
             for (file, _) in facts.eden.iter().take(5) {
@@ -162,28 +159,21 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<String>) {
             Some((inode, file.size, contents(world.seed, file.uid, size)))
         })
         .collect();
-    let found: Rc<RefCell<Vec<String>>> = Rc::default();
-    let (shards, report) = (world.common.shards, Rc::clone(&found));
-    let task = move |port: Port| -> crate::client::Task {
-        Box::pin(async move {
-            let calls = Calls::new(port);
-            calls.join(shards).await;
-            for (inode, size, expected) in files {
-                let until = calls.port.now() + 60 * SECOND;
-                let problem = match calls.read_file(inode, size, until).await {
-                    Ok(bytes) if bytes == expected => continue,
-                    Ok(bytes) => format!("{} bytes that are not the {} written", bytes.len(), expected.len()),
-                    Err(FileError::GaveUp) => "no answer".to_owned(),
-                    Err(error) => format!("{error:?}"),
-                };
-                report.borrow_mut().push(format!("file {inode}: {problem}"));
-            }
-        })
-    };
-    if let Err(error) = world.run_task(task) {
-        wrong.push(error);
-    }
-    wrong.extend(found.borrow().iter().take(10).cloned());
+    let found = world.run_task(async move |port| {
+        let (calls, mut found) = (Calls::join(port).await, Vec::new());
+        for (inode, size, expected) in files {
+            let until = calls.port.now() + 60 * SECOND;
+            let problem = match calls.read_file(inode, size, until).await {
+                Ok(bytes) if bytes == expected => continue,
+                Ok(bytes) => format!("{} bytes that are not the {} written", bytes.len(), expected.len()),
+                Err(FileError::GaveUp) => "no answer".to_owned(),
+                Err(error) => format!("{error:?}"),
+            };
+            found.push(format!("file {inode}: {problem}"));
+        }
+        found
+    });
+    wrong.extend(found.unwrap_or_else(|error| vec![error]).into_iter().take(10));
 }
 
 /// Snapshot and log alone give the state that is served.

@@ -1,6 +1,5 @@
 //! Repair comes to an end, and then every block of every file is right, on a disk that stays, and nothing else is on any disk.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -8,7 +7,6 @@ use eggs_proto::{BlockId, flags};
 
 use super::facts::Facts;
 use crate::client::janitor::finish;
-use crate::client::port::Port;
 use crate::kernel::{NodeId, SECOND};
 use crate::nodes::blocks::Disk;
 use crate::world::{Node, World};
@@ -18,29 +16,17 @@ use crate::world::{Node, World};
 const ROUNDS_MAX: usize = 80;
 
 /// Gives the cluster room, and lets a janitor work until nothing is left to do.
-pub(crate) fn work_off(world: &mut World, wrong: &mut Vec<String>) {
-    if let Err(error) = try_work_off(world) {
-        wrong.push(error);
-    }
-}
-
-fn try_work_off(world: &mut World) -> Result<(), String> {
+pub(crate) fn work_off(world: &mut World) -> Result<(), String> {
     // Disks that were given up are no place for repair.
     let hosts = (0..world.nodes.len()).filter(|&at| matches!(world.nodes[at], Node::Blocks(_)));
     for host in hosts.collect::<Vec<_>>() {
         world.add_disk(NodeId(host));
     }
     world.run_for(3 * SECOND)?;
-    let outcome = Rc::new(RefCell::new(Ok(())));
-    let (common, report) = (Rc::clone(&world.common), Rc::clone(&outcome));
-    world.run_task(move |port: Port| -> crate::client::Task {
-        Box::pin(async move {
-            *report.borrow_mut() = finish(port, common, ROUNDS_MAX).await;
-        })
-    })?;
+    let common = Rc::clone(&world.common);
+    let outcome = world.run_task(async move |port| finish(port, common, ROUNDS_MAX).await)?;
     // Followers hear of the last of it a little later.
     world.quiet()?;
-    let outcome = outcome.borrow().clone();
     outcome.map_err(|left| format!("repair does not come to an end; the last round found {left:?}"))
 }
 

@@ -1,7 +1,7 @@
 //! A cluster at rest says nothing but that it is there, and a group that sleeps wakes when somebody asks, also when
 //! its leader is dead.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::rc::Rc;
 
 use eggs_proto::{ShardId, pb};
@@ -9,7 +9,6 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::client::calls::Calls;
-use crate::client::port::Port;
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::nodes::shards::group_of;
 use crate::world::World;
@@ -66,40 +65,28 @@ fn wake(world: &mut World) -> Result<u64, String> {
     let three = |shard: &ShardId| {
         world.leading(group_of(*shard)).is_some_and(|(_, status)| status.membership.voters.len() >= 3)
     };
-    let shards: Vec<ShardId> = world.shards().filter(three).collect();
+    let shards: Vec<ShardId> = world.cluster.shards().filter(three).collect();
     let Some(&shard) = shards.choose(&mut world.kernel.rng) else { return Ok(0) };
     let Some((leader, _)) = world.leading(group_of(shard)) else { return Err(format!("{shard} is not led")) };
     let died_before = world.kernel.rng.random_range(0..3) * 700 * MILLISECOND;
     // The client knows its way.
-    let known: Rc<RefCell<Option<u64>>> = Rc::default();
-    let (count, report) = (world.common.shards, Rc::clone(&known));
-    let gate = Rc::new(RefCell::new(false));
+    let gate = Rc::new(Cell::new(false));
     let open = Rc::clone(&gate);
-    let task = move |port: Port| -> crate::client::Task {
-        Box::pin(async move {
-            let calls = Calls::new(port);
-            calls.join(count).await;
-            while !*open.borrow() {
-                calls.port.sleep(10 * MILLISECOND).await;
-            }
-            let (asked, until) = (calls.port.now(), calls.port.now() + 60 * SECOND);
-            let stat = pb::shard_request::Op::Stat(pb::Stat {
-                inode: u64::from(shard.0) << 53,
-                ..pb::Stat::default()
-            });
-            if calls.shard(shard, stat, None, until).await.is_ok() {
-                *report.borrow_mut() = Some(calls.port.now() - asked);
-            }
-        })
-    };
-    world.begin_task(task)?;
+    let asking = world.begin_task(async move |port| {
+        let calls = Calls::join(port).await;
+        while !open.get() {
+            calls.port.sleep(10 * MILLISECOND).await;
+        }
+        let (asked, until) = (calls.port.now(), calls.port.now() + 60 * SECOND);
+        let stat = pb::shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
+        calls.shard(shard, stat, None, until).await.is_ok().then(|| calls.port.now() - asked)
+    })?;
     world.run_for(2 * SECOND)?;
     world.crash(leader)?;
     world.run_for(died_before)?;
-    *gate.borrow_mut() = true;
-    world.end_task()?;
+    gate.set(true);
+    let took = world.end_task(&asking)?;
     world.start(leader)?;
-    let took = *known.borrow();
     match took {
         Some(took) if took <= WAKE_MAX => Ok(took),
         Some(took) => Err(format!(

@@ -22,7 +22,7 @@ const KNOWN_AFTER: u64 = 60 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), String> {
     let mut spans: Vec<(InodeId, pb::Blocks)> = Vec::new();
-    for shard in world.shards() {
+    for shard in world.cluster.shards() {
         let host = world.shard_host(shard).ok_or_else(|| format!("shard {shard} is not led"))?;
         // The rows of files in writing come before those of spans.
         let mut garbage = BTreeSet::new();

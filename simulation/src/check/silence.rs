@@ -1,8 +1,6 @@
 //! A writer that says nothing for longer than a file in writing has keeps its file: its client pushes the deadline out, by the
 //! rules that ship ([`Keeper`]), even when most of its requests are lost.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use eggs_client_core::keepalive::{KEEP_AFTER, Keeper};
@@ -11,10 +9,8 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb};
 
 use crate::bug::Bug;
-use crate::client::Task;
 use crate::client::calls::{Calls, refusal};
 use crate::client::files::{FileError, Written, one, policies};
-use crate::client::port::Port;
 use crate::history::contents;
 use crate::kernel::SECOND;
 use crate::world::World;
@@ -36,33 +32,14 @@ struct Silent {
 
 pub(crate) fn check(world: &mut World) -> Result<(), String> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
-    let begun = run(world, move |calls| Box::pin(async move { begin(&calls, &bytes).await }))?;
+    let begun = world.run_task(async move |port| begin(&Calls::join(port).await, &bytes).await)??;
     // With too many disks away nothing can be written.
     let Some(mut silent) = begun else { return Ok(()) };
     for _ in 0..SILENCES {
         world.kernel.jump(HEARD_AFTER.as_nanos() as u64);
-        silent = run(world, |calls| Box::pin(async move { keep(&calls, silent).await }))?;
+        silent = world.run_task(async move |port| keep(&Calls::join(port).await, silent).await)??;
     }
-    run(world, |calls| Box::pin(async move { end(&calls, silent).await }))
-}
-
-/// Runs a part of what the writer does; what came of it.
-pub(super) fn run<T: 'static>(
-    world: &mut World,
-    part: impl FnOnce(Calls) -> std::pin::Pin<Box<dyn Future<Output = Result<T, String>>>> + 'static,
-) -> Result<T, String> {
-    let result = Rc::new(RefCell::new(None));
-    let (shards, report) = (world.common.shards, Rc::clone(&result));
-    world.run_task(move |port: Port| -> Task {
-        Box::pin(async move {
-            let calls = Calls::new(port);
-            calls.join(shards).await;
-            let came = part(calls).await;
-            *report.borrow_mut() = Some(came);
-        })
-    })?;
-    let came = result.borrow_mut().take();
-    came.unwrap_or_else(|| Err("the writer came to no end".to_owned()))
+    world.run_task(async move |port| end(&Calls::join(port).await, silent).await)?
 }
 
 fn now(calls: &Calls) -> Duration {

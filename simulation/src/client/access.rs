@@ -31,8 +31,7 @@ struct Keeper {
 
 /// The task of one life of the client. It ends with the operations of the others.
 pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
-    let calls = Calls::new(port);
-    calls.join(common.shards).await;
+    let calls = Calls::join(port).await;
     let keeper = Keeper { calls, common };
     let mut round = 0;
     while *keeper.common.left.borrow() > 0 {

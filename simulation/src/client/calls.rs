@@ -343,19 +343,17 @@ impl Calls {
         let _ = self.registry(op, self.port.now() + CALL_TIMEOUT).await;
     }
 
-    /// Waits until the cluster has everything this client needs.
-    pub async fn join(&self, shards: usize) {
+    /// Returns a new client once the cluster has everything that it needs.
+    pub async fn join(port: Port) -> Calls {
+        let calls = Calls::new(port);
         loop {
-            self.refresh().await;
-            let joined = {
-                let mut groups = ShardId::all().take(shards).map(GroupId::from).chain([GroupId::CROSSDIR]);
-                let is_known = |group| self.port.leaders(|leaders| !leaders.members(group).is_empty());
-                self.map.borrow().services.len() >= 6 && groups.all(is_known)
-            };
-            if joined {
-                return;
+            calls.refresh().await;
+            let mut groups = calls.port.cluster.shards().map(GroupId::from).chain([GroupId::CROSSDIR]);
+            let is_known = |group| calls.port.leaders(|leaders| !leaders.members(group).is_empty());
+            if calls.map.borrow().services.len() >= 6 && groups.all(is_known) {
+                return calls;
             }
-            self.port.sleep(100 * MILLISECOND).await;
+            calls.port.sleep(100 * MILLISECOND).await;
         }
     }
 

@@ -18,7 +18,7 @@ use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as WriteAnswer;
-use eggs_proto::{InodeId, ShardId, Time, pb};
+use eggs_proto::{InodeId, Time, pb};
 
 use super::calls::{Calls, GaveUp};
 use super::port::Port;
@@ -74,8 +74,7 @@ struct Look<'a> {
 /// Collects until nothing more goes: in all directories, or only in those that are due. How many entries went; `None`: it does not come
 /// to an end.
 pub(crate) async fn finish(port: Port, common: Rc<Common>, all: bool) -> Option<u64> {
-    let calls = Calls::new(port).with_secret();
-    calls.join(common.shards).await;
+    let calls = Calls::join(port).await.with_secret();
     common.look_at_all.set(false);
     let collector = Collector::new(calls, Rc::clone(&common));
     let first = common.collected.get();
@@ -119,7 +118,7 @@ impl Collector {
     async fn directories(&self, all: bool, grace_ns: u64, until: u64) -> Result<BTreeSet<InodeId>, GaveUp> {
         let due_until = self.client.port().time().0.saturating_sub(grace_ns);
         let mut directories = BTreeSet::new();
-        for shard in (0..self.client.common.shards).map(|shard| ShardId(shard as u8)) {
+        for shard in self.client.calls.port.cluster.shards() {
             let op = match all {
                 true => Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true }),
                 false => {

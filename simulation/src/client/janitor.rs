@@ -120,8 +120,7 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Res
 
 impl Janitor {
     async fn new(port: Port, common: Rc<Common>) -> Janitor {
-        let calls = Calls::new(port).with_secret();
-        calls.join(common.shards).await;
+        let calls = Calls::join(port).await.with_secret();
         Janitor {
             collector: Collector::new(calls.clone(), Rc::clone(&common)),
             calls,
@@ -154,7 +153,7 @@ impl Janitor {
         }
         let mut queue = Queue::default();
         let mut living = BTreeSet::new();
-        for shard in (0..self.common.shards).map(|shard| ShardId(shard as u8)) {
+        for shard in self.calls.port.cluster.shards() {
             match self.look_at(shard, &mut queue, &mut living).await {
                 Ok(silent) => found.silent += silent,
                 Err(FileError::Wrong(what)) => self.common.history.borrow_mut().fail(what),
@@ -173,7 +172,7 @@ impl Janitor {
         if !self.does_the_rest {
             return found;
         }
-        for shard in (0..self.common.shards).map(|shard| ShardId(shard as u8)) {
+        for shard in self.calls.port.cluster.shards() {
             match self.sweep(shard).await {
                 Ok(garbage) => found.garbage += garbage,
                 Err(GaveUp) => found.silent += 1,

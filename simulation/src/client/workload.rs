@@ -92,8 +92,7 @@ pub(super) struct Workload {
 
 /// The task of one life of a client.
 pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>) {
-    let calls = Calls::new(port);
-    calls.join(common.shards).await;
+    let calls = Calls::join(port).await;
     let workload = Workload::new(client, format!("c{client}.{life}-"), calls, common);
     loop {
         {

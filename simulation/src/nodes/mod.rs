@@ -23,7 +23,7 @@ use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::mac::Key;
 use eggs_proto::pass::Pass;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
-use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, Time, pass, pb};
+use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, ShardId, Time, pass, pb};
 use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask};
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::relay::Request;
@@ -63,6 +63,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        ShardId::all().take(self.shards)
+    }
+
     /// A grace that is short takes clocks that are close together: a new snapshot may lie back almost as far.
     pub fn has_near_clocks(&self) -> bool {
         self.grace < 60 * SECOND
