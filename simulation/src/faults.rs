@@ -91,7 +91,7 @@ impl World {
             Fault::LogHasRoom(id) => {
                 self.set_full(id, false);
                 let kernel = &mut self.kernel;
-                with_store!(&mut self.nodes[id.0], |store, me| store.has_room(kernel, &me));
+                with_store!(&mut self.nodes[id.0], |host| host.store.has_room(kernel, &host.me));
                 Ok(())
             }
             Fault::StoreHasRoom(id) => {
@@ -126,9 +126,7 @@ impl World {
     }
 
     fn random_node(&mut self, is: impl Fn(&Node) -> bool) -> NodeId {
-        let all: Vec<usize> =
-            self.nodes.iter().enumerate().filter(|(_, node)| is(node)).map(|(at, _)| at).collect();
-        NodeId(all.choose(&mut self.kernel.rng).copied().unwrap_or_default())
+        self.select(is).choose(&mut self.kernel.rng).copied().unwrap_or(NodeId(0))
     }
 
     /// Machines with stores.
@@ -142,9 +140,8 @@ impl World {
     }
 
     /// The stores of a machine.
-    pub(crate) fn on_machine(&mut self, machine: usize) -> Vec<NodeId> {
-        let all = (0..self.nodes.len()).map(NodeId);
-        all.filter(|id| self.nodes[id.0].is_store() && self.nodes[id.0].me().machine == machine).collect()
+    pub(crate) fn on_machine(&self, machine: usize) -> Vec<NodeId> {
+        self.select(|node| with_store!(node, |host| host.me.machine) == Some(machine))
     }
 
     fn something(&mut self) -> Result<(), String> {

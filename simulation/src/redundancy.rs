@@ -40,13 +40,7 @@ impl Redundancy {
         if world.nodes.iter().zip(&world.up).any(is_down) {
             return None;
         }
-        let disks: BTreeMap<u64, &Disk> = world
-            .nodes
-            .iter()
-            .filter_map(|node| if let Node::Blocks(host) = node { Some(&host.disks) } else { None })
-            .flatten()
-            .map(|disk| (disk.identity.service.0, disk))
-            .collect();
+        let disks: BTreeMap<u64, &Disk> = world.disks().map(|disk| (disk.identity.service.0, disk)).collect();
         let mut redundancy = Redundancy::default();
         for shard in world.cluster.shards() {
             let group = group_of(shard);

@@ -30,12 +30,9 @@ impl World {
         for at in 0..self.nodes.len() {
             let id = NodeId(at);
             self.set_almost_full(id, false);
+            self.set_full(id, false);
             // Damage that nobody has noticed yet is noticed now.
-            let spoiled = with_store!(&mut self.nodes[at], |store, me| {
-                store.set_full(false);
-                store.spoiled
-            });
-            if spoiled == Some(true) {
+            if self.nodes[at].is_spoiled() {
                 self.crash(id)?;
             }
             // Who has not been upgraded yet is now.
@@ -45,10 +42,7 @@ impl World {
             }
             match &mut self.nodes[at] {
                 Node::Blocks(host) => host.disks.iter_mut().for_each(|disk| disk.full = false),
-                Node::Shards(host) => {
-                    host.upgrade();
-                    (host.fail_next_write, host.full) = (false, false);
-                }
+                Node::Shards(host) => host.upgrade(),
                 _ => {}
             }
             if !matches!(self.nodes[at], Node::Client(_)) {
@@ -97,7 +91,7 @@ impl World {
     fn long_logs(&mut self) -> Option<String> {
         let kernel = &mut self.kernel;
         let long = self.nodes.iter_mut().zip(&self.up).filter(|(_, up)| **up).map(|(node, _)| {
-            with_store!(node, |store, me| store.shorten_logs(kernel, &me)).unwrap_or_default()
+            with_store!(node, |host| host.store.shorten_logs(kernel, &host.me)).unwrap_or_default()
         });
         let long: u64 = long.sum();
         (long > 0).then(|| format!("{long} replicas have longer logs than they need"))
@@ -180,10 +174,7 @@ impl World {
         }
         for store in wanted {
             let gone = !map.stores.iter().any(|info| info.id == store.0);
-            let there = self.nodes.iter().enumerate().find_map(|(at, _)| {
-                (self.store_of(NodeId(at)) == Some(store)).then(|| self.status(NodeId(at), group))?
-            });
-            match there {
+            match self.node_of(store).and_then(|id| self.status(id, group)) {
                 Some(there) if there.applied_index == status.applied_index => {}
                 other => {
                     return Some(format!("{store} (gone: {gone}) of {group} is {other:?}, not {status:?}"));

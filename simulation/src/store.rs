@@ -60,8 +60,8 @@ pub(crate) struct Store<M: Machine> {
     /// It has given up its ballast, and refuses what adds data.
     pub is_almost_full: bool,
     space: Space,
-    /// The stores it had before this one: put aside, damaged.
-    pub put_aside: Vec<StoreId>,
+    /// How many damaged stores it has put aside before this one.
+    pub put_aside: usize,
 }
 
 /// Who asked, and where the answer goes.
@@ -147,7 +147,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             heartbeats: Vec::new(),
             recycles_log: false,
             spoiled: false,
-            put_aside: Vec::new(),
+            put_aside: 0,
         }
     }
 
@@ -161,10 +161,6 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     pub fn replicas(&self) -> Option<&MemoryReplicas<M>> {
         self.replicas.as_ref()
-    }
-
-    pub fn replicas_mut(&mut self) -> Option<&mut MemoryReplicas<M>> {
-        self.replicas.as_mut()
     }
 
     /// The state of a group led here.
@@ -498,7 +494,10 @@ impl<M: Machine + Clone + 'static> Store<M> {
         if groups.is_empty() {
             return;
         }
-        let group = groups[kernel.rng.random_range(0..groups.len())];
+        self.snapshot_group(groups[kernel.rng.random_range(0..groups.len())], kernel, me);
+    }
+
+    pub fn snapshot_group(&mut self, group: GroupId, kernel: &mut Kernel, me: &Me) {
         if let Some(replicas) = &mut self.replicas {
             replicas.request_snapshot(group);
         }

@@ -62,6 +62,11 @@ impl Node {
         self.kind().is_some()
     }
 
+    /// Whether faults have damaged the log of its store.
+    pub fn is_spoiled(&self) -> bool {
+        with_store!(self, |host| host.store.spoiled) == Some(true)
+    }
+
     pub fn me(&mut self) -> &mut Me {
         match self {
             Node::Registry(node) => &mut node.me,
@@ -73,25 +78,13 @@ impl Node {
     }
 }
 
-/// Calls an expression with the store of a node, whatever its kind, and who the node is.
+/// Evaluates an expression with a node that has a store, whatever its kind. Other nodes give `None`.
 macro_rules! with_store {
-    ($node:expr, |$store:ident, $me:ident| $body:expr) => {
+    ($node:expr, |$host:ident| $body:expr) => {
         match $node {
-            $crate::world::Node::Registry(node) => {
-                let ($store, $me) = (&mut node.store, node.me.clone());
-                let _ = &$me;
-                Some($body)
-            }
-            $crate::world::Node::Shards(node) => {
-                let ($store, $me) = (&mut node.store, node.me.clone());
-                let _ = &$me;
-                Some($body)
-            }
-            $crate::world::Node::Coordinator(node) => {
-                let ($store, $me) = (&mut node.store, node.me.clone());
-                let _ = &$me;
-                Some($body)
-            }
+            $crate::world::Node::Registry($host) => Some($body),
+            $crate::world::Node::Shards($host) => Some($body),
+            $crate::world::Node::Coordinator($host) => Some($body),
             $crate::world::Node::Blocks(_) | $crate::world::Node::Client(_) => None,
         }
     };
@@ -282,8 +275,7 @@ impl World {
             Event::Timer { node, .. } => *node,
             Event::Fault(_) => return self.dispatch_one(event),
         };
-        let spoiled = with_store!(&mut self.nodes[node.0], |store, me| store.spoiled) == Some(true);
-        if !spoiled {
+        if !self.nodes[node.0].is_spoiled() {
             return self.dispatch_one(event);
         }
         // What raft cannot read it panics of: the process ends then.
@@ -381,9 +373,8 @@ impl World {
             return self.crash_for(id);
         };
         self.kernel.note(format_args!("{id} stops: {why}"));
-        let spoiled = with_store!(&mut self.nodes[id.0], |store, me| store.spoiled);
         let expected = why.contains("input/output error") || why.contains("no space left");
-        if expected || (spoiled == Some(true) && why.contains("damaged")) {
+        if expected || (self.nodes[id.0].is_spoiled() && why.contains("damaged")) {
             return self.crash_for(id);
         }
         Err(format!("{id} stopped: {why}"))
@@ -412,34 +403,33 @@ impl World {
 
     // ---- looking from outside ----
 
+    /// The nodes of which `is` holds.
+    pub fn select(&self, is: impl Fn(&Node) -> bool) -> Vec<NodeId> {
+        (0..self.nodes.len()).filter(|&at| is(&self.nodes[at])).map(NodeId).collect()
+    }
+
     pub fn store_of(&self, id: NodeId) -> Option<StoreId> {
-        match &self.nodes[id.0] {
-            Node::Registry(node) => Some(node.store.id),
-            Node::Shards(node) => Some(node.store.id),
-            Node::Coordinator(node) => Some(node.store.id),
-            Node::Blocks(_) | Node::Client(_) => None,
-        }
+        with_store!(&self.nodes[id.0], |host| host.store.id)
+    }
+
+    pub fn node_of(&self, store: StoreId) -> Option<NodeId> {
+        (0..self.nodes.len()).map(NodeId).find(|&id| self.store_of(id) == Some(store))
     }
 
     /// Stores that came back as others.
     pub fn put_aside(&self) -> usize {
-        let of = |node: &Node| match node {
-            Node::Registry(node) => node.store.put_aside.len(),
-            Node::Shards(node) => node.store.put_aside.len(),
-            Node::Coordinator(node) => node.store.put_aside.len(),
-            Node::Blocks(_) | Node::Client(_) => 0,
-        };
-        self.nodes.iter().map(of).sum()
+        self.nodes.iter().filter_map(|node| with_store!(node, |host| host.store.put_aside)).sum()
     }
 
     /// How a group is on a node.
     pub fn status(&self, id: NodeId, group: GroupId) -> Option<GroupStatus> {
-        match &self.nodes[id.0] {
-            Node::Registry(node) => node.store.replicas()?.status(group),
-            Node::Shards(node) => node.store.replicas()?.status(group),
-            Node::Coordinator(node) => node.store.replicas()?.status(group),
-            Node::Blocks(_) | Node::Client(_) => None,
-        }
+        with_store!(&self.nodes[id.0], |host| host.store.replicas()?.status(group))?
+    }
+
+    /// The nodes with the voters of a group.
+    pub fn voters(&self, status: &GroupStatus) -> Vec<NodeId> {
+        let voters = &status.membership.voters;
+        self.select(|node| with_store!(node, |host| voters.contains(&host.store.id)) == Some(true))
     }
 
     /// Who leads a group: the one of the highest term who thinks so.

@@ -56,9 +56,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 /// The machines of a group's voters, the leader's first.
 fn voters(world: &mut World, group: GroupId) -> Vec<usize> {
     let Some((leader, status)) = world.leading(group) else { return Vec::new() };
-    let votes =
-        |id: &NodeId| world.store_of(*id).is_some_and(|store| status.membership.voters.contains(&store));
-    let mut nodes: Vec<NodeId> = (0..world.nodes.len()).map(NodeId).filter(votes).collect();
+    let mut nodes = world.voters(&status);
     nodes.sort_by_key(|&id| id != leader);
     nodes.into_iter().map(|id| world.nodes[id.0].me().machine).collect()
 }

@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use crate::client::calls::Calls;
 use crate::client::files::{BLOCK_TIMEOUT, FileError, policies};
 use crate::history::contents;
-use crate::kernel::{MILLISECOND, NodeId, SECOND};
+use crate::kernel::{MILLISECOND, SECOND};
 use crate::world::{Node, World};
 
 /// One span of six blocks.
@@ -24,8 +24,8 @@ const USUAL_WAIT_MAX: u64 = 500 * MILLISECOND;
 const RETURN_MAX: u64 = 3 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), String> {
-    let hosts = (0..world.nodes.len()).filter(|&at| matches!(world.nodes[at], Node::Blocks(_)));
-    let Some(&host) = hosts.map(NodeId).collect::<Vec<_>>().choose(&mut world.kernel.rng) else {
+    let hosts = world.select(|node| matches!(node, Node::Blocks(_)));
+    let Some(&host) = hosts.choose(&mut world.kernel.rng) else {
         return Ok(());
     };
 

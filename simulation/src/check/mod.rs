@@ -113,7 +113,7 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
 
 /// Only the clocks of machines move the cluster's time. Asked whenever a node has taken in a request.
 pub(crate) fn clock(node: &mut Node, kernel: &Kernel) -> Result<(), String> {
-    let lead = with_store!(node, |store, me| store.clock.lead(me.wall(kernel))).unwrap_or_default();
+    let lead = with_store!(node, |host| host.store.clock.lead(host.me.wall(kernel))).unwrap_or_default();
     // Those jump by seconds, too.
     if lead <= Duration::from_nanos(CLIENT_AHEAD as u64 / 4) {
         return Ok(());
@@ -180,7 +180,7 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<String>) {
 fn rebuild(world: &mut World, wrong: &mut Vec<String>) {
     let kernel = &mut world.kernel;
     for (at, node) in world.nodes.iter_mut().enumerate() {
-        let rebuilt = with_store!(node, |store, me| store.rebuild_equals(kernel, &me));
+        let rebuilt = with_store!(node, |host| host.store.rebuild_equals(kernel, &host.me));
         if let Some(Err(error)) = rebuilt {
             wrong.push(format!("n{at} rebuilt from snapshots and log: {error}"));
         }

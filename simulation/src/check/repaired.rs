@@ -7,7 +7,7 @@ use eggs_proto::{BlockId, flags};
 
 use super::facts::Facts;
 use crate::client::janitor::finish;
-use crate::kernel::{NodeId, SECOND};
+use crate::kernel::SECOND;
 use crate::nodes::blocks::Disk;
 use crate::world::{Node, World};
 
@@ -18,9 +18,8 @@ const ROUNDS_MAX: usize = 80;
 /// Gives the cluster room, and lets a janitor work until nothing is left to do.
 pub(crate) fn work_off(world: &mut World) -> Result<(), String> {
     // Disks that were given up are no place for repair.
-    let hosts = (0..world.nodes.len()).filter(|&at| matches!(world.nodes[at], Node::Blocks(_)));
-    for host in hosts.collect::<Vec<_>>() {
-        world.add_disk(NodeId(host));
+    for host in world.select(|node| matches!(node, Node::Blocks(_))) {
+        world.add_disk(host);
     }
     world.run_for(3 * SECOND)?;
     let common = Rc::clone(&world.common);

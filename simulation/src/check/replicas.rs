@@ -6,7 +6,7 @@ use eggs_machine::Row;
 use eggs_machine::hash::StateHash;
 
 use crate::kernel::NodeId;
-use crate::world::{Node, World};
+use crate::world::{World, with_store};
 
 pub(crate) fn check(world: &World, wrong: &mut Vec<String>) {
     let Some(map) = world.map() else { return wrong.push("no registry leads".to_owned()) };
@@ -44,10 +44,5 @@ fn group(world: &World, group: GroupId, wrong: &mut Vec<String>) {
 }
 
 fn rows(world: &World, id: NodeId, group: GroupId) -> Vec<Row> {
-    match &world.nodes[id.0] {
-        Node::Registry(node) => node.store.rows(group),
-        Node::Shards(node) => node.store.rows(group),
-        Node::Coordinator(node) => node.store.rows(group),
-        Node::Blocks(_) | Node::Client(_) => Vec::new(),
-    }
+    with_store!(&world.nodes[id.0], |host| host.store.rows(group)).unwrap_or_default()
 }

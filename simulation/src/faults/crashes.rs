@@ -30,10 +30,8 @@ impl World {
     /// Every machine at once.
     pub(super) fn power_cut(&mut self) -> Result<(), String> {
         self.counts.fault("power cut");
-        for at in 0..self.nodes.len() {
-            if self.nodes[at].is_store() {
-                self.crash_store(NodeId(at))?;
-            }
+        for id in self.select(Node::is_store) {
+            self.crash_store(id)?;
         }
         Ok(())
     }
@@ -59,8 +57,7 @@ impl World {
 
     pub(crate) fn spring_ambush(&mut self) -> Result<(), String> {
         let Some(store) = self.kernel.oracle.newest_leader() else { return Ok(()) };
-        let all = (0..self.nodes.len()).map(NodeId);
-        let Some(leader) = all.into_iter().find(|&id| self.store_of(id) == Some(store)) else {
+        let Some(leader) = self.node_of(store) else {
             return Ok(());
         };
         let kind = self.nodes[leader.0].kind();
@@ -71,19 +68,15 @@ impl World {
         self.kernel.peers_cut.clear();
         let until = self.kernel.now + self.kernel.rng.random_range(SECOND..4 * SECOND);
         self.isolate(leader, until, true);
-        for at in 0..self.nodes.len() {
-            let id = NodeId(at);
-            if id != leader && self.nodes[at].kind() == kind && self.up[at] && !self.paused.contains_key(&id)
-            {
+        for id in self.select(|node| node.kind() == kind) {
+            if id != leader && self.up[id.0] && !self.paused.contains_key(&id) {
                 self.crash(id)?;
                 let down = self.kernel.rng.random_range(MILLISECOND..30 * MILLISECOND);
                 self.kernel.at(self.kernel.now + down, Event::Fault(Fault::Restart(id)));
             }
         }
-        let paused: Vec<NodeId> = self.paused.keys().copied().collect();
-        for id in paused {
-            let wakes = self.kernel.now + self.kernel.rng.random_range(MILLISECOND..100 * MILLISECOND);
-            self.paused.insert(id, wakes);
+        for wakes in self.paused.values_mut() {
+            *wakes = self.kernel.now + self.kernel.rng.random_range(MILLISECOND..100 * MILLISECOND);
         }
         Ok(())
     }
@@ -112,12 +105,7 @@ impl World {
     }
 
     fn random_leader(&mut self, is: impl Fn(&Node) -> bool) -> Option<NodeId> {
-        let mut leaders = Vec::new();
-        for (at, node) in self.nodes.iter_mut().enumerate().filter(|(_, node)| is(node)) {
-            if with_store!(node, |store, me| !store.led().is_empty()) == Some(true) {
-                leaders.push(NodeId(at));
-            }
-        }
-        leaders.choose(&mut self.kernel.rng).copied()
+        let leads = |node: &Node| with_store!(node, |host| !host.store.led().is_empty()) == Some(true);
+        self.select(|node| is(node) && leads(node)).choose(&mut self.kernel.rng).copied()
     }
 }

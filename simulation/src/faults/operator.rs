@@ -44,17 +44,12 @@ impl World {
             } else {
                 "change of members"
             });
-            let group = set.group;
+            let group = GroupId(set.group as u16);
             self.operator(Op::SetReplicas(set));
             if self.kernel.chance(400) {
                 self.counts.fault("snapshot in a change of members");
                 for node in &mut self.nodes {
-                    with_store!(node, |store, me| {
-                        if let Some(host) = store.replicas_mut() {
-                            host.request_snapshot(GroupId(group as u16));
-                        }
-                        store.go_on(&mut self.kernel, &me);
-                    });
+                    with_store!(node, |host| host.store.snapshot_group(group, &mut self.kernel, &host.me));
                 }
             }
         }
@@ -73,8 +68,7 @@ impl World {
         let spare: Vec<u64> = stores.iter().copied().filter(|store| !place.wanted.contains(store)).collect();
         let mut set = pb::SetReplicas { group: place.group, ..pb::SetReplicas::default() };
         // Nobody forces a group below three while one of its stores is known (to us) to be damaged.
-        let whole =
-            self.nodes.iter_mut().all(|node| with_store!(node, |store, me| store.spoiled) != Some(true));
+        let whole = !self.nodes.iter().any(Node::is_spoiled);
         let rng = &mut self.kernel.rng;
         match (rng.random_range(0..4), spare.choose(rng)) {
             // Move.
@@ -112,8 +106,8 @@ impl World {
         self.kernel.at(next, Event::Fault(Fault::Upgrade));
         let goes_back = self.kernel.chance(250);
         let is_one = |node: &Node| matches!(node, Node::Shards(host) if host.is_old() != goes_back);
-        let here = (0..self.nodes.len()).map(NodeId).filter(|id| !self.late.contains(id));
-        let here: Vec<NodeId> = here.filter(|id| is_one(&self.nodes[id.0])).collect();
+        let mut here = self.select(is_one);
+        here.retain(|id| !self.late.contains(id));
         let Some(&id) = here.choose(&mut self.kernel.rng) else { return Ok(()) };
         let Node::Shards(host) = &mut self.nodes[id.0] else { return Ok(()) };
         if goes_back {

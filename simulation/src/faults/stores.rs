@@ -13,12 +13,12 @@ impl World {
     pub(super) fn snapshot(&mut self) {
         let id = self.random_node(Node::is_store);
         let kernel = &mut self.kernel;
-        with_store!(&mut self.nodes[id.0], |store, me| store.request_snapshot(kernel, &me));
+        with_store!(&mut self.nodes[id.0], |host| host.store.request_snapshot(kernel, &host.me));
     }
 
     pub(super) fn remember_state(&mut self) {
         for node in &mut self.nodes {
-            with_store!(node, |store, me| store.remember_state());
+            with_store!(node, |host| host.store.remember_state());
         }
     }
 
@@ -26,14 +26,14 @@ impl World {
         self.counts.fault("failing write");
         let id = self.random_node(Node::is_store);
         let kernel = &mut self.kernel;
-        with_store!(&mut self.nodes[id.0], |store, me| store.fail_next_write(kernel));
+        with_store!(&mut self.nodes[id.0], |host| host.store.fail_next_write(kernel));
     }
 
-    pub(super) fn set_full(&mut self, id: NodeId, full: bool) {
+    pub(crate) fn set_full(&mut self, id: NodeId, full: bool) {
         if let Node::Shards(host) = &mut self.nodes[id.0] {
             host.full = full;
         }
-        with_store!(&mut self.nodes[id.0], |store, me| store.set_full(full));
+        with_store!(&mut self.nodes[id.0], |host| host.store.set_full(full));
     }
 
     pub(super) fn full_log(&mut self) {
@@ -47,7 +47,7 @@ impl World {
 
     pub(crate) fn set_almost_full(&mut self, id: NodeId, is_almost_full: bool) {
         let kernel = &mut self.kernel;
-        with_store!(&mut self.nodes[id.0], |store, me| store.take_disk(is_almost_full, kernel, &me));
+        with_store!(&mut self.nodes[id.0], |host| host.store.take_disk(is_almost_full, kernel, &host.me));
     }
 
     pub(super) fn almost_full_disk(&mut self) {
@@ -74,7 +74,8 @@ impl World {
         }
         let kernel = &mut self.kernel;
         if kernel.chance(700) {
-            let flipped = with_store!(&mut self.nodes[id.0], |store, me| store.flip_log(kernel, &me, None));
+            let flipped =
+                with_store!(&mut self.nodes[id.0], |host| host.store.flip_log(kernel, &host.me, None));
             if flipped == Some(true) {
                 self.counts.fault("bit of a log");
                 // Noticed when it is read: now and then soon.
@@ -88,7 +89,7 @@ impl World {
         self.crash(id)?;
         self.kernel.note(format_args!("{id} comes back with an empty disk"));
         let kernel = &mut self.kernel;
-        with_store!(&mut self.nodes[id.0], |store, me| store.replace_disk(kernel));
+        with_store!(&mut self.nodes[id.0], |host| host.store.replace_disk(kernel));
         let down = self.kernel.rng.random_range(MILLISECOND..4 * SECOND);
         self.kernel.at(self.kernel.now + down, Event::Fault(Fault::Restart(id)));
         Ok(())
@@ -102,7 +103,7 @@ impl World {
         }
         self.crash_for(id)?;
         let kernel = &mut self.kernel;
-        let lost = with_store!(&mut self.nodes[id.0], |store, me| store.lose_log_file(kernel, &me));
+        let lost = with_store!(&mut self.nodes[id.0], |host| host.store.lose_log_file(kernel, &host.me));
         if lost == Some(true) {
             self.counts.fault("lost log file");
         }
@@ -115,13 +116,8 @@ impl World {
         let Some(place) = map.groups.choose(&mut self.kernel.rng) else { return };
         let Ok(group) = u16::try_from(place.group).map(GroupId) else { return };
         let Some((leader, status)) = self.leading(group) else { return };
-        let others: Vec<NodeId> = (0..self.nodes.len())
-            .map(NodeId)
-            .filter(|&id| {
-                let store = self.store_of(id).filter(|_| id != leader);
-                store.is_some_and(|store| status.membership.voters.contains(&store))
-            })
-            .collect();
+        let mut others = self.voters(&status);
+        others.retain(|&id| id != leader);
         let &[damaged, behind] = &others[..] else { return };
         if !self.bears_loss_of(damaged) {
             return;
@@ -141,8 +137,11 @@ impl World {
             return Ok(());
         }
         let kernel = &mut self.kernel;
-        let flipped =
-            with_store!(&mut self.nodes[damaged.0], |store, me| store.flip_log(kernel, &me, Some(group)));
+        let flipped = with_store!(&mut self.nodes[damaged.0], |host| host.store.flip_log(
+            kernel,
+            &host.me,
+            Some(group)
+        ));
         if flipped == Some(true) {
             self.counts.fault("bad luck");
             self.crash(damaged)?;
@@ -163,10 +162,8 @@ impl World {
         if shrinks || self.kernel.now < self.forced_at + 3 * SECOND {
             return false;
         }
-        let same: Vec<NodeId> =
-            (0..self.nodes.len()).map(NodeId).filter(|id| self.nodes[id.0].kind() == Some(kind)).collect();
-        let spoiled =
-            same.iter().any(|id| with_store!(&mut self.nodes[id.0], |store, me| store.spoiled) == Some(true));
+        let same = self.select(|node| node.kind() == Some(kind));
+        let spoiled = same.iter().any(|id| self.nodes[id.0].is_spoiled());
         let stores: Vec<StoreId> = same.iter().filter_map(|&id| self.store_of(id)).collect();
         let groups = map.groups.iter().filter_map(|place| {
             let group = GroupId(u16::try_from(place.group).ok()?);
@@ -180,8 +177,7 @@ impl World {
             let good = members.members().all(|store| stores.contains(&store));
             // All of them are there with all of the log: what the others do not have yet is not lost either.
             let has_all = |&store: &StoreId| {
-                let node = same.iter().find(|&&id| self.store_of(id) == Some(store));
-                let there = node.and_then(|&id| self.status(id, group));
+                let there = self.node_of(store).and_then(|id| self.status(id, group));
                 // Founding members are of index 0, as of who was not founded yet.
                 there.is_some_and(|there| there.membership == *members)
             };

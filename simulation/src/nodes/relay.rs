@@ -77,7 +77,7 @@ impl World {
     }
 
     fn followed(&mut self, node: NodeId, group: GroupId) -> Option<NodeId> {
-        with_store!(&mut self.nodes[node.0], |store, me| store.leader_of(group)).flatten()
+        with_store!(&mut self.nodes[node.0], |host| host.store.leader_of(group)).flatten()
     }
 
     /// A store answers those requests itself whose leader it no longer follows.

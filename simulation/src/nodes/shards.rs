@@ -49,8 +49,6 @@ pub(crate) struct ShardStore {
     program: Arc<AtomicU32>,
     /// Programs below this level cannot open its directory any more.
     closed_below: u32,
-    /// The next write to the log fails.
-    pub fail_next_write: bool,
     pub full: bool,
 }
 
@@ -124,7 +122,6 @@ impl ShardStore {
             release,
             program,
             closed_below,
-            fail_next_write: false,
             full: false,
         }
     }
@@ -382,9 +379,6 @@ impl ShardStore {
     }
 
     fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
-        if std::mem::take(&mut self.fail_next_write) {
-            self.store.fail_next_write(kernel);
-        }
         let (early, rest) = self.store.turn(kernel, &self.me)?;
         self.told(kernel, early)?;
         self.told(kernel, rest?)?;
@@ -497,7 +491,6 @@ impl Daemon for ShardStore {
     }
 
     fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String> {
-        self.fail_next_write = false;
         self.parked.clear();
         self.reads = Reads::default();
         self.settling.clear();

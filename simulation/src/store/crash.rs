@@ -69,12 +69,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             }
             Err(error) if self.spoiled => {
                 kernel.note(format_args!("{} puts {} aside: {error}", me.id, self.id));
-                kernel.oracle.forget(self.id);
-                self.put_aside.push(self.id);
-                self.id = StoreId(kernel.rng.next_u64() | 1);
-                self.spoiled = false;
-                self.earlier = None;
-                self.stores = Some(new_stores(self.bug));
+                self.replace_disk(kernel);
                 return self.open(kernel, me);
             }
             Err(error) => return Err(error),
@@ -132,7 +127,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// The whole disk is gone: the host comes back with an empty one, which is another store.
     pub fn replace_disk(&mut self, kernel: &mut Kernel) {
         kernel.oracle.forget(self.id);
-        self.put_aside.push(self.id);
+        self.put_aside += 1;
         self.id = StoreId(kernel.rng.next_u64() | 1);
         (self.spoiled, self.earlier, self.replicas) = (false, None, None);
         self.stores = Some(new_stores(self.bug));
