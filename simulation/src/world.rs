@@ -9,11 +9,11 @@ use std::sync::mpsc::{Receiver, channel};
 use eggs_consensus_core::{GroupId, GroupStatus};
 use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
-use rand::{Rng, RngCore};
+use rand::Rng;
 
+use crate::client::Client;
 use crate::client::port::Port;
-use crate::client::workload::{self, Common};
-use crate::client::{Client, Task, access, janitor};
+use crate::client::workload::Common;
 use crate::faults::Fault;
 use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, Rpc, SECOND, Timer, Weather};
 use crate::nodes::blocks::{BlockHost, Disk};
@@ -21,7 +21,7 @@ use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
 use crate::nodes::relay::Passing;
 use crate::nodes::shards::ShardStore;
-use crate::nodes::{Cluster, Daemon, Me};
+use crate::nodes::{Cluster, Me, Process};
 
 /// The network when nothing in particular is wrong with it.
 pub(crate) const FAIR: Weather = Weather { lost: 5, duplicated: 10, slow: 10, broken: 1 };
@@ -38,13 +38,13 @@ pub(crate) enum Node {
 }
 
 impl Node {
-    fn daemon(&mut self) -> Option<&mut dyn Daemon> {
+    fn process(&mut self) -> &mut dyn Process {
         match self {
-            Node::Registry(node) => Some(&mut **node),
-            Node::Shards(node) => Some(&mut **node),
-            Node::Coordinator(node) => Some(&mut **node),
-            Node::Blocks(node) => Some(&mut **node),
-            Node::Client(_) => None,
+            Node::Registry(node) => &mut **node,
+            Node::Shards(node) => &mut **node,
+            Node::Coordinator(node) => &mut **node,
+            Node::Blocks(node) => &mut **node,
+            Node::Client(node) => &mut **node,
         }
     }
 
@@ -118,8 +118,6 @@ pub(crate) struct World {
     pub counts: Counts,
     /// Where the janitors run.
     pub(crate) janitors: Vec<NodeId>,
-    /// The client that manages who is let in.
-    keeper: NodeId,
     /// Nodes that crash right after their next so many events: in the middle of what they do.
     pub(crate) armed: BTreeMap<NodeId, u32>,
     /// Nodes that do nothing until then, and then go on as if nothing had been.
@@ -161,29 +159,7 @@ impl World {
         node.me().life += 1;
         let life = node.me().life;
         self.kernel.note(format_args!("start {id} (life {life})"));
-        match node {
-            Node::Client(client) => {
-                let (common, seed) = (Rc::clone(&self.common), self.kernel.rng.next_u64());
-                let (janitor, keeper) =
-                    (self.janitors.iter().position(|&janitor| janitor == id), self.keeper);
-                client.start(&mut self.kernel, seed, |port| -> Task {
-                    if let Some(number) = janitor {
-                        Box::pin(janitor::run(number, port, common))
-                    } else if id == keeper {
-                        Box::pin(access::run(life, port, common))
-                    } else {
-                        Box::pin(workload::run(id.0, life, port, common))
-                    }
-                });
-                Ok(())
-            }
-            node => match node.daemon() {
-                Some(daemon) => {
-                    daemon.start(&mut self.kernel).map_err(|why| format!("{id} does not start: {why}"))
-                }
-                None => Ok(()),
-            },
-        }
+        node.process().start(&mut self.kernel).map_err(|why| format!("{id} does not start: {why}"))
     }
 
     pub(crate) fn crash(&mut self, id: NodeId) -> Result<(), String> {
@@ -196,13 +172,8 @@ impl World {
         self.paused.remove(&id);
         // Timers of this life mean nothing from here on.
         self.nodes[id.0].me().life += 1;
-        match &mut self.nodes[id.0] {
-            Node::Client(client) => {
-                client.crash();
-                Ok(())
-            }
-            node => node.daemon().map_or(Ok(()), |daemon| daemon.crash(&mut self.kernel)),
-        }
+        self.nodes[id.0].process().crash(&mut self.kernel);
+        Ok(())
     }
 
     /// Now, or a few of its events from now.
@@ -245,7 +216,10 @@ impl World {
             self.paused.remove(&to);
         }
         let elections = self.kernel.oracle.elections();
-        self.dispatch(event)?;
+        match to.filter(|to| self.nodes[to.0].is_spoiled()) {
+            Some(node) => self.dispatch_to_spoiled(node, event)?,
+            None => self.dispatch(event)?,
+        }
         self.look_at_levels();
         if self.ambush && self.kernel.oracle.elections() > elections {
             self.spring_ambush()?;
@@ -268,18 +242,9 @@ impl World {
         }
     }
 
-    fn dispatch(&mut self, event: Event) -> Result<(), String> {
-        let node = match &event {
-            Event::Deliver(envelope) => envelope.to,
-            Event::Peer(envelope) => envelope.to,
-            Event::Timer { node, .. } => *node,
-            Event::Fault(_) => return self.dispatch_one(event),
-        };
-        if !self.nodes[node.0].is_spoiled() {
-            return self.dispatch_one(event);
-        }
+    fn dispatch_to_spoiled(&mut self, node: NodeId, event: Event) -> Result<(), String> {
         // What raft cannot read it panics of: the process ends then.
-        let attempt = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.dispatch_one(event)));
+        let attempt = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.dispatch(event)));
         attempt.unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             self.kernel.note(format_args!("{node} panics: {text}"));
@@ -287,7 +252,7 @@ impl World {
         })
     }
 
-    fn dispatch_one(&mut self, event: Event) -> Result<(), String> {
+    fn dispatch(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Deliver(envelope) => {
                 let to = envelope.to;
@@ -305,19 +270,10 @@ impl World {
                     return Ok(());
                 }
                 let Some(envelope) = self.relay(envelope) else { return Ok(()) };
-                let kernel = &mut self.kernel;
-                let result = match &mut self.nodes[to.0] {
-                    Node::Client(client) => {
-                        if envelope.reply {
-                            client.on_reply(kernel, envelope);
-                        }
-                        Ok(())
-                    }
-                    node => match node.daemon() {
-                        Some(daemon) if envelope.reply => daemon.on_reply(kernel, envelope),
-                        Some(daemon) => daemon.on_request(kernel, envelope),
-                        None => Ok(()),
-                    },
+                let process = self.nodes[to.0].process();
+                let result = match envelope.reply {
+                    true => process.on_reply(&mut self.kernel, envelope.tag, Some(envelope.parts)),
+                    false => process.on_request(&mut self.kernel, envelope),
                 };
                 crate::check::clock(&mut self.nodes[to.0], &self.kernel)?;
                 self.stopped(to, result)?;
@@ -336,8 +292,8 @@ impl World {
                 }
                 let kernel = &mut self.kernel;
                 let result =
-                    self.nodes[to.0].daemon().map_or(Ok(()), |daemon| daemon.on_peer(kernel, envelope));
-                self.stopped(to, result)?;
+                    with_store!(&mut self.nodes[to.0], |host| host.store.receive(kernel, &host.me, envelope));
+                self.stopped(to, result.unwrap_or(Ok(())))?;
             }
             Event::Timer { node: id, life, timer } => {
                 if !self.up[id.0] || self.nodes[id.0].me().life != life {
@@ -346,14 +302,7 @@ impl World {
                 if matches!(timer, Timer::RaftTick(_)) {
                     self.give_up_passing(id);
                 }
-                let kernel = &mut self.kernel;
-                let result = match &mut self.nodes[id.0] {
-                    Node::Client(client) => {
-                        client.on_timer(kernel, timer);
-                        Ok(())
-                    }
-                    node => node.daemon().map_or(Ok(()), |daemon| daemon.on_timer(kernel, timer)),
-                };
+                let result = self.nodes[id.0].process().on_timer(&mut self.kernel, timer);
                 self.stopped(id, result)?;
             }
             Event::Fault(fault) => self.fault(fault)?,
@@ -500,12 +449,10 @@ impl World {
         task: impl AsyncFnOnce(Port) -> T + 'static,
     ) -> Result<Receiver<T>, String> {
         let (id, (sender, result)) = (self.nodes.len() - 1, channel());
-        let seed = self.kernel.rng.next_u64();
         let Node::Client(client) = &mut self.nodes[id] else { return Err("no client".to_owned()) };
         client.me.life += 1;
         self.up[id] = true;
-        client
-            .start(&mut self.kernel, seed, |port| Box::pin(async move { _ = sender.send(task(port).await) }));
+        client.begin(&mut self.kernel, |port| Box::pin(async move { _ = sender.send(task(port).await) }));
         Ok(result)
     }
 

@@ -23,57 +23,46 @@ pub(crate) mod sharing;
 pub(crate) mod traps;
 pub(crate) mod workload;
 
-use std::future::Future;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
+use rand::RngCore;
+
 use crate::kernel::{Envelope, Kernel, Timer};
-use crate::nodes::{Cluster, Me};
+use crate::nodes::{Cluster, Me, Process};
 use port::Port;
 
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+/// Makes the task of a client for one of its lives.
+pub(crate) type Program = Rc<dyn Fn(&Me, Port) -> Task>;
 
 pub(crate) struct Client {
     pub me: Me,
     cluster: Cluster,
     port: Port,
+    program: Program,
     task: Option<Task>,
 }
 
 impl Client {
-    pub fn new(me: Me, cluster: Cluster) -> Client {
+    pub fn new(me: Me, cluster: Cluster, program: Program) -> Client {
         let port = Port::new(&me, &cluster, 0);
-        Client { me, cluster, port, task: None }
+        Client { me, cluster, port, program, task: None }
     }
 
     /// Begins a new life with this task.
-    pub fn start(&mut self, kernel: &mut Kernel, seed: u64, task: impl FnOnce(Port) -> Task) {
-        self.port = Port::new(&self.me, &self.cluster, seed);
+    pub fn begin(&mut self, kernel: &mut Kernel, task: impl FnOnce(Port) -> Task) {
+        self.port = Port::new(&self.me, &self.cluster, kernel.rng.next_u64());
         self.port.set_now(kernel.now);
         self.task = Some(task(self.port.clone()));
         self.poll(kernel);
     }
 
-    pub fn crash(&mut self) {
-        self.task = None;
-    }
-
     pub fn is_done(&self) -> bool {
         self.task.is_none()
-    }
-
-    pub fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) {
-        if self.port.arrived(reply.tag, Some(reply.parts)) {
-            self.poll(kernel);
-        }
-    }
-
-    pub fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) {
-        if let Timer::Expired(tag) = timer
-            && self.port.arrived(tag, None)
-        {
-            self.poll(kernel);
-        }
     }
 
     fn poll(&mut self, kernel: &mut Kernel) {
@@ -84,5 +73,33 @@ impl Client {
             self.task = None;
         }
         self.port.flush(kernel, &self.me);
+    }
+}
+
+impl Process for Client {
+    fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+        let (program, me) = (Rc::clone(&self.program), self.me.clone());
+        self.begin(kernel, |port| program(&me, port));
+        Ok(())
+    }
+
+    fn crash(&mut self, _: &mut Kernel) {
+        self.task = None;
+    }
+
+    fn on_request(&mut self, _: &mut Kernel, _: Envelope) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
+        if self.port.arrived(tag, parts) {
+            self.poll(kernel);
+        }
+        Ok(())
+    }
+
+    fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
+        let Timer::Expired(tag) = timer else { return Ok(()) };
+        self.on_reply(kernel, tag, None)
     }
 }

@@ -10,7 +10,7 @@ use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
 use rand::{Rng, RngCore};
 
 use super::segments::Segments;
-use super::{Cluster, Daemon, Me, RegistryLine, decode, encode, reply_header, whole_map};
+use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer};
 
@@ -292,7 +292,7 @@ fn fetch_reply(result: Result<Bytes, BlockError>) -> Vec<Bytes> {
     }
 }
 
-impl Daemon for BlockHost {
+impl Process for BlockHost {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         for disk in &mut self.disks {
             let lose_journal = kernel.rng.random_range(0..8) == 0;
@@ -303,12 +303,11 @@ impl Daemon for BlockHost {
         Ok(())
     }
 
-    fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+    fn crash(&mut self, kernel: &mut Kernel) {
         self.writing.clear();
         for disk in &mut self.disks {
             disk.segments.crash(&mut kernel.rng);
         }
-        Ok(())
     }
 
     fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
@@ -334,8 +333,8 @@ impl Daemon for BlockHost {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
-        if self.line.arrived(reply.tag, Some(reply.parts)) {
+    fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
+        if self.line.arrived(tag, parts) {
             self.line.go_on(kernel, &self.me);
         }
         Ok(())
@@ -345,8 +344,8 @@ impl Daemon for BlockHost {
         match timer {
             Timer::Disk(number) => self.go_on(kernel, number),
             Timer::Heartbeat => self.heartbeat(kernel),
-            Timer::Expired(tag) if self.line.arrived(tag, None) => drop(self.line.go_on(kernel, &self.me)),
-            Timer::Turn | Timer::RaftTick(_) | Timer::Tick | Timer::Expired(_) => {}
+            Timer::Expired(tag) => self.on_reply(kernel, tag, None)?,
+            Timer::Turn | Timer::RaftTick(_) | Timer::Tick => {}
         }
         Ok(())
     }

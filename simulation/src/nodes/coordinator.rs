@@ -28,12 +28,12 @@ use eggs_wire_core::replies;
 use prost::Message;
 
 use super::{
-    Asking, BEGUN, Cluster, Daemon, Me, RegistryLine, decode, encode, go_on, node_at, reply_header,
+    Asking, BEGUN, Cluster, Me, Process, RegistryLine, decode, encode, go_on, node_at, reply_header,
     request_header, whole_map, wishing,
 };
 use crate::bug::Bug;
 use crate::client::port::Port;
-use crate::kernel::{Envelope, Kernel, MILLISECOND, PeerEnvelope, Rpc, SECOND, Timer};
+use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, SECOND, Timer};
 use crate::store::{Offered, Store, Turned, Waiter};
 
 pub(crate) const GROUP: GroupId = GroupId::CROSSDIR;
@@ -348,33 +348,6 @@ impl Coordinator {
         self.me.timer(kernel, 0, Timer::Expired(BEGUN));
     }
 
-    /// Something has come for what it asks of the registry or the shards.
-    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
-        if !self.line.arrived(tag, parts) {
-            return Ok(());
-        }
-        let map = self.line.go_on(kernel, &self.me);
-        let steps = go_on(&mut self.steps);
-        self.line.port.flush(kernel, &self.me);
-        let wall = self.me.wall(kernel);
-        if let Some((time, map)) = map {
-            self.store.clock.observe(time, wall);
-            self.joined = true;
-            self.balance = Balance::from_map(&map);
-            self.full = FullHosts::from_map(&map);
-            self.store.follow(kernel, &self.me, &map)?;
-        }
-        for Stepped { asked, received, time } in steps {
-            self.store.clock.observe(time, wall);
-            let input = match asked {
-                Asked::Write(tag) => Input::Write { tag, received: received.write() },
-                Asked::Stat(tag) => Input::Stat { tag, received: self.seen(received.stat()) },
-            };
-            self.step(kernel, input)?;
-        }
-        Ok(())
-    }
-
     /// What the driver sees of a directory.
     fn seen(&mut self, mut received: Received<pb::StatReply>) -> Received<pb::StatReply> {
         if let Received::Answer(pb::StatReply { attributes: Some(attributes) }) = &mut received {
@@ -432,7 +405,7 @@ impl Coordinator {
     }
 }
 
-impl Daemon for Coordinator {
+impl Process for Coordinator {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         self.store.open(kernel, &self.me)?;
         self.line.start(kernel, &self.me, &self.cluster);
@@ -440,7 +413,7 @@ impl Daemon for Coordinator {
         Ok(())
     }
 
-    fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+    fn crash(&mut self, kernel: &mut Kernel) {
         self.driver = None;
         self.taking_over = false;
         self.callers.dismiss();
@@ -451,7 +424,6 @@ impl Daemon for Coordinator {
         self.tick_at = None;
         let state = self.store.random_state_after(kernel);
         self.store.crash(kernel, &self.me, state);
-        Ok(())
     }
 
     fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
@@ -464,8 +436,31 @@ impl Daemon for Coordinator {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
-        self.arrived(kernel, reply.tag, Some(reply.parts))
+    /// Something has come for what it asks of the registry or the shards.
+    fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
+        if !self.line.arrived(tag, parts) {
+            return Ok(());
+        }
+        let map = self.line.go_on(kernel, &self.me);
+        let steps = go_on(&mut self.steps);
+        self.line.port.flush(kernel, &self.me);
+        let wall = self.me.wall(kernel);
+        if let Some((time, map)) = map {
+            self.store.clock.observe(time, wall);
+            self.joined = true;
+            self.balance = Balance::from_map(&map);
+            self.full = FullHosts::from_map(&map);
+            self.store.follow(kernel, &self.me, &map)?;
+        }
+        for Stepped { asked, received, time } in steps {
+            self.store.clock.observe(time, wall);
+            let input = match asked {
+                Asked::Write(tag) => Input::Write { tag, received: received.write() },
+                Asked::Stat(tag) => Input::Stat { tag, received: self.seen(received.stat()) },
+            };
+            self.step(kernel, input)?;
+        }
+        Ok(())
     }
 
     fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
@@ -479,7 +474,7 @@ impl Daemon for Coordinator {
             }
             Timer::Expired(tag) => {
                 let Some((awaited, waiter)) = self.deadlines.remove(&tag) else {
-                    return self.arrived(kernel, tag, None);
+                    return self.on_reply(kernel, tag, None);
                 };
                 for waiter in self.callers.give_up(awaited, |other| other.tag == waiter.tag) {
                     self.answer(kernel, waiter, Answer::Error(awaited.in_progress()));
@@ -488,10 +483,6 @@ impl Daemon for Coordinator {
             Timer::Disk(_) => {}
         }
         Ok(())
-    }
-
-    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), String> {
-        self.store.receive(kernel, &self.me, envelope)
     }
 }
 

@@ -33,9 +33,7 @@ use rand::{Rng, RngCore};
 
 use crate::bug::Bug;
 use crate::client::port::Port;
-use crate::kernel::{
-    Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, PeerEnvelope, Rpc, SECOND, Timer, wall,
-};
+use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer, wall};
 use crate::release::Release;
 
 /// What every daemon and client knows from its start.
@@ -145,19 +143,16 @@ impl Me {
     }
 }
 
-/// Every daemon of the cluster, seen from the world. An error says why its storage failed, which ends a daemon.
-pub(crate) trait Daemon {
+/// A daemon or a client, seen from the world. An error says why its storage failed, which ends a daemon.
+pub(crate) trait Process {
     /// Begins to serve; its stores are as the last crash left them.
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String>;
     /// Loses everything that is not durable.
-    fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String>;
+    fn crash(&mut self, kernel: &mut Kernel);
     fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String>;
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String>;
+    /// Takes the reply to one of its own requests, or `None` if that has taken too long.
+    fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String>;
     fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String>;
-    /// Another store has something to say.
-    fn on_peer(&mut self, _kernel: &mut Kernel, _envelope: PeerEnvelope) -> Result<(), String> {
-        Ok(())
-    }
 }
 
 /// Address of a node, as the registry keeps it.

@@ -16,9 +16,9 @@ use eggs_shuckle_core::{
 };
 use prost::Message;
 
-use super::{Cluster, Daemon, Me, RegistryLine, decode, encode, reply_header, whole_map};
+use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
-use crate::kernel::{Envelope, Kernel, PeerEnvelope, Rpc, SECOND, Timer};
+use crate::kernel::{Envelope, Kernel, Rpc, SECOND, Timer};
 use crate::store::{Offered, Store, Turned, Waiter};
 
 pub(crate) const GROUP: GroupId = GroupId::SHUCKLE;
@@ -210,16 +210,6 @@ impl Registry {
         self.log(kernel, command)
     }
 
-    /// Something has come for what it asks of the one that leads, which may be itself.
-    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
-        if !self.line.arrived(tag, parts) {
-            return Ok(());
-        }
-        let Some((time, map)) = self.line.go_on(kernel, &self.me) else { return Ok(()) };
-        self.store.clock.observe(time, self.me.wall(kernel));
-        self.store.follow(kernel, &self.me, &map)
-    }
-
     fn heartbeat(&mut self, kernel: &mut Kernel) {
         let register = self.store.register(&self.me, pb::StoreKind::StoreShuckle);
         let time = self.store.clock.now(self.me.wall(kernel));
@@ -306,7 +296,7 @@ fn unlogged(bug: Option<Bug>, command: &pb::RegistryCommand) -> Option<Answer> {
     }
 }
 
-impl Daemon for Registry {
+impl Process for Registry {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         self.store.open(kernel, &self.me)?;
         self.line.start(kernel, &self.me, &self.cluster);
@@ -314,12 +304,11 @@ impl Daemon for Registry {
         Ok(())
     }
 
-    fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+    fn crash(&mut self, kernel: &mut Kernel) {
         self.health = None;
         self.reading.clear();
         let state = self.store.random_state_after(kernel);
         self.store.crash(kernel, &self.me, state);
-        Ok(())
     }
 
     fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
@@ -329,8 +318,14 @@ impl Daemon for Registry {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
-        self.arrived(kernel, reply.tag, Some(reply.parts))
+    /// Something has come for what it asks of the one that leads, which may be itself.
+    fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
+        if !self.line.arrived(tag, parts) {
+            return Ok(());
+        }
+        let Some((time, map)) = self.line.go_on(kernel, &self.me) else { return Ok(()) };
+        self.store.clock.observe(time, self.me.wall(kernel));
+        self.store.follow(kernel, &self.me, &map)
     }
 
     fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
@@ -343,13 +338,9 @@ impl Daemon for Registry {
                 let pause = if kernel.now < 3 * SECOND { SECOND / 10 } else { SECOND };
                 self.me.timer(kernel, pause, Timer::Tick);
             }
-            Timer::Expired(tag) => self.arrived(kernel, tag, None)?,
+            Timer::Expired(tag) => self.on_reply(kernel, tag, None)?,
             Timer::Tick | Timer::Disk(_) => {}
         }
         Ok(())
-    }
-
-    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), String> {
-        self.store.receive(kernel, &self.me, envelope)
     }
 }

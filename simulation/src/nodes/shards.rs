@@ -23,9 +23,9 @@ use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
 
-use super::{Cluster, Daemon, Me, RegistryLine, decode, encode, reply_header, whole_map};
+use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::{Bug, BuggyShard};
-use crate::kernel::{Envelope, Kernel, MILLISECOND, PeerEnvelope, Rpc, Timer};
+use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, Timer};
 use crate::release::Release;
 use crate::store::{Offered, Store, Turned, Waiter};
 
@@ -441,20 +441,6 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Something has come for what it asks of the registry.
-    fn arrived(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
-        if !self.line.arrived(tag, parts) {
-            return Ok(());
-        }
-        let Some((time, map)) = self.line.go_on(kernel, &self.me) else { return Ok(()) };
-        self.store.clock.observe(time, self.me.wall(kernel));
-        self.services = eggs_shard_core::Cluster::from_map(&map);
-        let common = eggs_proto::level::of_cluster(&map).min(self.release.level());
-        self.closed_below = self.closed_below.max(common);
-        self.joined = true;
-        self.store.follow(kernel, &self.me, &map)
-    }
-
     fn heartbeat(&mut self, kernel: &mut Kernel) {
         let mut register = self.store.register(&self.me, pb::StoreKind::StoreShard);
         for group in &mut register.led {
@@ -478,7 +464,7 @@ impl ShardStore {
     }
 }
 
-impl Daemon for ShardStore {
+impl Process for ShardStore {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         self.store.recycles_log = self.release.recycles_log();
         self.store.open(kernel, &self.me)?;
@@ -490,14 +476,13 @@ impl Daemon for ShardStore {
         Ok(())
     }
 
-    fn crash(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+    fn crash(&mut self, kernel: &mut Kernel) {
         self.parked.clear();
         self.reads = Reads::default();
         self.settling.clear();
         let state = self.store.random_state_after(kernel);
         kernel.note(format_args!("{} state store: {state:?}", self.me.id));
         self.store.crash(kernel, &self.me, state);
-        Ok(())
     }
 
     fn on_request(&mut self, kernel: &mut Kernel, request: Envelope) -> Result<(), String> {
@@ -510,8 +495,18 @@ impl Daemon for ShardStore {
         Ok(())
     }
 
-    fn on_reply(&mut self, kernel: &mut Kernel, reply: Envelope) -> Result<(), String> {
-        self.arrived(kernel, reply.tag, Some(reply.parts))
+    /// Something has come for what it asks of the registry.
+    fn on_reply(&mut self, kernel: &mut Kernel, tag: u64, parts: Option<Vec<Bytes>>) -> Result<(), String> {
+        if !self.line.arrived(tag, parts) {
+            return Ok(());
+        }
+        let Some((time, map)) = self.line.go_on(kernel, &self.me) else { return Ok(()) };
+        self.store.clock.observe(time, self.me.wall(kernel));
+        self.services = eggs_shard_core::Cluster::from_map(&map);
+        let common = eggs_proto::level::of_cluster(&map).min(self.release.level());
+        self.closed_below = self.closed_below.max(common);
+        self.joined = true;
+        self.store.follow(kernel, &self.me, &map)
     }
 
     fn on_timer(&mut self, kernel: &mut Kernel, timer: Timer) -> Result<(), String> {
@@ -522,14 +517,10 @@ impl Daemon for ShardStore {
                 self.tidy(kernel)?;
                 self.heartbeat(kernel);
             }
-            Timer::Expired(tag) => self.arrived(kernel, tag, None)?,
+            Timer::Expired(tag) => self.on_reply(kernel, tag, None)?,
             Timer::Tick => self.look_again(kernel)?,
             Timer::Disk(_) => {}
         }
         Ok(())
-    }
-
-    fn on_peer(&mut self, kernel: &mut Kernel, envelope: PeerEnvelope) -> Result<(), String> {
-        self.store.receive(kernel, &self.me, envelope)
     }
 }

@@ -12,9 +12,10 @@ use rand::{Rng, RngCore};
 use super::{CLIENT_AHEAD, Counts, FAIR, Node, World};
 use crate::Options;
 use crate::bug::Bug;
-use crate::client::Client;
+use crate::client::port::Port;
 use crate::client::sharing::Witnessed;
 use crate::client::workload::Common;
+use crate::client::{Client, Task, access, janitor, workload};
 use crate::faults::Fault;
 use crate::history::History;
 use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, SECOND};
@@ -110,7 +111,6 @@ impl World {
             common,
             counts: Counts::default(),
             janitors: Vec::new(),
-            keeper: NodeId(usize::MAX),
             armed: BTreeMap::new(),
             paused: BTreeMap::new(),
             passing: BTreeMap::new(),
@@ -180,24 +180,22 @@ impl World {
             let host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
             self.add(Node::Blocks(Box::new(host)));
         }
-        // The first of the clients is a janitor.
-        self.janitors.push(NodeId(self.nodes.len()));
-        for n in 0..=options.clients {
-            let mut me = self.me(machines + options.block_hosts + n);
+        let first = machines + options.block_hosts;
+        self.add_janitor(first, 0);
+        for n in 1..=options.clients {
+            let id = self.add_client(first + n, |me, port, common| {
+                Box::pin(workload::run(me.id.0, me.life, port, common))
+            });
             if n == 1 {
                 // Its clock is wrong, by less than what servers do not believe.
-                me.skew = CLIENT_AHEAD;
+                self.nodes[id.0].me().skew = CLIENT_AHEAD;
             }
-            self.add(Node::Client(Box::new(Client::new(me, cluster.clone()))));
         }
+        let keeper = first + options.clients + 1;
         for n in 1..JANITORS {
-            self.janitors.push(NodeId(self.nodes.len()));
-            let me = self.me(machines + options.block_hosts + options.clients + 1 + n);
-            self.add(Node::Client(Box::new(Client::new(me, cluster.clone()))));
+            self.add_janitor(keeper + n, n);
         }
-        self.keeper = NodeId(self.nodes.len());
-        let me = self.me(machines + options.block_hosts + options.clients + 1);
-        self.add(Node::Client(Box::new(Client::new(me, cluster))));
+        self.add_client(keeper, |me, port, common| Box::pin(access::run(me.life, port, common)));
         // The spare machine may join later.
         let joins_late = spare > 0 && self.faults && self.kernel.chance(500);
         for at in 0..self.nodes.len() {
@@ -227,6 +225,23 @@ impl World {
     fn me_on(&mut self, machine: usize) -> Me {
         let (skew, drift) = self.clocks[machine];
         Me { id: NodeId(self.nodes.len()), life: 0, skew, drift, machine }
+    }
+
+    fn add_janitor(&mut self, machine: usize, number: usize) {
+        let id =
+            self.add_client(machine, move |_, port, common| Box::pin(janitor::run(number, port, common)));
+        self.janitors.push(id);
+    }
+
+    fn add_client(
+        &mut self,
+        machine: usize,
+        task: impl Fn(&Me, Port, Rc<Common>) -> Task + 'static,
+    ) -> NodeId {
+        let (me, common) = (self.me(machine), Rc::clone(&self.common));
+        let program = Rc::new(move |me: &Me, port| task(me, port, Rc::clone(&common)));
+        self.add(Node::Client(Box::new(Client::new(me, self.cluster.clone(), program))));
+        NodeId(self.nodes.len() - 1)
     }
 
     fn add(&mut self, node: Node) {
