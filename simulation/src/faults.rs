@@ -15,7 +15,7 @@ pub(crate) use network::Partition;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use crate::kernel::{Event, MILLISECOND, NodeId, SECOND, Weather};
+use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
 use crate::world::{FAIR, Node, World, with_store};
 
 #[derive(Debug, Clone)]
@@ -50,79 +50,52 @@ pub(crate) enum Fault {
 impl World {
     pub(crate) fn fault(&mut self, fault: Fault) -> Result<(), String> {
         match fault {
+            Fault::Next | Fault::Flap(..) | Fault::ClockBack(..) if !self.chaos => {}
             Fault::Next => {
-                if self.chaos {
-                    self.something()?;
-                    let pause = self.kernel.rng.random_range(20 * MILLISECOND..900 * MILLISECOND);
-                    self.kernel.at(self.kernel.now + pause, Event::Fault(Fault::Next));
-                }
-                Ok(())
+                self.something();
+                self.kernel.fault_after(20 * MILLISECOND..900 * MILLISECOND, Fault::Next);
             }
-            Fault::Restart(id) => self.start(id),
-            Fault::Mend(partition) => {
-                self.mend(&partition);
-                Ok(())
-            }
+            Fault::Restart(id) => self.start(id)?,
+            Fault::Mend(partition) => self.mend(&partition),
             Fault::Flap(partition, left) => {
-                if !self.chaos {
-                    return Ok(());
-                }
                 if left % 2 == 1 {
                     self.cut(&partition);
                 } else {
                     self.mend(&partition);
                 }
                 if left > 0 {
-                    let pause = self.kernel.rng.random_range(40 * MILLISECOND..900 * MILLISECOND);
-                    self.kernel.at(self.kernel.now + pause, Event::Fault(Fault::Flap(partition, left - 1)));
+                    self.kernel
+                        .fault_after(40 * MILLISECOND..900 * MILLISECOND, Fault::Flap(partition, left - 1));
                 }
-                Ok(())
             }
             Fault::DiskHasRoom(host, disk) => {
                 if let Node::Blocks(host) = &mut self.nodes[host.0] {
                     host.disks[disk].full = false;
                 }
-                Ok(())
             }
-            Fault::NewDisk(host) => {
-                self.add_disk(host);
-                Ok(())
-            }
+            Fault::NewDisk(host) => self.add_disk(host),
             Fault::LogHasRoom(id) => {
                 self.set_full(id, false);
                 let kernel = &mut self.kernel;
                 with_store!(&mut self.nodes[id.0], |host| host.store.has_room(kernel, &host.me));
-                Ok(())
             }
-            Fault::StoreHasRoom(id) => {
-                self.set_almost_full(id, false);
-                Ok(())
-            }
-            Fault::ClockBack(machine, skew) => {
-                if self.chaos {
-                    self.set_skew(machine, skew);
-                }
-                Ok(())
-            }
+            Fault::StoreHasRoom(id) => self.set_almost_full(id, false),
+            Fault::ClockBack(machine, skew) => self.set_skew(machine, skew),
             Fault::Join => {
                 for id in std::mem::take(&mut self.late) {
                     self.counts.fault("joined");
                     self.start(id)?;
                 }
-                Ok(())
             }
             Fault::Upgrade => self.upgrade(),
             Fault::BadLuck(group, nodes) => self.bad_luck_strikes(group, nodes),
             Fault::Undrain(machine) => {
                 self.drained.remove(&machine);
                 self.operator(Op::DrainHost(pb::DrainHost { host: format!("host{machine}"), undo: true }));
-                Ok(())
             }
-            Fault::Calm => {
-                self.kernel.weather = FAIR;
-                Ok(())
-            }
+            Fault::Calm => self.kernel.weather = FAIR,
         }
+        Ok(())
     }
 
     fn random_node(&mut self, is: impl Fn(&Node) -> bool) -> NodeId {
@@ -144,16 +117,16 @@ impl World {
         self.select(|node| with_store!(node, |host| host.me.machine) == Some(machine))
     }
 
-    fn something(&mut self) -> Result<(), String> {
+    fn something(&mut self) {
         match self.kernel.rng.random_range(0..1000) {
-            0..130 => self.crash_one("crash", |node| matches!(node, Node::Shards(_)))?,
-            130..200 => self.crash_one("crash", |node| matches!(node, Node::Coordinator(_)))?,
-            200..230 => self.crash_one("crash", |node| matches!(node, Node::Registry(_)))?,
-            230..270 => self.crash_one("crash of disks", |node| matches!(node, Node::Blocks(_)))?,
+            0..130 => self.crash_one("crash", |node| matches!(node, Node::Shards(_))),
+            130..200 => self.crash_one("crash", |node| matches!(node, Node::Coordinator(_))),
+            200..230 => self.crash_one("crash", |node| matches!(node, Node::Registry(_))),
+            230..270 => self.crash_one("crash of disks", |node| matches!(node, Node::Blocks(_))),
             270..290 => self.deafen_leader(),
-            290..320 => self.crash_one("crash of a client", |node| matches!(node, Node::Client(_)))?,
-            320..360 => self.crash_machine()?,
-            360..375 => self.power_cut()?,
+            290..320 => self.crash_one("crash of a client", |node| matches!(node, Node::Client(_))),
+            320..360 => self.crash_machine(),
+            360..375 => self.power_cut(),
             375..410 => self.spring_later(),
             410..455 => self.snapshot(),
             455..470 => self.almost_full_disk(),
@@ -167,19 +140,17 @@ impl World {
             690..705 => self.pause(),
             705..730 => self.deafen_leader(),
             730..740 => self.jump_clock(),
-            740..770 => self.spoil_log()?,
+            740..770 => self.spoil_log(),
             770..780 => self.bad_luck(),
             780..860 => self.spoil_disk(),
             860..940 => self.change_members(),
-            940..960 => self.lose_log_file()?,
+            940..960 => self.lose_log_file(),
             _ => {
                 self.counts.fault("bad weather");
                 self.kernel.weather = Weather { lost: 100, duplicated: 100, slow: 100, broken: 20 };
-                let calm = self.kernel.rng.random_range(100 * MILLISECOND..2 * SECOND);
-                self.kernel.at(self.kernel.now + calm, Event::Fault(Fault::Calm));
+                self.kernel.fault_after(100 * MILLISECOND..2 * SECOND, Fault::Calm);
             }
         }
-        Ok(())
     }
 
     // ---- clocks ----
@@ -201,7 +172,6 @@ impl World {
         let jump = self.kernel.rng.random_range(-3 * SECOND as i64..3 * SECOND as i64);
         self.kernel.note(format_args!("the clock of machine {machine} jumps by {jump}"));
         self.set_skew(machine, before + jump);
-        let back = self.kernel.rng.random_range(SECOND..8 * SECOND);
-        self.kernel.at(self.kernel.now + back, Event::Fault(Fault::ClockBack(machine, before)));
+        self.kernel.fault_after(SECOND..8 * SECOND, Fault::ClockBack(machine, before));
     }
 }

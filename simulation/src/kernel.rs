@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -231,6 +232,12 @@ impl Kernel {
     pub fn at(&mut self, when: u64, event: Event) {
         self.sequence += 1;
         self.queue.insert((when.max(self.now), self.sequence), event);
+    }
+
+    /// Schedules a fault after a random delay.
+    pub fn fault_after(&mut self, delays: Range<u64>, fault: Fault) {
+        let delay = self.rng.random_range(delays);
+        self.at(self.now + delay, Event::Fault(fault));
     }
 
     pub fn timer(&mut self, node: NodeId, life: u64, delay: u64, timer: Timer) {

@@ -33,12 +33,12 @@ impl World {
             self.set_full(id, false);
             // Damage that nobody has noticed yet is noticed now.
             if self.nodes[at].is_spoiled() {
-                self.crash(id)?;
+                self.crash(id);
             }
             // Who has not been upgraded yet is now.
             let is_old = matches!(&self.nodes[at], Node::Shards(host) if host.is_old());
             if is_old {
-                self.crash(id)?;
+                self.crash(id);
             }
             match &mut self.nodes[at] {
                 Node::Blocks(host) => host.disks.iter_mut().for_each(|disk| disk.full = false),

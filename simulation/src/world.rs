@@ -162,9 +162,9 @@ impl World {
         node.process().start(&mut self.kernel).map_err(|why| format!("{id} does not start: {why}"))
     }
 
-    pub(crate) fn crash(&mut self, id: NodeId) -> Result<(), String> {
+    pub(crate) fn crash(&mut self, id: NodeId) {
         if !std::mem::replace(&mut self.up[id.0], false) {
-            return Ok(());
+            return;
         }
         self.counts.crashes += 1;
         self.kernel.note(format_args!("crash {id}"));
@@ -173,27 +173,24 @@ impl World {
         // Timers of this life mean nothing from here on.
         self.nodes[id.0].me().life += 1;
         self.nodes[id.0].process().crash(&mut self.kernel);
-        Ok(())
     }
 
     /// Now, or a few of its events from now.
-    pub(crate) fn crash_soon(&mut self, id: NodeId) -> Result<(), String> {
+    pub(crate) fn crash_soon(&mut self, id: NodeId) {
         if self.kernel.chance(300) {
             return self.crash_for(id);
         }
         let events = self.kernel.rng.random_range(1..12);
         self.armed.insert(id, events);
-        Ok(())
     }
 
-    pub(crate) fn crash_for(&mut self, id: NodeId) -> Result<(), String> {
-        self.crash(id)?;
+    pub(crate) fn crash_for(&mut self, id: NodeId) {
+        self.crash(id);
         let down = match self.kernel.rng.random_range(0..4) {
-            0 => self.kernel.rng.random_range(SECOND..8 * SECOND),
-            _ => self.kernel.rng.random_range(MILLISECOND..SECOND),
+            0 => SECOND..8 * SECOND,
+            _ => MILLISECOND..SECOND,
         };
-        self.kernel.at(self.kernel.now + down, Event::Fault(Fault::Restart(id)));
-        Ok(())
+        self.kernel.fault_after(down, Fault::Restart(id));
     }
 
     // ---- events ----
@@ -222,7 +219,7 @@ impl World {
         }
         self.look_at_levels();
         if self.ambush && self.kernel.oracle.elections() > elections {
-            self.spring_ambush()?;
+            self.spring_ambush();
         }
         if let Some(failure) = self.kernel.oracle.failures.first() {
             return Err(failure.clone());
@@ -248,7 +245,8 @@ impl World {
         attempt.unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             self.kernel.note(format_args!("{node} panics: {text}"));
-            self.crash_for(node)
+            self.crash_for(node);
+            Ok(())
         })
     }
 
@@ -315,16 +313,17 @@ impl World {
         let Err(why) = result else {
             let Some(left) = self.armed.get_mut(&id) else { return Ok(()) };
             *left = left.saturating_sub(1);
-            if *left > 0 {
-                return Ok(());
+            if *left == 0 {
+                self.armed.remove(&id);
+                self.crash_for(id);
             }
-            self.armed.remove(&id);
-            return self.crash_for(id);
+            return Ok(());
         };
         self.kernel.note(format_args!("{id} stops: {why}"));
         let expected = why.contains("input/output error") || why.contains("no space left");
         if expected || (self.nodes[id.0].is_spoiled() && why.contains("damaged")) {
-            return self.crash_for(id);
+            self.crash_for(id);
+            return Ok(());
         }
         Err(format!("{id} stopped: {why}"))
     }

@@ -82,7 +82,7 @@ fn wake(world: &mut World) -> Result<u64, String> {
         calls.shard(shard, stat, None, until).await.is_ok().then(|| calls.port.now() - asked)
     })?;
     world.run_for(2 * SECOND)?;
-    world.crash(leader)?;
+    world.crash(leader);
     world.run_for(died_before)?;
     gate.set(true);
     let took = world.end_task(&asking)?;

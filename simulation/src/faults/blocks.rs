@@ -6,7 +6,7 @@ use eggs_proto::BlockId;
 use rand::Rng;
 
 use super::Fault;
-use crate::kernel::{Event, NodeId, SECOND};
+use crate::kernel::{NodeId, SECOND};
 use crate::redundancy::Redundancy;
 use crate::world::{Node, World};
 
@@ -43,8 +43,7 @@ impl World {
                 if let Node::Blocks(host) = &mut self.nodes[id.0] {
                     host.disks[at].full = true;
                 }
-                let room = self.kernel.rng.random_range(SECOND..5 * SECOND);
-                self.kernel.at(self.kernel.now + room, Event::Fault(Fault::DiskHasRoom(id, at)));
+                self.kernel.fault_after(SECOND..5 * SECOND, Fault::DiskHasRoom(id, at));
             }
             2..6 => {
                 self.lose_disk(id, at);
@@ -80,8 +79,7 @@ impl World {
         self.counts.disks_lost += 1;
         disk.lost = true;
         disk.segments.wipe();
-        let new = self.kernel.rng.random_range(SECOND..6 * SECOND);
-        self.kernel.at(self.kernel.now + new, Event::Fault(Fault::NewDisk(id)));
+        self.kernel.fault_after(SECOND..6 * SECOND, Fault::NewDisk(id));
     }
 
     /// Bits of some blocks of a disk flip, as many as the code bears.

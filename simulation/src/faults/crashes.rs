@@ -4,40 +4,40 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::Fault;
-use crate::kernel::{Event, MILLISECOND, NodeId, SECOND};
+use crate::kernel::{MILLISECOND, NodeId, SECOND};
 use crate::world::{Node, World, with_store};
 
 impl World {
-    pub(super) fn crash_one(&mut self, kind: &'static str, is: impl Fn(&Node) -> bool) -> Result<(), String> {
+    pub(super) fn crash_one(&mut self, kind: &'static str, is: impl Fn(&Node) -> bool) {
         let id = self.random_node(is);
         if self.late.contains(&id) {
-            return Ok(());
+            return;
         }
         self.counts.fault(kind);
-        self.crash_soon(id)
+        self.crash_soon(id);
     }
 
     /// All that runs on a machine, at once.
-    pub(super) fn crash_machine(&mut self) -> Result<(), String> {
+    pub(super) fn crash_machine(&mut self) {
         let machine = self.random_machine();
         self.counts.fault("crash of a machine");
         for id in self.on_machine(machine) {
-            self.crash_store(id)?;
+            self.crash_store(id);
         }
-        Ok(())
     }
 
     /// Every machine at once.
-    pub(super) fn power_cut(&mut self) -> Result<(), String> {
+    pub(super) fn power_cut(&mut self) {
         self.counts.fault("power cut");
         for id in self.select(Node::is_store) {
-            self.crash_store(id)?;
+            self.crash_store(id);
         }
-        Ok(())
     }
 
-    fn crash_store(&mut self, id: NodeId) -> Result<(), String> {
-        if self.late.contains(&id) { Ok(()) } else { self.crash_for(id) }
+    fn crash_store(&mut self, id: NodeId) {
+        if !self.late.contains(&id) {
+            self.crash_for(id);
+        }
     }
 
     /// Whoever is elected next is cut off at once, and those that elected it crash.
@@ -55,10 +55,10 @@ impl World {
         }
     }
 
-    pub(crate) fn spring_ambush(&mut self) -> Result<(), String> {
-        let Some(store) = self.kernel.oracle.newest_leader() else { return Ok(()) };
+    pub(crate) fn spring_ambush(&mut self) {
+        let Some(store) = self.kernel.oracle.newest_leader() else { return };
         let Some(leader) = self.node_of(store) else {
-            return Ok(());
+            return;
         };
         let kind = self.nodes[leader.0].kind();
         self.ambush = false;
@@ -70,15 +70,13 @@ impl World {
         self.isolate(leader, until, true);
         for id in self.select(|node| node.kind() == kind) {
             if id != leader && self.up[id.0] && !self.paused.contains_key(&id) {
-                self.crash(id)?;
-                let down = self.kernel.rng.random_range(MILLISECOND..30 * MILLISECOND);
-                self.kernel.at(self.kernel.now + down, Event::Fault(Fault::Restart(id)));
+                self.crash(id);
+                self.kernel.fault_after(MILLISECOND..30 * MILLISECOND, Fault::Restart(id));
             }
         }
         for wakes in self.paused.values_mut() {
             *wakes = self.kernel.now + self.kernel.rng.random_range(MILLISECOND..100 * MILLISECOND);
         }
-        Ok(())
     }
 
     /// A process stands still for a while: it was paged out, or its virtual machine was moved.

@@ -85,8 +85,7 @@ impl World {
         let (pairs, peers) = (partition.pairs.len(), partition.peers);
         self.kernel.note(format_args!("cut {pairs} ways, from {:?}; peers {peers}", partition.pairs.first()));
         self.cut(&partition);
-        let mend = self.kernel.rng.random_range(50 * MILLISECOND..5 * SECOND);
-        self.kernel.at(self.kernel.now + mend, Event::Fault(Fault::Mend(partition)));
+        self.kernel.fault_after(50 * MILLISECOND..5 * SECOND, Fault::Mend(partition));
     }
 
     pub(super) fn flap(&mut self) {

@@ -8,7 +8,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::Fault;
-use crate::kernel::{Envelope, Event, MILLISECOND, NodeId, Rpc, SECOND, wall};
+use crate::kernel::{Envelope, MILLISECOND, NodeId, Rpc, SECOND, wall};
 use crate::nodes::{encode, request_header};
 use crate::release::Release;
 use crate::world::{Node, World, with_store};
@@ -35,8 +35,7 @@ impl World {
             self.counts.fault("drain");
             self.operator(Op::DrainHost(pb::DrainHost { host: format!("host{machine}"), undo: false }));
             if self.kernel.chance(900) {
-                let undo = self.kernel.rng.random_range(2 * SECOND..20 * SECOND);
-                self.kernel.at(self.kernel.now + undo, Event::Fault(Fault::Undrain(machine)));
+                self.kernel.fault_after(2 * SECOND..20 * SECOND, Fault::Undrain(machine));
             }
         } else if let Some(set) = self.random_members(&map) {
             self.counts.fault(if set.wanted.is_empty() {
@@ -98,24 +97,21 @@ impl World {
 
     /// People upgrade the stores one by one, and now and then have one go back, for as long as that is possible. A store that joins
     /// with the old program after the others have closed their directories to it is refused until it is upgraded.
-    pub(super) fn upgrade(&mut self) -> Result<(), String> {
+    pub(super) fn upgrade(&mut self) {
         if !self.chaos {
-            return Ok(());
+            return;
         }
-        let next = self.kernel.now + self.kernel.rng.random_range(500 * MILLISECOND..5 * SECOND);
-        self.kernel.at(next, Event::Fault(Fault::Upgrade));
+        self.kernel.fault_after(500 * MILLISECOND..5 * SECOND, Fault::Upgrade);
         let goes_back = self.kernel.chance(250);
         let is_one = |node: &Node| matches!(node, Node::Shards(host) if host.is_old() != goes_back);
         let mut here = self.select(is_one);
         here.retain(|id| !self.late.contains(id));
-        let Some(&id) = here.choose(&mut self.kernel.rng) else { return Ok(()) };
-        let Node::Shards(host) = &mut self.nodes[id.0] else { return Ok(()) };
-        if goes_back {
-            if !host.go_back() {
-                return Ok(());
-            }
-        } else {
+        let Some(&id) = here.choose(&mut self.kernel.rng) else { return };
+        let Node::Shards(host) = &mut self.nodes[id.0] else { return };
+        if !goes_back {
             host.upgrade();
+        } else if !host.go_back() {
+            return;
         }
         self.counts.fault(match (goes_back, self.cluster.founder == Release::V0_1) {
             (true, true) => "return to 0.1.0",
@@ -124,6 +120,8 @@ impl World {
             (false, false) => "upgrade from 0.2.0",
         });
         self.kernel.note(format_args!("{id} gets another version; back: {goes_back}"));
-        if self.up[id.0] { self.crash_for(id) } else { Ok(()) }
+        if self.up[id.0] {
+            self.crash_for(id);
+        }
     }
 }

@@ -41,8 +41,7 @@ impl World {
         let id = self.random_node(Node::is_store);
         self.kernel.note(format_args!("{id} has no room"));
         self.set_full(id, true);
-        let room = self.kernel.rng.random_range(200 * MILLISECOND..4 * SECOND);
-        self.kernel.at(self.kernel.now + room, Event::Fault(Fault::LogHasRoom(id)));
+        self.kernel.fault_after(200 * MILLISECOND..4 * SECOND, Fault::LogHasRoom(id));
     }
 
     pub(crate) fn set_almost_full(&mut self, id: NodeId, is_almost_full: bool) {
@@ -55,8 +54,7 @@ impl World {
         let id = self.random_node(Node::is_store);
         self.kernel.note(format_args!("another program takes the rest of the disk of {id}"));
         self.set_almost_full(id, true);
-        let room = self.kernel.rng.random_range(200 * MILLISECOND..3 * SECOND);
-        self.kernel.at(self.kernel.now + room, Event::Fault(Fault::StoreHasRoom(id)));
+        self.kernel.fault_after(200 * MILLISECOND..3 * SECOND, Fault::StoreHasRoom(id));
     }
 
     pub(super) fn slow_disk(&mut self) {
@@ -67,10 +65,10 @@ impl World {
     }
 
     /// A bit of a log flips, or a machine comes back with an empty disk: as long as the others can bear it.
-    pub(super) fn spoil_log(&mut self) -> Result<(), String> {
+    pub(super) fn spoil_log(&mut self) {
         let id = self.random_node(Node::is_store);
         if !self.bears_loss_of(id) {
-            return Ok(());
+            return;
         }
         let kernel = &mut self.kernel;
         if kernel.chance(700) {
@@ -80,34 +78,31 @@ impl World {
                 self.counts.fault("bit of a log");
                 // Noticed when it is read: now and then soon.
                 if self.kernel.chance(600) {
-                    return self.crash_for(id);
+                    self.crash_for(id);
                 }
             }
-            return Ok(());
+            return;
         }
         self.counts.fault("empty disk");
-        self.crash(id)?;
+        self.crash(id);
         self.kernel.note(format_args!("{id} comes back with an empty disk"));
         let kernel = &mut self.kernel;
         with_store!(&mut self.nodes[id.0], |host| host.store.replace_disk(kernel));
-        let down = self.kernel.rng.random_range(MILLISECOND..4 * SECOND);
-        self.kernel.at(self.kernel.now + down, Event::Fault(Fault::Restart(id)));
-        Ok(())
+        self.kernel.fault_after(MILLISECOND..4 * SECOND, Fault::Restart(id));
     }
 
     /// A store starts again without one of the files of its log, if the others can bear it.
-    pub(super) fn lose_log_file(&mut self) -> Result<(), String> {
+    pub(super) fn lose_log_file(&mut self) {
         let id = self.random_node(Node::is_store);
         if !self.bears_loss_of(id) {
-            return Ok(());
+            return;
         }
-        self.crash_for(id)?;
+        self.crash_for(id);
         let kernel = &mut self.kernel;
         let lost = with_store!(&mut self.nodes[id.0], |host| host.store.lose_log_file(kernel, &host.me));
         if lost == Some(true) {
             self.counts.fault("lost log file");
         }
-        Ok(())
     }
 
     /// What is on two of three replicas is lost to one of them while the other does not answer.
@@ -127,30 +122,20 @@ impl World {
         self.kernel.at(strikes, Event::Fault(Fault::BadLuck(group, [leader, damaged, behind])));
     }
 
-    pub(super) fn bad_luck_strikes(
-        &mut self,
-        group: GroupId,
-        [leader, damaged, behind]: [NodeId; 3],
-    ) -> Result<(), String> {
+    pub(super) fn bad_luck_strikes(&mut self, group: GroupId, [leader, damaged, behind]: [NodeId; 3]) {
         let leads = self.leading(group).is_some_and(|(id, _)| id == leader);
         if !self.chaos || !leads || !self.bears_loss_of(damaged) || !self.up[behind.0] {
-            return Ok(());
+            return;
         }
-        let kernel = &mut self.kernel;
-        let flipped = with_store!(&mut self.nodes[damaged.0], |host| host.store.flip_log(
-            kernel,
-            &host.me,
-            Some(group)
-        ));
+        let (node, kernel) = (&mut self.nodes[damaged.0], &mut self.kernel);
+        let flipped = with_store!(node, |host| host.store.flip_log(kernel, &host.me, Some(group)));
         if flipped == Some(true) {
             self.counts.fault("bad luck");
-            self.crash(damaged)?;
-            let down = self.kernel.rng.random_range(MILLISECOND..50 * MILLISECOND);
-            self.kernel.at(self.kernel.now + down, Event::Fault(Fault::Restart(damaged)));
+            self.crash(damaged);
+            self.kernel.fault_after(MILLISECOND..50 * MILLISECOND, Fault::Restart(damaged));
             let wakes = self.kernel.now + self.kernel.rng.random_range(SECOND..4 * SECOND);
             self.paused.insert(leader, wakes);
         }
-        Ok(())
     }
 
     /// Whether every group of this node's kind has three good voters or more, and nothing is left of an earlier
