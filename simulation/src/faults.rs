@@ -83,7 +83,7 @@ impl World {
             Fault::ClockBack(machine, skew) => self.set_skew(machine, skew),
             Fault::Join => {
                 for id in std::mem::take(&mut self.late) {
-                    self.counts.fault("joined");
+                    self.report.fault("joined");
                     self.start(id)?;
                 }
             }
@@ -146,7 +146,7 @@ impl World {
             860..940 => self.change_members(),
             940..960 => self.lose_log_file(),
             _ => {
-                self.counts.fault("bad weather");
+                self.report.fault("bad weather");
                 self.kernel.weather = Weather { lost: 100, duplicated: 100, slow: 100, broken: 20 };
                 self.kernel.fault_after(100 * MILLISECOND..2 * SECOND, Fault::Calm);
             }
@@ -166,7 +166,7 @@ impl World {
         if self.cluster.has_near_clocks() {
             return;
         }
-        self.counts.fault("clock jump");
+        self.report.fault("clock jump");
         let machine = self.random_machine();
         let before = self.clocks[machine].0;
         let jump = self.kernel.rng.random_range(-3 * SECOND as i64..3 * SECOND as i64);

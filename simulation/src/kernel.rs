@@ -289,7 +289,6 @@ impl Kernel {
         (to, to_store): (NodeId, StoreId),
         batch: PeerBatch,
     ) -> bool {
-        self.oracle.batches += 1;
         let cut = self.cut.contains(&(from, to)) || self.peers_cut.contains(&(from, to));
         let (now, breaks, delay) = (self.now, self.chance(self.weather.broken), self.delay());
         let again = self.rng.random_range(MILLISECOND..300 * MILLISECOND);

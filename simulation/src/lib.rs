@@ -120,10 +120,14 @@ pub struct Report {
     /// Histories of one edge or mode that were searched for an order, how many operations are in them, and how many
     /// searches were given up.
     pub searched: [usize; 3],
-    /// Heartbeats between stores in ten seconds of rest.
-    pub heartbeats: u64,
     /// How long a group took to answer whose leader died asleep; 0: not tried.
     pub wake_ms: u64,
+}
+
+impl Report {
+    fn fault(&mut self, kind: &'static str) {
+        *self.faults.entry(kind).or_default() += 1;
+    }
 }
 
 impl fmt::Display for Report {
@@ -309,7 +313,7 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<S
     if trace.prints() {
         world.common.history.borrow().operations.iter().for_each(|operation| println!("{operation}"));
     }
-    let audited = check::run(&mut world)?;
+    check::run(&mut world)?;
     let history = world.common.history.borrow();
     let count = |outcome| history.operations.iter().filter(|operation| operation.outcome == outcome).count();
     let mut kinds: BTreeMap<String, [usize; 3]> = BTreeMap::new();
@@ -318,7 +322,6 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<S
         kinds.entry(kind.to_owned()).or_default()[operation.outcome as usize] += 1;
     }
     let oracle = &world.kernel.oracle;
-    let searched = audited.searched;
     Ok(Report {
         seed,
         kinds,
@@ -330,23 +333,15 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<S
         acknowledged: count(Outcome::Acknowledged),
         refused: count(Outcome::Refused),
         unknown: count(Outcome::Unknown),
-        crashes: world.counts.crashes,
-        disks_lost: world.counts.disks_lost,
         repaired: world.common.repaired.get(),
         collected: world.common.collected.get(),
         blocks_erased: world.disks().map(|disk| disk.erased.len() as u64).sum(),
-        bits_flipped: world.counts.bits_flipped,
-        faults: world.counts.faults.clone(),
         elections: oracle.elections(),
         snapshots_sent: oracle.snapshots_sent,
         membership_changes: oracle.membership_changes(),
         put_aside: world.put_aside(),
         logs_with_gaps: oracle.logs_with_gaps,
         reads: [oracle.reads_leased, oracle.reads_waited],
-        files: audited.files,
-        versions: audited.versions,
-        searched: [searched.registers, searched.operations, searched.too_large],
-        heartbeats: audited.rest.heartbeats,
-        wake_ms: audited.rest.wake / kernel::MILLISECOND,
+        ..world.report.clone()
     })
 }

@@ -33,8 +33,7 @@ pub(crate) struct Oracle {
     /// How far each store's log was looked at: committed index, last index and term.
     looked: BTreeMap<(StoreId, GroupId), (u64, u64, u64)>,
     pub failures: Vec<String>,
-    /// Batches between stores, and messages in them.
-    pub batches: u64,
+    /// Messages between stores.
     pub messages: u64,
     pub snapshots_sent: u64,
     pub reads_waited: u64,
@@ -85,7 +84,6 @@ impl Oracle {
 
     /// What a store sends.
     pub fn sends(&mut self, from: StoreId, batch: &PeerBatch) {
-        self.batches += 1;
         self.messages += batch.messages.len() as u64;
         for (group, message) in &batch.messages {
             match message {

@@ -11,6 +11,7 @@ use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
 use rand::Rng;
 
+use crate::Report;
 use crate::client::Client;
 use crate::client::port::Port;
 use crate::client::workload::Common;
@@ -94,28 +95,13 @@ pub(crate) use with_store;
 /// How far the clock of one of the clients is ahead: nobody may notice.
 pub(crate) const CLIENT_AHEAD: i64 = 50 * SECOND as i64;
 
-/// Numbers of a run, for its report.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Counts {
-    pub crashes: u64,
-    pub disks_lost: u64,
-    pub bits_flipped: u64,
-    /// Faults by kind.
-    pub faults: BTreeMap<&'static str, u64>,
-}
-
-impl Counts {
-    pub fn fault(&mut self, kind: &'static str) {
-        *self.faults.entry(kind).or_default() += 1;
-    }
-}
-
 pub(crate) struct World {
     pub kernel: Kernel,
     pub nodes: Vec<Node>,
     pub(crate) up: Vec<bool>,
     pub common: Rc<Common>,
-    pub counts: Counts,
+    /// Faults and checks enter their figures here as they go.
+    pub report: Report,
     /// Where the janitors run.
     pub(crate) janitors: Vec<NodeId>,
     /// Nodes that crash right after their next so many events: in the middle of what they do.
@@ -166,7 +152,7 @@ impl World {
         if !std::mem::replace(&mut self.up[id.0], false) {
             return;
         }
-        self.counts.crashes += 1;
+        self.report.crashes += 1;
         self.kernel.note(format_args!("crash {id}"));
         self.kernel.break_links(id);
         self.paused.remove(&id);

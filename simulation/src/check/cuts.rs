@@ -48,7 +48,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
         groups.choose(&mut world.kernel.rng).copied().unwrap_or(GroupId::SHUCKLE)
     };
     let (first, second) = (group(world), group(world));
-    world.counts.fault("half a network");
+    world.report.fault("half a network");
     client_is_cut(world, first)?;
     machines_are_cut(world, second)
 }

@@ -49,35 +49,21 @@ use crate::history::contents;
 use crate::kernel::{Kernel, SECOND};
 use crate::world::{CLIENT_AHEAD, Node, World, with_store};
 use facts::Facts;
-use registers::Searched;
-use rest::Rest;
-
-/// What was looked at.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Audited {
-    /// Files whose bytes were compared.
-    pub files: usize,
-    pub versions: usize,
-    pub searched: Searched,
-    pub rest: Rest,
-}
 
 /// All checks; what is wrong, in words.
-pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
+pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
     let mut wrong = Vec::new();
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|error| vec![error])?;
     audit(world, &facts, &mut wrong);
     wrong.extend(repaired::work_off(world).err());
     let facts = Facts::read(world).map_err(|error| vec![error])?;
-    let mut audited = Audited {
-        files: facts.files.len(),
-        versions: facts.versions.values().map(Vec::len).sum(),
-        ..Audited::default()
-    };
+    world.report.files = facts.files.len();
+    world.report.versions = facts.versions.values().map(Vec::len).sum();
     tree::check(world, &facts, &mut wrong);
     let changes = edges::check(&world.common.history.borrow(), &facts, &mut wrong);
-    audited.searched = registers::check(&world.common.history.borrow(), &changes, &mut wrong);
+    let searched = registers::check(&world.common.history.borrow(), &changes, &mut wrong);
+    world.report.searched = [searched.registers, searched.operations, searched.too_large];
     past::check(&facts, &mut wrong);
     kept::check(world, &facts, &mut wrong);
     replicas::check(world, &mut wrong);
@@ -87,28 +73,20 @@ pub(crate) fn run(world: &mut World) -> Result<Audited, Vec<String>> {
         audit(world, &facts, &mut wrong);
     }
     if wrong.is_empty() {
-        wrong.extend(safety::check(world).err());
-    }
-    if wrong.is_empty() {
-        wrong.extend(silence::check(world).err());
-    }
-    if wrong.is_empty() {
-        wrong.extend(late_blocks::check(world).err());
+        let checks = [safety::check, silence::check, late_blocks::check];
+        wrong.extend(checks.iter().find_map(|check| check(world).err()));
     }
     if wrong.is_empty() {
         expiry(world, &mut wrong);
     }
     if wrong.is_empty() {
-        audited.rest = rest::check(world, &mut wrong);
-    }
-    if wrong.is_empty() {
-        wrong.extend(cuts::check(world).err());
+        wrong.extend(rest::check(world).and_then(|()| cuts::check(world)).err());
     }
     if wrong.is_empty() {
         rebuild(world, &mut wrong);
     }
     wrong.extend(world.common.history.borrow().failures.iter().cloned());
-    if wrong.is_empty() { Ok(audited) } else { Err(wrong) }
+    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
 }
 
 /// Only the clocks of machines move the cluster's time. Asked whenever a node has taken in a request.

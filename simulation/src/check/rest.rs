@@ -21,45 +21,27 @@ const SILENCE: u64 = 10 * SECOND;
 /// was not before; elections take up to two (1.2 s), and one may come to nothing.
 pub(crate) const WAKE_MAX: u64 = 5 * SECOND;
 
-/// What rest is like.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Rest {
-    /// Heartbeats between stores in [`SILENCE`], all pairs together.
-    pub heartbeats: u64,
-    /// How long the answer of a group took whose leader died asleep.
-    pub wake: u64,
-}
-
-pub(crate) fn check(world: &mut World, wrong: &mut Vec<String>) -> Rest {
-    match rest(world) {
-        Ok(rest) => rest,
-        Err(error) => {
-            wrong.push(error);
-            Rest::default()
-        }
-    }
-}
-
-fn rest(world: &mut World) -> Result<Rest, String> {
+pub(crate) fn check(world: &mut World) -> Result<(), String> {
     let begun = world.kernel.now;
-    let heartbeats = loop {
-        let (messages, batches) = (world.kernel.oracle.messages, world.kernel.oracle.batches);
+    loop {
+        let before = world.kernel.oracle.messages;
         world.run_for(SILENCE)?;
-        if world.kernel.oracle.messages == messages {
-            break world.kernel.oracle.batches - batches;
+        let said = world.kernel.oracle.messages - before;
+        if said == 0 {
+            break;
         }
         if world.kernel.now - begun > ASLEEP_AFTER_MAX {
-            let said = world.kernel.oracle.messages - messages;
-            return Err(format!(
-                "the cluster is at rest, and its stores said {said} things: {:?}",
-                world.awake()
-            ));
+            let awake = world.awake();
+            return Err(format!("the cluster is at rest, and its stores said {said} things: {awake:?}"));
         }
-    };
-    let wake = if world.cluster.replicas >= 3 { wake(world)? } else { 0 };
-    Ok(Rest { heartbeats, wake })
+    }
+    if world.cluster.replicas >= 3 {
+        world.report.wake_ms = wake(world)? / MILLISECOND;
+    }
+    Ok(())
 }
 
+/// Returns how long a group takes to answer whose leader died asleep.
 fn wake(world: &mut World) -> Result<u64, String> {
     // People may have left some with fewer.
     let three = |shard: &ShardId| {

@@ -34,6 +34,7 @@ pub(super) const SMALL_BYTES_MAX: usize = 256;
 pub(crate) const MODE_BITS: u32 = 0o7777;
 
 /// What all clients of a run share.
+#[derive(Default)]
 pub(crate) struct Common {
     pub seed: u64,
     pub shards: usize,

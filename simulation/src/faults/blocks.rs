@@ -61,7 +61,7 @@ impl World {
                     _ => ("frozen disks", &mut self.paused),
                 };
                 hosts.insert(id, until);
-                self.counts.fault(name);
+                self.report.fault(name);
                 self.kernel.note(format_args!("{id} has {name}"));
             }
         }
@@ -76,7 +76,7 @@ impl World {
             return;
         }
         self.kernel.note(format_args!("lose disk {} of {id}", disk.identity.service));
-        self.counts.disks_lost += 1;
+        self.report.disks_lost += 1;
         disk.lost = true;
         disk.segments.wipe();
         self.kernel.fault_after(SECOND..6 * SECOND, Fault::NewDisk(id));
@@ -97,7 +97,7 @@ impl World {
                 self.kernel.note(format_args!("rot {block} on disk {}", disk.identity.service));
                 disk.segments.rot(block, &mut self.kernel.rng);
                 disk.damaged.insert(block);
-                self.counts.bits_flipped += 1;
+                self.report.bits_flipped += 1;
             }
         }
     }

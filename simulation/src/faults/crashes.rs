@@ -13,14 +13,14 @@ impl World {
         if self.late.contains(&id) {
             return;
         }
-        self.counts.fault(kind);
+        self.report.fault(kind);
         self.crash_soon(id);
     }
 
     /// All that runs on a machine, at once.
     pub(super) fn crash_machine(&mut self) {
         let machine = self.random_machine();
-        self.counts.fault("crash of a machine");
+        self.report.fault("crash of a machine");
         for id in self.on_machine(machine) {
             self.crash_store(id);
         }
@@ -28,7 +28,7 @@ impl World {
 
     /// Every machine at once.
     pub(super) fn power_cut(&mut self) {
-        self.counts.fault("power cut");
+        self.report.fault("power cut");
         for id in self.select(Node::is_store) {
             self.crash_store(id);
         }
@@ -42,7 +42,7 @@ impl World {
 
     /// Whoever is elected next is cut off at once, and those that elected it crash.
     pub(super) fn spring_later(&mut self) {
-        self.counts.fault("ambush");
+        self.report.fault("ambush");
         self.ambush = true;
         // Somebody has to be elected.
         if let Some(leader) = self.random_leader(|_| true) {
@@ -81,7 +81,7 @@ impl World {
 
     /// A process stands still for a while: it was paged out, or its virtual machine was moved.
     pub(super) fn pause(&mut self) {
-        self.counts.fault("pause");
+        self.report.fault("pause");
         let id = self.random_node(Node::is_store);
         let until = self.kernel.now + self.kernel.rng.random_range(100 * MILLISECOND..4 * SECOND);
         self.kernel.note(format_args!("{id} stands still"));
@@ -94,7 +94,7 @@ impl World {
         let Some(leader) = self.random_leader(|node| !shards || matches!(node, Node::Shards(_))) else {
             return;
         };
-        self.counts.fault("deaf leader");
+        self.report.fault("deaf leader");
         self.kernel.note(format_args!("{leader} stands still and is deaf"));
         let resumes = self.kernel.now + self.kernel.rng.random_range(SECOND..3 * SECOND);
         let hears = resumes + self.kernel.rng.random_range(200 * MILLISECOND..2 * SECOND);

@@ -81,7 +81,7 @@ impl World {
 
     pub(super) fn partition(&mut self) {
         let partition = self.random_partition();
-        self.counts.fault(if partition.peers { "partition of stores" } else { "partition" });
+        self.report.fault(if partition.peers { "partition of stores" } else { "partition" });
         let (pairs, peers) = (partition.pairs.len(), partition.peers);
         self.kernel.note(format_args!("cut {pairs} ways, from {:?}; peers {peers}", partition.pairs.first()));
         self.cut(&partition);
@@ -89,7 +89,7 @@ impl World {
     }
 
     pub(super) fn flap(&mut self) {
-        self.counts.fault("flapping partition");
+        self.report.fault("flapping partition");
         let partition = self.random_partition();
         let times = self.kernel.rng.random_range(3..10);
         self.kernel.at(self.kernel.now, Event::Fault(Fault::Flap(partition, times * 2 - 1)));

@@ -32,13 +32,13 @@ impl World {
         if self.kernel.chance(100) {
             let machine = self.random_machine();
             self.drained.insert(machine);
-            self.counts.fault("drain");
+            self.report.fault("drain");
             self.operator(Op::DrainHost(pb::DrainHost { host: format!("host{machine}"), undo: false }));
             if self.kernel.chance(900) {
                 self.kernel.fault_after(2 * SECOND..20 * SECOND, Fault::Undrain(machine));
             }
         } else if let Some(set) = self.random_members(&map) {
-            self.counts.fault(if set.wanted.is_empty() {
+            self.report.fault(if set.wanted.is_empty() {
                 "transfer of leadership"
             } else {
                 "change of members"
@@ -46,14 +46,14 @@ impl World {
             let group = GroupId(set.group as u16);
             self.operator(Op::SetReplicas(set));
             if self.kernel.chance(400) {
-                self.counts.fault("snapshot in a change of members");
+                self.report.fault("snapshot in a change of members");
                 for node in &mut self.nodes {
                     with_store!(node, |host| host.store.snapshot_group(group, &mut self.kernel, &host.me));
                 }
             }
         }
         if self.kernel.chance(400) {
-            self.counts.fault("partition in a change of members");
+            self.report.fault("partition in a change of members");
             self.partition();
         }
     }
@@ -113,7 +113,7 @@ impl World {
         } else if !host.go_back() {
             return;
         }
-        self.counts.fault(match (goes_back, self.cluster.founder == Release::V0_1) {
+        self.report.fault(match (goes_back, self.cluster.founder == Release::V0_1) {
             (true, true) => "return to 0.1.0",
             (true, false) => "return to 0.2.0",
             (false, true) => "upgrade from 0.1.0",

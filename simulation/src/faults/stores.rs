@@ -23,7 +23,7 @@ impl World {
     }
 
     pub(super) fn failing_write(&mut self) {
-        self.counts.fault("failing write");
+        self.report.fault("failing write");
         let id = self.random_node(Node::is_store);
         let kernel = &mut self.kernel;
         with_store!(&mut self.nodes[id.0], |host| host.store.fail_next_write(kernel));
@@ -37,7 +37,7 @@ impl World {
     }
 
     pub(super) fn full_log(&mut self) {
-        self.counts.fault("full disk");
+        self.report.fault("full disk");
         let id = self.random_node(Node::is_store);
         self.kernel.note(format_args!("{id} has no room"));
         self.set_full(id, true);
@@ -50,7 +50,7 @@ impl World {
     }
 
     pub(super) fn almost_full_disk(&mut self) {
-        self.counts.fault("almost full disk");
+        self.report.fault("almost full disk");
         let id = self.random_node(Node::is_store);
         self.kernel.note(format_args!("another program takes the rest of the disk of {id}"));
         self.set_almost_full(id, true);
@@ -58,7 +58,7 @@ impl World {
     }
 
     pub(super) fn slow_disk(&mut self) {
-        self.counts.fault("slow disk");
+        self.report.fault("slow disk");
         let id = self.random_node(Node::is_store);
         let until = self.kernel.now + self.kernel.rng.random_range(SECOND..6 * SECOND);
         self.kernel.slow_disks.insert(id, until);
@@ -75,7 +75,7 @@ impl World {
             let flipped =
                 with_store!(&mut self.nodes[id.0], |host| host.store.flip_log(kernel, &host.me, None));
             if flipped == Some(true) {
-                self.counts.fault("bit of a log");
+                self.report.fault("bit of a log");
                 // Noticed when it is read: now and then soon.
                 if self.kernel.chance(600) {
                     self.crash_for(id);
@@ -83,7 +83,7 @@ impl World {
             }
             return;
         }
-        self.counts.fault("empty disk");
+        self.report.fault("empty disk");
         self.crash(id);
         self.kernel.note(format_args!("{id} comes back with an empty disk"));
         let kernel = &mut self.kernel;
@@ -101,7 +101,7 @@ impl World {
         let kernel = &mut self.kernel;
         let lost = with_store!(&mut self.nodes[id.0], |host| host.store.lose_log_file(kernel, &host.me));
         if lost == Some(true) {
-            self.counts.fault("lost log file");
+            self.report.fault("lost log file");
         }
     }
 
@@ -130,7 +130,7 @@ impl World {
         let (node, kernel) = (&mut self.nodes[damaged.0], &mut self.kernel);
         let flipped = with_store!(node, |host| host.store.flip_log(kernel, &host.me, Some(group)));
         if flipped == Some(true) {
-            self.counts.fault("bad luck");
+            self.report.fault("bad luck");
             self.crash(damaged);
             self.kernel.fault_after(MILLISECOND..50 * MILLISECOND, Fault::Restart(damaged));
             let wakes = self.kernel.now + self.kernel.rng.random_range(SECOND..4 * SECOND);

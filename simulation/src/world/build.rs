@@ -1,6 +1,6 @@
 //! Builds the cluster of a run: its seed and the options decide everything about it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -9,15 +9,12 @@ use eggs_proto::ClusterId;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngCore};
 
-use super::{CLIENT_AHEAD, Counts, FAIR, Node, World};
-use crate::Options;
+use super::{CLIENT_AHEAD, FAIR, Node, World};
 use crate::bug::Bug;
 use crate::client::port::Port;
-use crate::client::sharing::Witnessed;
 use crate::client::workload::Common;
 use crate::client::{Client, Task, access, janitor, workload};
 use crate::faults::Fault;
-use crate::history::History;
 use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, SECOND};
 use crate::nodes::blocks::BlockHost;
 use crate::nodes::coordinator::Coordinator;
@@ -26,6 +23,7 @@ use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me};
 use crate::release::Release;
 use crate::trace::Trace;
+use crate::{Options, Report};
 
 /// They share repair and scrub.
 const JANITORS: usize = 3;
@@ -86,30 +84,15 @@ impl World {
         let common = Rc::new(Common {
             seed,
             shards: options.shards,
-            history: RefCell::new(History::default()),
-            directories: RefCell::default(),
-            recent: RefCell::default(),
             left: RefCell::new(options.operations),
-            janitor_rests: Cell::new(false),
-            moving: RefCell::default(),
-            missing: RefCell::default(),
-            witnessed: Witnessed::default(),
-            repaired: Cell::new(0),
-            raised_at: Cell::new(None),
-            snapshots: RefCell::default(),
-            first_snapshots: RefCell::default(),
-            look_at_all: Cell::new(false),
-            collected: Cell::new(0),
-            traps: RefCell::default(),
-            trap_names: Cell::new(0),
-            ended: RefCell::default(),
+            ..Common::default()
         });
         let mut world = World {
             kernel,
             nodes: Vec::new(),
             up: Vec::new(),
             common,
-            counts: Counts::default(),
+            report: Report::default(),
             janitors: Vec::new(),
             armed: BTreeMap::new(),
             paused: BTreeMap::new(),
