@@ -37,23 +37,31 @@ use trace::Trace;
 use world::World;
 
 /// What to run.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// Operations of all clients together; those that only look count too.
-    pub operations: usize,
-    pub clients: usize,
-    /// 2 (the root's is 1) to 256.
-    pub shards: usize,
-    /// Replicas of every group: 1, 3 or 5; `None`: the seed decides, mostly 3.
-    pub replicas: Option<u32>,
-    /// Whether leaders answer reads on a lease; `None`: the seed decides.
-    pub lease: Option<bool>,
-    /// Each has two disks.
-    pub block_hosts: usize,
-    /// Crashes, partitions, loss, damage.
-    pub faults: bool,
+    /// Put a bug in on purpose, to see it caught
+    #[arg(long, value_name = "NAME")]
     pub bug: Option<Bug>,
-    /// Print every event.
+    /// Operations of all clients together; those that only look count too
+    #[arg(long, default_value_t = Options::default().operations)]
+    pub operations: usize,
+    /// Clients
+    #[arg(long, default_value_t = Options::default().clients)]
+    pub clients: usize,
+    /// Metadata shards: 2 (the root's is 1) to 256
+    #[arg(long, default_value_t = Options::default().shards)]
+    pub shards: usize,
+    /// Replicas of every group: 1, 3 or 5; else the seed decides
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
+    pub replicas: Option<u32>,
+    /// Whether leaders answer reads on a lease; else the seed decides
+    #[arg(long)]
+    pub lease: Option<bool>,
+    /// Crashes, partitions, loss, damage.
+    #[arg(long = "no-faults", action = clap::ArgAction::SetFalse, help = "Nothing goes wrong")]
+    pub faults: bool,
+    /// Print every event, and then all operations
+    #[arg(long = "trace")]
     pub print: bool,
 }
 
@@ -65,7 +73,6 @@ impl Default for Options {
             shards: 8,
             replicas: None,
             lease: None,
-            block_hosts: 5,
             faults: true,
             bug: None,
             print: false,

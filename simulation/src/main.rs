@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Instant;
 
 use clap::Parser;
-use eggs_simulation::{Bug, Failure, Options, Report, Totals, run};
+use eggs_simulation::{Failure, Options, Report, Totals, run};
 
 /// With the system's allocator, a sixth of the time goes into it.
 #[global_allocator]
@@ -23,33 +23,11 @@ struct Args {
     /// A range of seeds, both ends included
     #[arg(long, value_name = "A..B", value_parser = range)]
     seeds: Option<(u64, u64)>,
-    /// Put a bug in on purpose, to see it caught
-    #[arg(long, value_name = "NAME")]
-    bug: Option<Bug>,
-    /// Operations of all clients together
-    #[arg(long, default_value_t = Options::default().operations)]
-    operations: usize,
-    /// Clients
-    #[arg(long, default_value_t = Options::default().clients)]
-    clients: usize,
-    /// Metadata shards
-    #[arg(long, default_value_t = Options::default().shards)]
-    shards: usize,
-    /// Replicas of every group: 1, 3 or 5; else the seed decides
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
-    replicas: Option<u32>,
-    /// Whether leaders answer reads on a lease; else the seed decides
-    #[arg(long)]
-    lease: Option<bool>,
-    /// Nothing goes wrong
-    #[arg(long)]
-    no_faults: bool,
+    #[command(flatten)]
+    options: Options,
     /// Seeds run at once; as many as there are cores
     #[arg(long)]
     jobs: Option<usize>,
-    /// Print every event, and then all operations
-    #[arg(long)]
-    trace: bool,
 }
 
 fn range(text: &str) -> Result<(u64, u64), String> {
@@ -99,17 +77,8 @@ const TOLD_MAX: u64 = 500;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let options = Options {
-        operations: args.operations,
-        clients: args.clients.max(1),
-        shards: args.shards.clamp(2, 256),
-        replicas: args.replicas,
-        lease: args.lease,
-        faults: !args.no_faults,
-        bug: args.bug,
-        print: args.trace,
-        ..Options::default()
-    };
+    let (clients, shards) = (args.options.clients.max(1), args.options.shards.clamp(2, 256));
+    let options = Options { clients, shards, ..args.options };
     // A panic is a failure like any other, told once.
     std::panic::set_hook(Box::new(|_| {}));
     let (first, last) = args.seeds.or(args.seed.map(|seed| (seed, seed))).unwrap_or((1, 1));
@@ -131,47 +100,39 @@ fn main() -> ExitCode {
         }
         Err(failure) => {
             caught.push(seed);
-            if args.bug.is_some() && all > 1 {
+            if options.bug.is_some() && all > 1 {
                 println!("seed {seed}: caught: {}", failure.wrong[0]);
                 return;
             }
             println!("the last events:");
             failure.trace.iter().for_each(|line| println!("  {line}"));
             println!("{failure}");
-            println!("to replay: {}", replay(&args, seed));
+            println!("to replay: {}", replay(&args.options, seed));
         }
     });
     println!("{totals}");
     println!("{all} seeds in {:.1} s on {jobs} threads", begun.elapsed().as_secs_f64());
-    match args.bug {
+    match options.bug {
         Some(bug) => println!("{bug}: {} of {all} seeds caught it: {caught:?}", caught.len()),
         None if caught.is_empty() => println!("{all} seeds, nothing wrong"),
         None => println!("{} of {all} seeds fail: {caught:?}", caught.len()),
     }
     // A bug planted must be found, else none.
-    if caught.is_empty() == args.bug.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if caught.is_empty() == options.bug.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn replay(args: &Args, seed: u64) -> String {
-    let mut command = format!("cargo run -p eggs-simulation -- --seed {seed} --trace");
+fn replay(options: &Options, seed: u64) -> String {
     let defaults = Options::default();
-    let mut option = |differs: bool, text: String| {
-        if differs {
-            command.push_str(&text);
-        }
-    };
-    option(args.operations != defaults.operations, format!(" --operations {}", args.operations));
-    option(args.clients != defaults.clients, format!(" --clients {}", args.clients));
-    option(args.shards != defaults.shards, format!(" --shards {}", args.shards));
-    if let Some(replicas) = args.replicas {
-        option(true, format!(" --replicas {replicas}"));
-    }
-    if let Some(lease) = args.lease {
-        option(true, format!(" --lease {lease}"));
-    }
-    option(args.no_faults, " --no-faults".to_owned());
-    if let Some(bug) = args.bug {
-        option(true, format!(" --bug {bug}"));
-    }
-    command
+    let changed = |name, value, default| (value != default).then(|| format!(" --{name} {value}"));
+    let flags = [
+        changed("operations", options.operations, defaults.operations),
+        changed("clients", options.clients, defaults.clients),
+        changed("shards", options.shards, defaults.shards),
+        options.replicas.map(|replicas| format!(" --replicas {replicas}")),
+        options.lease.map(|lease| format!(" --lease {lease}")),
+        (!options.faults).then(|| " --no-faults".to_owned()),
+        options.bug.map(|bug| format!(" --bug {bug}")),
+    ];
+    let flags: String = flags.into_iter().flatten().collect();
+    format!("cargo run -p eggs-simulation -- --seed {seed} --trace{flags}")
 }

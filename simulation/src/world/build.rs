@@ -27,6 +27,7 @@ use crate::{Options, Report};
 
 /// They share repair and scrub.
 const JANITORS: usize = 3;
+const BLOCK_HOSTS: usize = 5;
 /// Disks on one host.
 const DISKS_PER_HOST: usize = 2;
 
@@ -158,12 +159,12 @@ impl World {
             let coordinator = Coordinator::new(&mut self.kernel, me, cluster.clone());
             self.add(Node::Coordinator(Box::new(coordinator)));
         }
-        for n in 0..options.block_hosts {
+        for n in 0..BLOCK_HOSTS {
             let me = self.me(machines + n);
             let host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
             self.add(Node::Blocks(Box::new(host)));
         }
-        let first = machines + options.block_hosts;
+        let first = machines + BLOCK_HOSTS;
         self.add_janitor(first, 0);
         for n in 1..=options.clients {
             let id = self.add_client(first + n, |me, port, common| {
