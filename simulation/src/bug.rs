@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use eggs_machine::table::prefix_end;
-use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
+use eggs_machine::{Machine, Outcome, Row, Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL, LEVEL_PAST};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
@@ -246,18 +246,23 @@ impl Machine for BuggyShard {
         }
         match self.bug {
             Some(Bug::PlaceholderStays) => command = as_known_at(LEVEL_PAST, &command).into(),
-            Some(Bug::NoTransactionCheck) => forget_steps(tx, &command)?,
-            Some(Bug::NoSetOwner) => command = without_set_owner(&command).into(),
-            Some(bug @ (Bug::HalfExchange | Bug::HalfPath)) => command = by_half(&command, bug).into(),
-            Some(Bug::SwapBlindly) => bless_swaps(tx, &command)?,
-            Some(Bug::OwnerFirst) => forget_older_names(tx, &command)?,
-            Some(Bug::EarlyEffects) if self.program == LEVEL => raise(tx)?,
-            Some(Bug::NoSessionCheck) => delete(tx, &[0, b'C'], 0, 1)?,
+            Some(bug @ (Bug::NoSetOwner | Bug::HalfExchange | Bug::HalfPath)) => {
+                command = by_half(&command, bug).into();
+            }
+            Some(Bug::EarlyEffects) if self.program == LEVEL => {
+                edit(tx, META_KEY, |meta: &mut pb::ShardMetaRow| meta.level = meta.level.max(LEVEL))?;
+            }
+            Some(Bug::NoSessionCheck) => delete_all(tx, &[0, b'C'])?,
             Some(Bug::ClockGoesBack) if time.0.is_multiple_of(8) => time = Time(time.0 - 20_000_000),
             _ => {}
         }
-        let before = self.bug.map_or(Ok(Vec::new()), |bug| named_dead(bug, tx, &command))?;
-        let hidden = self.bug.map_or(Ok(Vec::new()), |bug| local::hide(bug, tx, &command))?;
+        let mut hidden = Vec::new();
+        if let Some(bug) = self.bug {
+            for op in ops_of(&command).flatten() {
+                spoil_before(bug, tx, &op)?;
+                hidden.extend(local::hide(bug, tx, &op)?);
+            }
+        }
         let counted =
             meta(tx)?.and_then(|meta| meta.counted_until).filter(|_| self.bug == Some(Bug::CountsStay));
         let mut outcome = self.machine.apply(tx, time, &command)?;
@@ -267,20 +272,22 @@ impl Machine for BuggyShard {
         placeholders::record(tx, meta(tx)?.map_or(0, |meta| meta.level), logged, &outcome.reply)?;
         if let Some(bug) = self.bug {
             local::show(tx, hidden)?;
-            local::spoil(bug, tx, time, &command)?;
-            outcome.reply = local::retell(bug, tx, &command, outcome.reply)?;
+            // Each operation has an instant of its own.
+            for (at, op) in (time.0..).zip(ops_of(&command)) {
+                let Some(op) = op else { continue };
+                local::spoil(bug, tx, Time(at), &op)?;
+                spoil_after(bug, tx, time, &op)?;
+            }
         }
-        self.bug.map_or(Ok(()), |bug| spoil_dead(bug, tx, &command, before))?;
-        self.bug.map_or(Ok(()), |bug| spoil_past(bug, tx, &command, time))?;
-        if self.bug == Some(Bug::SwapForgetsBlocks) {
-            forget_swapped(tx, &command)?;
+        if self.bug == Some(Bug::LockedIsNotEmpty) {
+            outcome.reply = local::retell(tx, &command, outcome.reply)?;
         }
-        if self.bug == Some(Bug::ForgetMoved) {
-            forget_moved(tx, &command)?;
-        }
-        if self.bug == Some(Bug::ForgetDeadMap) {
-            // Deterministic, as a machine must be: by what is in the command's time.
-            delete(tx, b"X", time.0, 8)?;
+        // Deterministic, as a machine must be: by what is in the command's time.
+        if self.bug == Some(Bug::ForgetDeadMap)
+            && time.0.is_multiple_of(8)
+            && let Some((key, _)) = rows(tx, &[DEAD])?.into_iter().next()
+        {
+            tx.delete(key)?;
         }
         Ok(outcome)
     }
@@ -311,8 +318,9 @@ fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     command.encode_to_vec()
 }
 
-fn ops_of(command: &[u8]) -> impl Iterator<Item = Op> {
-    pb::ShardCommand::decode(command).unwrap_or_default().ops.into_iter().filter_map(|op| op.op?.op)
+/// `None` stands for an operation that the leader has refused.
+fn ops_of(command: &[u8]) -> impl Iterator<Item = Option<Op>> {
+    pb::ShardCommand::decode(command).unwrap_or_default().ops.into_iter().map(|op| op.op?.op)
 }
 
 /// What a shard does alone with its directories, once all hosts can.
@@ -320,139 +328,123 @@ fn is_local(op: &Op) -> bool {
     matches!(op, Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_))
 }
 
-fn meta<T: Table + ?Sized>(tx: &Tx<'_, T>) -> Result<Option<pb::ShardMetaRow>, TableError> {
-    Ok(tx.get(META_KEY)?.and_then(|row| pb::ShardMetaRow::decode(row).ok()))
+fn row<R: Message + Default, T: Table + ?Sized>(tx: &Tx<'_, T>, key: &[u8]) -> Result<Option<R>, TableError> {
+    Ok(tx.get(key)?.and_then(|row| R::decode(row).ok()))
 }
 
-/// [`Bug::EarlyEffects`]
-fn raise<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<(), TableError> {
-    match meta(tx)?.filter(|meta| meta.level < LEVEL) {
-        Some(meta) => tx.put(META_KEY, pb::ShardMetaRow { level: LEVEL, ..meta }.encode_to_vec()),
-        None => Ok(()),
+fn rows<T: Table + ?Sized>(tx: &Tx<'_, T>, prefix: &[u8]) -> Result<Vec<Row>, TableError> {
+    tx.page(prefix, &prefix_end(prefix), ROWS_MAX)
+}
+
+/// Changes a row, if it is there. It is written only if it differs then.
+fn edit<R: Message + Default + Clone + PartialEq, T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    key: &[u8],
+    change: impl FnOnce(&mut R),
+) -> Result<(), TableError> {
+    let Some(old) = row::<R, _>(tx, key)? else { return Ok(()) };
+    let mut new = old.clone();
+    change(&mut new);
+    if new == old { Ok(()) } else { tx.put(key.to_vec(), new.encode_to_vec()) }
+}
+
+fn delete_all<T: Table + ?Sized>(tx: &mut Tx<'_, T>, prefix: &[u8]) -> Result<(), TableError> {
+    rows(tx, prefix)?.into_iter().try_for_each(|(key, _)| tx.delete(key))
+}
+
+fn meta<T: Table + ?Sized>(tx: &Tx<'_, T>) -> Result<Option<pb::ShardMetaRow>, TableError> {
+    row(tx, META_KEY)
+}
+
+/// Changes the rows that an operation is about to read.
+fn spoil_before<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Result<(), TableError> {
+    let mut forget_older_name = |directory, name: &[u8], died_at| {
+        let key = dead_key(InodeId(directory), name, Time(died_at));
+        let Some(row) = row(tx, &key)? else { return Ok(()) };
+        tx.put(key, pb::DeadEdgeRow { came_from: None, ..row }.encode_to_vec())
+    };
+    match (bug, op) {
+        (Bug::NoTransactionCheck, op) => forget_step(tx, op),
+        (Bug::SwapBlindly, Op::SwapBlocks(swap)) => bless_swap(tx, swap),
+        (Bug::OwnerFirst, Op::PurgeDeadEdge(op)) => forget_older_name(op.directory, &op.name, op.died_at),
+        (Bug::OwnerFirst, Op::Collect(op)) => {
+            op.deaths.iter().try_for_each(|death| forget_older_name(op.directory, &death.name, death.died_at))
+        }
+        _ => Ok(()),
     }
 }
 
-/// Undoes what a command has noted of the past.
-fn spoil_past<T: Table + ?Sized>(
+/// Undoes a part of what an operation has done. `time` is that of its command.
+fn spoil_after<T: Table + ?Sized>(
     bug: Bug,
     tx: &mut Tx<'_, T>,
-    command: &[u8],
     time: Time,
+    op: &Op,
 ) -> Result<(), TableError> {
-    if !matches!(bug, Bug::WholeSinceStays | Bug::ThinnedIsAbsent | Bug::ForgetAttributes) {
-        return Ok(());
-    }
-    for op in ops_of(command) {
-        match (bug, op) {
-            (Bug::WholeSinceStays, Op::Purge(pb::Purge { directory, .. }))
-            | (Bug::WholeSinceStays, Op::Collect(pb::Collect { directory, .. }))
-            | (Bug::WholeSinceStays, Op::PurgeDeadEdge(pb::PurgeDeadEdge { directory, .. })) => {
-                let key = directory_key(InodeId(directory));
-                let row = tx.get(&key)?.and_then(|row| pb::DirectoryRow::decode(row).ok());
-                if let Some(row) = row.filter(|row| row.whole_since != 0) {
-                    tx.put(key, pb::DirectoryRow { whole_since: 0, ..row }.encode_to_vec())?;
-                }
-            }
-            (Bug::ThinnedIsAbsent, Op::Collect(pb::Collect { directory, .. }))
-            | (Bug::ThinnedIsAbsent, Op::PurgeDeadEdge(pb::PurgeDeadEdge { directory, .. })) => {
-                forget_thinned(tx, directory)?;
-            }
-            (Bug::ForgetAttributes, Op::SetAttributes(op)) => {
-                let from = past_attributes_key(InodeId(op.inode), time);
-                let end = prefix_end(&id_key(PAST_ATTRIBUTES, op.inode));
-                for (key, _) in tx.page(&from, &end, ROWS_MAX)? {
-                    tx.delete(key)?;
-                }
-            }
-            _ => {}
+    match (bug, op) {
+        (Bug::WholeSinceStays, Op::Purge(pb::Purge { directory, .. }))
+        | (Bug::WholeSinceStays, Op::Collect(pb::Collect { directory, .. }))
+        | (Bug::WholeSinceStays, Op::PurgeDeadEdge(pb::PurgeDeadEdge { directory, .. })) => {
+            edit(tx, &directory_key(InodeId(*directory)), |row: &mut pb::DirectoryRow| row.whole_since = 0)?;
         }
+        // No name of the directory says any more that older versions of it were collected.
+        (Bug::ThinnedIsAbsent, Op::Collect(pb::Collect { directory, .. }))
+        | (Bug::ThinnedIsAbsent, Op::PurgeDeadEdge(pb::PurgeDeadEdge { directory, .. })) => {
+            for (key, _) in rows(tx, &id_key(LIVING, *directory))? {
+                edit(tx, &key, |row: &mut pb::EdgeRow| row.thinned = false)?;
+            }
+            for (key, _) in rows(tx, &id_key(DEAD, *directory))? {
+                edit(tx, &key, |row: &mut pb::DeadEdgeRow| row.thinned = false)?;
+            }
+        }
+        (Bug::ForgetAttributes, Op::SetAttributes(op)) => {
+            let from = past_attributes_key(InodeId(op.inode), time);
+            let end = prefix_end(&id_key(PAST_ATTRIBUTES, op.inode));
+            for (key, _) in tx.page(&from, &end, ROWS_MAX)? {
+                tx.delete(key)?;
+            }
+        }
+        // The eden file of a swap lists what was replaced.
+        (Bug::SwapForgetsBlocks, Op::SwapBlocks(swap)) => {
+            let key = eden_key(InodeId(swap.eden));
+            if row(tx, &key)?.is_some_and(|row: pb::EdenRow| row.expired && row.replacement.is_none()) {
+                tx.delete(key)?;
+            }
+        }
+        (Bug::ForgetMoved, Op::SwapBlocks(_)) => {
+            for (key, _) in rows(tx, &[EDEN])? {
+                edit(tx, &key, |row: &mut pb::EdenRow| row.moved.clear())?;
+            }
+        }
+        (Bug::PurgeForgetsBlocks, Op::Purge(pb::Purge { target: file, .. }))
+        | (Bug::PurgeForgetsBlocks, Op::PurgeFile(pb::PurgeFile { file, .. }))
+            if tx.get(&eden_key(InodeId(*file)))?.is_some() =>
+        {
+            delete_all(tx, &eden_key(InodeId(*file)))?;
+            delete_all(tx, &id_key(SPAN, *file))?;
+            let counts = rows(tx, &[BLOCKS])?;
+            for (key, _) in counts.into_iter().filter(|(key, _)| key.ends_with(&file.to_be_bytes())) {
+                tx.delete(key)?;
+            }
+        }
+        _ => {}
     }
     Ok(())
 }
 
-/// No name of a directory says any more that older versions of it were collected.
-fn forget_thinned<T: Table + ?Sized>(tx: &mut Tx<'_, T>, directory: u64) -> Result<(), TableError> {
-    let (living, dead) = (id_key(LIVING, directory), id_key(DEAD, directory));
-    for (key, row) in tx.page(&living, &prefix_end(&living), ROWS_MAX)? {
-        if let Some(row) = pb::EdgeRow::decode(row).ok().filter(|row| row.thinned) {
-            tx.put(key, pb::EdgeRow { thinned: false, ..row }.encode_to_vec())?;
-        }
+/// What a swap means to replace becomes what is there, whatever that is.
+fn bless_swap<T: Table + ?Sized>(tx: &mut Tx<'_, T>, swap: &pb::SwapBlocks) -> Result<(), TableError> {
+    let key = eden_key(InodeId(swap.eden));
+    let Some(mut row) = row::<pb::EdenRow, _>(tx, &key)? else { return Ok(()) };
+    let Some(replacement) = &mut row.replacement else { return Ok(()) };
+    let spans = rows(tx, &id_key(SPAN, replacement.file))?;
+    let mut spans = spans.into_iter().filter_map(|(_, span)| pb::Span::decode(span).ok());
+    let there = spans.find(|span| span.offset == replacement.offset);
+    let Some(blocks) = there.and_then(|span| span.blocks) else { return Ok(()) };
+    for (index, block) in replacement.indexes.iter().zip(&mut replacement.blocks) {
+        *block = blocks.blocks.get(*index as usize).map_or(*block, |there| there.block);
     }
-    for (key, row) in tx.page(&dead, &prefix_end(&dead), ROWS_MAX)? {
-        if let Some(row) = pb::DeadEdgeRow::decode(row).ok().filter(|row| row.thinned) {
-            tx.put(key, pb::DeadEdgeRow { thinned: false, ..row }.encode_to_vec())?;
-        }
-    }
-    Ok(())
-}
-
-/// What is about to be collected does not say any more which name it had before.
-fn forget_older_names<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    for op in ops_of(command) {
-        let deaths = match op {
-            Op::PurgeDeadEdge(op) => vec![dead_key(InodeId(op.directory), &op.name, Time(op.died_at))],
-            Op::Collect(op) => {
-                let key = |death: &pb::CollectedDeath| {
-                    dead_key(InodeId(op.directory), &death.name, Time(death.died_at))
-                };
-                op.deaths.iter().map(key).collect()
-            }
-            _ => continue,
-        };
-        for key in deaths {
-            if let Some(row) = tx.get(&key)?.and_then(|row| pb::DeadEdgeRow::decode(row).ok()) {
-                tx.put(key, pb::DeadEdgeRow { came_from: None, ..row }.encode_to_vec())?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// What every swap of a command means to replace becomes what is there, whatever that is.
-fn bless_swaps<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    for op in ops_of(command) {
-        let Op::SwapBlocks(swap) = op else { continue };
-        let key = eden_key(InodeId(swap.eden));
-        let Some(mut row) = tx.get(&key)?.and_then(|row| pb::EdenRow::decode(row).ok()) else { continue };
-        let Some(replacement) = &mut row.replacement else { continue };
-        let prefix = id_key(SPAN, replacement.file);
-        let spans = tx.page(&prefix, &prefix_end(&prefix), ROWS_MAX)?;
-        let spans = spans.into_iter().filter_map(|(_, span)| pb::Span::decode(span).ok());
-        let there = spans.into_iter().find(|span| span.offset == replacement.offset);
-        let Some(blocks) = there.and_then(|span| span.blocks) else { continue };
-        for (index, block) in replacement.indexes.iter().zip(&mut replacement.blocks) {
-            *block = blocks.blocks.get(*index as usize).map_or(*block, |there| there.block);
-        }
-        tx.put(key, row.encode_to_vec())?;
-    }
-    Ok(())
-}
-
-/// The eden files of swaps, which list what was replaced, are gone.
-fn forget_swapped<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    for op in ops_of(command) {
-        let Op::SwapBlocks(swap) = op else { continue };
-        let key = eden_key(InodeId(swap.eden));
-        let row = tx.get(&key)?.and_then(|row| pb::EdenRow::decode(row).ok());
-        if row.is_some_and(|row| row.expired && row.replacement.is_none()) {
-            tx.delete(key)?;
-        }
-    }
-    Ok(())
-}
-
-/// After a swap, no file in writing says which of its blocks were moved.
-fn forget_moved<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    if !ops_of(command).any(|op| matches!(op, Op::SwapBlocks(_))) {
-        return Ok(());
-    }
-    for (key, row) in tx.page(&[EDEN], &prefix_end(&[EDEN]), ROWS_MAX)? {
-        let Ok(mut row) = pb::EdenRow::decode(row) else { continue };
-        if !std::mem::take(&mut row.moved).is_empty() {
-            tx.put(key, row.encode_to_vec())?;
-        }
-    }
-    Ok(())
+    tx.put(key, row.encode_to_vec())
 }
 
 /// [`Bug::SwapUnproven`]: a leader that takes every proof of a swap for a good one.
@@ -499,135 +491,49 @@ pub(crate) fn early_garbage(view: &dyn Table, bug: Bug) -> Option<pb::GarbageBlo
     })
 }
 
-/// The dead rows that the operations of a command name.
-fn named_dead<T: Table + ?Sized>(
-    bug: Bug,
-    tx: &Tx<'_, T>,
-    command: &[u8],
-) -> Result<Vec<(Vec<u8>, bytes::Bytes)>, TableError> {
-    if bug != Bug::UndeleteKeepsDeath && bug != Bug::PurgeKeepsName {
-        return Ok(Vec::new());
-    }
-    let mut rows = Vec::new();
-    for op in ops_of(command) {
-        let (directory, name, died_at) = match (bug, op) {
-            (Bug::UndeleteKeepsDeath, Op::Undelete(op)) => (op.directory, op.name, op.died_at),
-            (Bug::PurgeKeepsName, Op::Purge(op)) => (op.directory, op.name, op.died_at),
-            _ => continue,
-        };
-        let key = dead_key(InodeId(directory), &name, Time(died_at));
-        if let Some(row) = tx.get(&key)? {
-            rows.push((key, row));
-        }
-    }
-    Ok(rows)
-}
-
-/// Undoes a part of what a command did to what is dead.
-fn spoil_dead<T: Table + ?Sized>(
-    bug: Bug,
-    tx: &mut Tx<'_, T>,
-    command: &[u8],
-    before: Vec<(Vec<u8>, bytes::Bytes)>,
-) -> Result<(), TableError> {
-    for (key, row) in before {
-        tx.put(key, row)?;
-    }
-    if bug != Bug::PurgeForgetsBlocks {
-        return Ok(());
-    }
-    for op in ops_of(command) {
-        let file = match op {
-            Op::Purge(op) => op.target,
-            Op::PurgeFile(op) => op.file,
-            _ => continue,
-        };
-        if tx.get(&eden_key(InodeId(file)))?.is_some() {
-            delete(tx, &eden_key(InodeId(file)), 0, 1)?;
-            delete(tx, &id_key(SPAN, file), 0, 1)?;
-            let counts = tx.page(&[BLOCKS], &prefix_end(&[BLOCKS]), ROWS_MAX)?;
-            for (key, _) in counts.into_iter().filter(|(key, _)| key.ends_with(&file.to_be_bytes())) {
-                tx.delete(key)?;
-            }
-        }
-    }
-    Ok(())
-}
-
 /// More than any table of a run has.
 const ROWS_MAX: usize = 1 << 20;
 
-/// Deletes the rows under a prefix when `by` is a multiple of `one_in`.
-fn delete<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    prefix: &[u8],
-    by: u64,
-    one_in: u64,
-) -> Result<(), TableError> {
-    if !by.is_multiple_of(one_in) {
-        return Ok(());
-    }
-    let rows = tx.page(prefix, &prefix_end(prefix), ROWS_MAX)?;
-    let one = if one_in > 1 { 1 } else { rows.len() };
-    for (key, _) in rows.into_iter().take(one) {
-        tx.delete(key)?;
-    }
-    Ok(())
+/// Deletes the outcome of a step that is about to be repeated.
+fn forget_step<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &Op) -> Result<(), TableError> {
+    let (transaction, step) = match op {
+        Op::CreateDirectory(op) => (op.transaction, Step::CreateDirectory),
+        Op::DiscardDirectory(op) => (op.transaction, Step::DiscardDirectory),
+        Op::LockDirectory(op) => (op.transaction, Step::LockDirectory),
+        Op::UnlockDirectory(op) => (op.transaction, Step::UnlockDirectory),
+        Op::LockEdge(op) => (op.transaction, Step::LockEdge),
+        Op::UnlockEdge(op) => (op.transaction, Step::UnlockEdge),
+        Op::LinkEdge(op) => (op.transaction, Step::LinkEdge),
+        Op::UnlinkEdge(op) => (op.transaction, Step::UnlinkEdge),
+        Op::SetOwner(op) => (op.transaction, Step::SetOwner),
+        Op::RemoveDirectory(op) => (op.transaction, Step::RemoveDirectory),
+        Op::CreateDirectories(op) => (op.transaction, Step::CreateDirectories),
+        Op::DiscardDirectories(op) => (op.transaction, Step::DiscardDirectories),
+        Op::ExchangeEdge(op) => (op.transaction, Step::ExchangeEdge),
+        Op::SettleEdge(op) => (op.transaction, Step::SettleEdge),
+        Op::SetOwners(op) => (op.transaction, Step::SetOwners),
+        Op::ReviveDirectory(op) => (op.transaction, Step::ReviveDirectory),
+        Op::UndeleteEdge(op) => (op.transaction, Step::UndeleteEdge),
+        Op::LockDeadEdge(op) => (op.transaction, Step::LockDeadEdge),
+        Op::FreeDeadEdge(op) => (op.transaction, Step::FreeDeadEdge),
+        Op::PurgeDeadEdge(op) => (op.transaction, Step::PurgeDeadEdge),
+        Op::PurgeFile(op) => (op.transaction, Step::PurgeFile),
+        Op::PurgeDirectory(op) => (op.transaction, Step::PurgeDirectory),
+        _ => return Ok(()),
+    };
+    tx.delete(transaction_key(TransactionId(transaction), step))
 }
 
-/// The outcomes of the steps that are about to be repeated.
-fn forget_steps<T: Table + ?Sized>(tx: &mut Tx<'_, T>, command: &[u8]) -> Result<(), TableError> {
-    for op in ops_of(command) {
-        let (transaction, step) = match op {
-            Op::CreateDirectory(op) => (op.transaction, Step::CreateDirectory),
-            Op::DiscardDirectory(op) => (op.transaction, Step::DiscardDirectory),
-            Op::LockDirectory(op) => (op.transaction, Step::LockDirectory),
-            Op::UnlockDirectory(op) => (op.transaction, Step::UnlockDirectory),
-            Op::LockEdge(op) => (op.transaction, Step::LockEdge),
-            Op::UnlockEdge(op) => (op.transaction, Step::UnlockEdge),
-            Op::LinkEdge(op) => (op.transaction, Step::LinkEdge),
-            Op::UnlinkEdge(op) => (op.transaction, Step::UnlinkEdge),
-            Op::SetOwner(op) => (op.transaction, Step::SetOwner),
-            Op::RemoveDirectory(op) => (op.transaction, Step::RemoveDirectory),
-            Op::CreateDirectories(op) => (op.transaction, Step::CreateDirectories),
-            Op::DiscardDirectories(op) => (op.transaction, Step::DiscardDirectories),
-            Op::ExchangeEdge(op) => (op.transaction, Step::ExchangeEdge),
-            Op::SettleEdge(op) => (op.transaction, Step::SettleEdge),
-            Op::SetOwners(op) => (op.transaction, Step::SetOwners),
-            Op::ReviveDirectory(op) => (op.transaction, Step::ReviveDirectory),
-            Op::UndeleteEdge(op) => (op.transaction, Step::UndeleteEdge),
-            Op::LockDeadEdge(op) => (op.transaction, Step::LockDeadEdge),
-            Op::FreeDeadEdge(op) => (op.transaction, Step::FreeDeadEdge),
-            Op::PurgeDeadEdge(op) => (op.transaction, Step::PurgeDeadEdge),
-            Op::PurgeFile(op) => (op.transaction, Step::PurgeFile),
-            Op::PurgeDirectory(op) => (op.transaction, Step::PurgeDirectory),
-            _ => continue,
-        };
-        tx.delete(transaction_key(TransactionId(transaction), step))?;
-    }
-    Ok(())
-}
-
-/// The command with an attribute change that changes nothing in the place of SetOwner.
-fn without_set_owner(command: &[u8]) -> Vec<u8> {
-    let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
-    for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
-        let directory = match &op.op {
-            Some(Op::SetOwner(set)) => set.directory,
-            Some(Op::SetOwners(set)) => set.owners.first().map_or(0, |owner| owner.directory),
-            _ => continue,
-        };
-        let nothing = pb::SetAttributes { inode: directory, ..pb::SetAttributes::default() };
-        op.op = Some(Op::SetAttributes(nothing));
-    }
-    command.encode_to_vec()
-}
-
-/// The command without half of what it should do.
+/// The command without a part of what it should do.
 fn by_half(command: &[u8], bug: Bug) -> Vec<u8> {
+    let nothing = |inode| Some(Op::SetAttributes(pb::SetAttributes { inode, ..Default::default() }));
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
         match (&mut op.op, bug) {
+            (Some(Op::SetOwner(set)), Bug::NoSetOwner) => op.op = nothing(set.directory),
+            (Some(Op::SetOwners(set)), Bug::NoSetOwner) => {
+                op.op = nothing(set.owners.first().map_or(0, |owner| owner.directory));
+            }
             (Some(Op::SettleEdge(step)), Bug::HalfExchange) => {
                 let (transaction, directory) = (step.transaction, step.directory);
                 let name = std::mem::take(&mut step.name);

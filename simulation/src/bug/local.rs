@@ -1,16 +1,16 @@
 //! Bugs in what a shard does alone with its directories.
 //!
-//! Rows that should stop an operation are hidden while it is applied, and put back afterwards.
+//! Rows that should stop an operation are hidden while it is applied, and put back afterwards. So are the deaths that an undelete or
+//! a purge should have changed.
 
 use bytes::Bytes;
-use eggs_machine::table::prefix_end;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 use eggs_shard_core::schema::{DEAD, LIVING, dead_key, directory_key, id_key, living_key};
 use prost::Message;
 
-use super::{Bug, ROWS_MAX};
+use super::{Bug, edit, ops_of, row, rows};
 
 /// A change that is to be taken back.
 pub(super) enum Hidden {
@@ -21,78 +21,57 @@ pub(super) enum Hidden {
     Row(Vec<u8>, Bytes),
 }
 
-fn ops(command: &[u8]) -> Vec<Option<Op>> {
-    let command = pb::ShardCommand::decode(command).unwrap_or_default();
-    command.ops.into_iter().map(|op| op.op.and_then(|op| op.op)).collect()
-}
-
-fn row<R: Message + Default, T: Table + ?Sized>(tx: &Tx<'_, T>, key: &[u8]) -> Result<Option<R>, TableError> {
-    Ok(tx.get(key)?.and_then(|row| R::decode(row).ok()))
-}
-
-fn entries<T: Table + ?Sized>(tx: &Tx<'_, T>, directory: u64) -> Result<Vec<(Bytes, Bytes)>, TableError> {
-    let prefix = id_key(LIVING, directory);
-    tx.page(&prefix, &prefix_end(&prefix), ROWS_MAX)
-}
-
 pub(super) fn hide<T: Table + ?Sized>(
     bug: Bug,
     tx: &mut Tx<'_, T>,
-    command: &[u8],
+    op: &Op,
 ) -> Result<Vec<Hidden>, TableError> {
     let mut hidden = Vec::new();
-    if !matches!(
-        bug,
-        Bug::RemoveLockedName
-            | Bug::IgnoreDirectoryLock
-            | Bug::RemoveNotOwned
-            | Bug::RemoveFilled
-            | Bug::CollectFilled
-    ) {
-        return Ok(hidden);
-    }
-    for op in ops(command).into_iter().flatten() {
-        match (bug, &op) {
-            (Bug::RemoveLockedName, Op::LocalRmdir(op)) => {
-                let key = living_key(InodeId(op.parent), &op.name);
-                if let Some(edge) = row::<pb::EdgeRow, _>(tx, &key)?.filter(|edge| edge.transaction != 0) {
-                    tx.put(key.clone(), pb::EdgeRow { transaction: 0, ..edge.clone() }.encode_to_vec())?;
-                    hidden.push(Hidden::Lock(key, edge.transaction));
-                }
+    match (bug, op) {
+        (Bug::RemoveLockedName, Op::LocalRmdir(op)) => {
+            let key = living_key(InodeId(op.parent), &op.name);
+            if let Some(edge) = row::<pb::EdgeRow, _>(tx, &key)?.filter(|edge| edge.transaction != 0) {
+                tx.put(key.clone(), pb::EdgeRow { transaction: 0, ..edge.clone() }.encode_to_vec())?;
+                hidden.push(Hidden::Lock(key, edge.transaction));
             }
-            (Bug::RemoveNotOwned, Op::LocalRmdir(op)) => {
-                let key = directory_key(InodeId(op.target));
-                let directory = row::<pb::DirectoryRow, _>(tx, &key)?;
-                if let Some(of) = directory.filter(|of| of.owner != 0 && of.owner != op.parent) {
-                    tx.put(key.clone(), pb::DirectoryRow { owner: op.parent, ..of.clone() }.encode_to_vec())?;
-                    hidden.push(Hidden::Owner(key, op.parent, of.owner));
-                }
+        }
+        (Bug::RemoveNotOwned, Op::LocalRmdir(op)) => {
+            let key = directory_key(InodeId(op.target));
+            let directory = row::<pb::DirectoryRow, _>(tx, &key)?;
+            if let Some(of) = directory.filter(|of| of.owner != 0 && of.owner != op.parent) {
+                tx.put(key.clone(), pb::DirectoryRow { owner: op.parent, ..of.clone() }.encode_to_vec())?;
+                hidden.push(Hidden::Owner(key, op.parent, of.owner));
             }
-            (Bug::RemoveFilled, Op::LocalRmdir(op)) => {
-                for (key, value) in entries(tx, op.target)? {
+        }
+        (Bug::RemoveFilled, Op::LocalRmdir(op)) => {
+            for (key, value) in rows(tx, &id_key(LIVING, op.target))? {
+                tx.delete(key.to_vec())?;
+                hidden.push(Hidden::Row(key.to_vec(), value));
+            }
+        }
+        (Bug::CollectFilled, Op::Collect(op)) => {
+            for prefix in op.deaths.iter().map(|death| id_key(DEAD, death.target)) {
+                for (key, value) in rows(tx, &prefix)? {
                     tx.delete(key.to_vec())?;
                     hidden.push(Hidden::Row(key.to_vec(), value));
                 }
             }
-            (Bug::CollectFilled, Op::Collect(op)) => {
-                for prefix in op.deaths.iter().map(|death| id_key(DEAD, death.target)) {
-                    for (key, value) in tx.page(&prefix, &prefix_end(&prefix), ROWS_MAX)? {
-                        tx.delete(key.to_vec())?;
-                        hidden.push(Hidden::Row(key.to_vec(), value));
-                    }
-                }
-            }
-            (Bug::IgnoreDirectoryLock, op) => {
-                for directory in directories(op) {
-                    let key = directory_key(InodeId(directory));
-                    let locked = row::<pb::DirectoryRow, _>(tx, &key)?.filter(|of| of.transaction != 0);
-                    let Some(of) = locked else { continue };
-                    tx.put(key.clone(), pb::DirectoryRow { transaction: 0, ..of.clone() }.encode_to_vec())?;
-                    hidden.push(Hidden::Lock(key, of.transaction));
-                }
-            }
-            _ => {}
         }
+        (Bug::IgnoreDirectoryLock, op) => {
+            for directory in directories(op) {
+                let key = directory_key(InodeId(directory));
+                let locked = row::<pb::DirectoryRow, _>(tx, &key)?.filter(|of| of.transaction != 0);
+                let Some(of) = locked else { continue };
+                tx.put(key.clone(), pb::DirectoryRow { transaction: 0, ..of.clone() }.encode_to_vec())?;
+                hidden.push(Hidden::Lock(key, of.transaction));
+            }
+        }
+        (Bug::UndeleteKeepsDeath, Op::Undelete(pb::Undelete { directory, name, died_at, .. }))
+        | (Bug::PurgeKeepsName, Op::Purge(pb::Purge { directory, name, died_at, .. })) => {
+            let key = dead_key(InodeId(*directory), name, Time(*died_at));
+            hidden.extend(tx.get(&key)?.map(|value| Hidden::Row(key, value)));
+        }
+        _ => {}
     }
     Ok(hidden)
 }
@@ -112,14 +91,10 @@ pub(super) fn show<T: Table + ?Sized>(tx: &mut Tx<'_, T>, hidden: Vec<Hidden>) -
     for hidden in hidden {
         match hidden {
             Hidden::Lock(key, transaction) if key.first() == Some(&LIVING) => {
-                if let Some(edge) = row::<pb::EdgeRow, _>(tx, &key)? {
-                    tx.put(key, pb::EdgeRow { transaction, ..edge }.encode_to_vec())?;
-                }
+                edit(tx, &key, |edge: &mut pb::EdgeRow| edge.transaction = transaction)?;
             }
             Hidden::Lock(key, transaction) => {
-                if let Some(directory) = row::<pb::DirectoryRow, _>(tx, &key)? {
-                    tx.put(key, pb::DirectoryRow { transaction, ..directory }.encode_to_vec())?;
-                }
+                edit(tx, &key, |directory: &mut pb::DirectoryRow| directory.transaction = transaction)?;
             }
             Hidden::Owner(key, given, owner) => {
                 if let Some(of) = row::<pb::DirectoryRow, _>(tx, &key)?.filter(|of| of.owner == given) {
@@ -132,53 +107,40 @@ pub(super) fn show<T: Table + ?Sized>(tx: &mut Tx<'_, T>, hidden: Vec<Hidden>) -
     Ok(())
 }
 
-/// Changes the deaths that a command has brought about.
+/// Changes the deaths that an operation has brought about at its instant.
 pub(super) fn spoil<T: Table + ?Sized>(
     bug: Bug,
     tx: &mut Tx<'_, T>,
-    time: Time,
-    command: &[u8],
+    at: Time,
+    op: &Op,
 ) -> Result<(), TableError> {
-    if !matches!(bug, Bug::RemovedUnowned | Bug::MoveApart) {
-        return Ok(());
-    }
-    for (at, op) in (time.0..).zip(ops(command)) {
-        match (bug, op) {
-            (Bug::RemovedUnowned, Some(Op::LocalRmdir(op))) => {
-                let key = dead_key(InodeId(op.parent), &op.name, Time(at));
-                if let Some(dead) = row::<pb::DeadEdgeRow, _>(tx, &key)? {
-                    tx.put(key, pb::DeadEdgeRow { owned: false, ..dead }.encode_to_vec())?;
-                }
-            }
-            (Bug::MoveApart, Some(Op::LocalMove(op))) => {
-                let key = |at| dead_key(InodeId(op.old_directory), &op.old_name, Time(at));
-                if let Some(dead) = tx.get(&key(at))? {
-                    tx.delete(key(at))?;
-                    tx.put(key(at + 1), dead)?;
-                }
-            }
-            _ => {}
+    match (bug, op) {
+        (Bug::RemovedUnowned, Op::LocalRmdir(op)) => {
+            let key = dead_key(InodeId(op.parent), &op.name, at);
+            edit(tx, &key, |dead: &mut pb::DeadEdgeRow| dead.owned = false)
         }
+        (Bug::MoveApart, Op::LocalMove(op)) => {
+            let key = |at| dead_key(InodeId(op.old_directory), &op.old_name, at);
+            let Some(dead) = tx.get(&key(at))? else { return Ok(()) };
+            tx.delete(key(at))?;
+            tx.put(key(Time(at.0 + 1)), dead)
+        }
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// [`Bug::LockedIsNotEmpty`]
 pub(super) fn retell<T: Table + ?Sized>(
-    bug: Bug,
     tx: &Tx<'_, T>,
     command: &[u8],
     reply: Bytes,
 ) -> Result<Bytes, TableError> {
-    if bug != Bug::LockedIsNotEmpty {
-        return Ok(reply);
-    }
     let Ok(mut told) = pb::WriteReply::decode(reply.clone()) else { return Ok(reply) };
-    for (op, result) in ops(command).into_iter().zip(&mut told.results) {
+    for (op, result) in ops_of(command).zip(&mut told.results) {
         let Some(Op::LocalRmdir(op)) = op else { continue };
         if let Some(pb::write_result::Result::Error(error)) = &mut result.result
             && error.code == ShardError::Locked.code()
-            && !entries(tx, op.target)?.is_empty()
+            && !rows(tx, &id_key(LIVING, op.target))?.is_empty()
         {
             *error = ShardError::NotEmpty.bare();
         }
