@@ -11,7 +11,6 @@ use eggs_shard_core::schema::Key;
 use prost::Message;
 
 use crate::nodes::blocks::Disk;
-use crate::nodes::shards::group_of;
 use crate::world::{Node, World};
 
 /// A block service and a block.
@@ -43,7 +42,7 @@ impl Redundancy {
         let disks: BTreeMap<u64, &Disk> = world.disks().map(|disk| (disk.identity.service.0, disk)).collect();
         let mut redundancy = Redundancy::default();
         for shard in world.cluster.shards() {
-            let group = group_of(shard);
+            let group = shard.into();
             let (id, status) = world.leading(group)?;
             if status.applied_index < world.kernel.oracle.committed(group) {
                 return None;

@@ -109,18 +109,6 @@ pub(crate) struct Turned<E> {
 /// What was told before a turn's write, and what came of the rest.
 pub(crate) type Halves<E> = (Turned<E>, Result<Turned<E>, String>);
 
-impl<E> Default for Turned<E> {
-    fn default() -> Self {
-        Turned {
-            answers: Vec::new(),
-            dropped: Vec::new(),
-            confirmed: Vec::new(),
-            lost: Vec::new(),
-            roles: Vec::new(),
-        }
-    }
-}
-
 impl<M: Machine + Clone + 'static> Store<M> {
     pub fn new(
         kernel: &mut Kernel,
@@ -280,7 +268,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             replicas.tick().map_err(|error| error.to_string())?;
         }
         (self.ticks, self.timer_at) = (Ticks::new(now.monotonic), None);
-        self.observe_logs(kernel)?;
+        self.observe_logs(kernel);
         self.ticked = true;
         self.go_on(kernel, me);
         Ok(())
@@ -360,16 +348,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
             return Ok(Offered::Repeated(reply));
         }
         let time = self.clock.now(wall);
+        let is_waiting =
+            |asks: Waiter| self.waiting.values().any(|first| first.is_of(asks.session, asks.sequence));
         let command = match prepare(view, time) {
             Ok(command) => command,
             // The result of the first attempt is not known yet.
-            Err(_)
-                if waiter.is_some_and(|asks| {
-                    self.waiting.values().any(|first| first.is_of(asks.session, asks.sequence))
-                }) =>
-            {
-                return Ok(Offered::Busy);
-            }
+            Err(_) if waiter.is_some_and(is_waiting) => return Ok(Offered::Busy),
             Err(error) => return Ok(Offered::Refused(error)),
         };
         match replicas.propose(id, Proposal { time, session, sequence, command }) {
@@ -382,6 +366,19 @@ impl<M: Machine + Clone + 'static> Store<M> {
             Err(ProposeError::Busy) => Ok(Offered::Busy),
             Err(_) => Ok(Offered::NotLeader),
         }
+    }
+
+    /// Logs what the store has decided by itself, if it leads. No caller waits for the answer.
+    pub fn propose(
+        &mut self,
+        kernel: &mut Kernel,
+        me: &Me,
+        id: GroupId,
+        command: Bytes,
+    ) -> Result<(), String> {
+        self.write(id, SessionId(0), 0, me.wall(kernel), None, |_, _| Ok(command))?;
+        self.go_on(kernel, me);
+        Ok(())
     }
 
     /// Asks to read a group that is led here; `None`: it is not.
@@ -411,9 +408,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.rest(me.now(kernel))?;
         self.look_at_disk();
         self.free_space(kernel, me)?;
-        let Some(replicas) = &mut self.replicas else {
-            return Ok((Turned::default(), Ok(Turned::default())));
-        };
+        let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         if self.bug == Some(Bug::SkipFsync) && kernel.chance(100) {
             replicas.log().sync_now();
         }
@@ -422,7 +417,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let mut unsent = self.send(kernel, me, std::mem::take(&mut mail));
         let (turn, begun) = begun.map_err(|error| error.to_string())?;
         let early = self.turned(kernel, me, turn)?;
-        let Some(replicas) = &mut self.replicas else { return Ok((early, Ok(Turned::default()))) };
+        let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         let ended = replicas.end_turn(begun, me.now(kernel), &mut |to, batch| mail.push((to, batch)));
         let restored = replicas.state_mut().take_restored_rows();
         if restored > MemoryState::RESTORED_ROWS_MAX {
@@ -461,7 +456,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         me: &Me,
         turn: Turn<M::Effect>,
     ) -> Result<Turned<M::Effect>, String> {
-        let Some(replicas) = &mut self.replicas else { return Ok(Turned::default()) };
+        let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         for &(group, role) in &turn.roles {
             kernel.note(format_args!("{} {group}: {role:?}", me.id));
             if let Role::Leader { term } = role {

@@ -384,7 +384,7 @@ impl World {
 
     /// The host that leads a shard.
     pub fn shard_host(&self, shard: ShardId) -> Option<&ShardStore> {
-        let (id, _) = self.leading(crate::nodes::shards::group_of(shard))?;
+        let (id, _) = self.leading(shard.into())?;
         match &self.nodes[id.0] {
             Node::Shards(host) => Some(host),
             _ => None,

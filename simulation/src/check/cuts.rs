@@ -15,7 +15,6 @@ use crate::client::calls::Calls;
 use crate::client::files::NewFile;
 use crate::faults::Partition;
 use crate::kernel::{MILLISECOND, NodeId, SECOND};
-use crate::nodes::shards::group_of;
 use crate::world::{Node, World};
 
 /// The check takes minutes of virtual time, so only one run in so many has it.
@@ -38,13 +37,13 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
     }
     world.quiet()?;
     let groups: Vec<GroupId> =
-        world.cluster.shards().map(group_of).chain([GroupId::CROSSDIR, GroupId::SHUCKLE]).collect();
+        world.cluster.shards().map(GroupId::from).chain([GroupId::CROSSDIR, GroupId::SHUCKLE]).collect();
     // People may have left some with fewer.
     if !groups.iter().all(|&group| voters(world, group).len() >= 3) {
         return Ok(());
     }
     let group = |world: &mut World| {
-        let groups = [GroupId::SHUCKLE, GroupId::CROSSDIR, group_of(InodeId::ROOT.shard())];
+        let groups = [GroupId::SHUCKLE, GroupId::CROSSDIR, InodeId::ROOT.shard().into()];
         groups.choose(&mut world.kernel.rng).copied().unwrap_or(GroupId::SHUCKLE)
     };
     let (first, second) = (group(world), group(world));

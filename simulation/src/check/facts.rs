@@ -9,7 +9,6 @@ use prost::Message;
 
 use super::placeholders;
 use crate::history::{Claim, Edge, History, Outcome};
-use crate::nodes::shards::group_of;
 use crate::world::World;
 
 /// An edge from its birth to its death.
@@ -94,7 +93,7 @@ impl Facts {
         let (mut facts, mut recorded) = (Facts::default(), Vec::new());
         for shard in world.cluster.shards() {
             let Some(host) = world.shard_host(shard) else { return Err(format!("shard {shard} is not led")) };
-            for (key, value) in host.store.rows(group_of(shard)) {
+            for (key, value) in host.store.rows(shard.into()) {
                 recorded.extend(placeholders::recorded(&key, &value));
                 facts.row(shard, &key, value).map_err(|error| format!("shard {shard}: {error}"))?;
             }

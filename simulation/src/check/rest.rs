@@ -10,7 +10,6 @@ use rand::seq::IndexedRandom;
 
 use crate::client::calls::Calls;
 use crate::kernel::{MILLISECOND, SECOND};
-use crate::nodes::shards::group_of;
 use crate::world::World;
 
 /// Everything is asleep by then, whatever the planner still levels.
@@ -45,11 +44,11 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 fn wake(world: &mut World) -> Result<u64, String> {
     // People may have left some with fewer.
     let three = |shard: &ShardId| {
-        world.leading(group_of(*shard)).is_some_and(|(_, status)| status.membership.voters.len() >= 3)
+        world.leading((*shard).into()).is_some_and(|(_, status)| status.membership.voters.len() >= 3)
     };
     let shards: Vec<ShardId> = world.cluster.shards().filter(three).collect();
     let Some(&shard) = shards.choose(&mut world.kernel.rng) else { return Ok(0) };
-    let Some((leader, _)) = world.leading(group_of(shard)) else { return Err(format!("{shard} is not led")) };
+    let Some((leader, _)) = world.leading(shard.into()) else { return Err(format!("{shard} is not led")) };
     let died_before = world.kernel.rng.random_range(0..3) * 700 * MILLISECOND;
     // The client knows its way.
     let gate = Rc::new(Cell::new(false));

@@ -11,7 +11,6 @@ use eggs_shuckle_core::safety::Safety;
 use prost::Message;
 
 use crate::kernel::{MILLISECOND, SECOND};
-use crate::nodes::shards::group_of;
 use crate::world::World;
 
 /// After a change, the map is looked at for this long.
@@ -26,7 +25,7 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
         let host = world.shard_host(shard).ok_or_else(|| format!("shard {shard} is not led"))?;
         // The rows of files in writing come before those of spans.
         let mut garbage = BTreeSet::new();
-        for (key, value) in host.store.rows(group_of(shard)) {
+        for (key, value) in host.store.rows(shard.into()) {
             match Key::parse(&key) {
                 Some(Key::Eden(file)) if pb::EdenRow::decode(value.clone()).is_ok_and(|row| row.expired) => {
                     garbage.insert(file);

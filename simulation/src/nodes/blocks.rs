@@ -154,15 +154,14 @@ impl BlockHost {
     fn go_on(&mut self, kernel: &mut Kernel, number: u64) {
         let Some(writing) = self.writing.remove(&number) else { return };
         let disk = &mut self.disks[writing.disk];
-        if disk.lost {
-            let reply = write_reply(self.now(kernel), Err(BlockError::DiskLost));
-            self.me.reply(kernel, writing.from, writing.tag, Rpc::WriteBlock, vec![encode(&reply)]);
-            return;
-        }
-        disk.segments.sync(writing.place);
-        disk.segments.placed(&disk.identity, writing.admission.block, writing.place);
-        let proof = Bytes::copy_from_slice(&writing.admission.proof);
-        let reply = write_reply(self.now(kernel), Ok(proof));
+        let result = if disk.lost {
+            Err(BlockError::DiskLost)
+        } else {
+            disk.segments.sync(writing.place);
+            disk.segments.placed(&disk.identity, writing.admission.block, writing.place);
+            Ok(Bytes::copy_from_slice(&writing.admission.proof))
+        };
+        let reply = write_reply(self.now(kernel), result);
         self.me.reply(kernel, writing.from, writing.tag, Rpc::WriteBlock, vec![encode(&reply)]);
     }
 

@@ -221,8 +221,7 @@ impl Coordinator {
             }
         }
         for waiter in turned.dropped {
-            let answer = self.not_leader();
-            self.answer(kernel, waiter, answer);
+            self.answer(kernel, waiter, self.not_leader());
         }
         for ticket in turned.confirmed {
             for (transaction, waiter) in self.confirming.remove(&ticket).unwrap_or_default() {
@@ -231,8 +230,7 @@ impl Coordinator {
         }
         for ticket in turned.lost {
             for (_, waiter) in self.confirming.remove(&ticket).unwrap_or_default() {
-                let answer = self.not_leader();
-                self.answer(kernel, waiter, answer);
+                self.answer(kernel, waiter, self.not_leader());
             }
         }
         Ok(())
@@ -246,8 +244,7 @@ impl Coordinator {
         self.deadlines.clear();
         self.tick_at = None;
         for waiter in self.callers.dismiss() {
-            let answer = self.not_leader();
-            self.answer(kernel, waiter, answer);
+            self.answer(kernel, waiter, self.not_leader());
         }
     }
 
@@ -299,7 +296,7 @@ impl Coordinator {
                     let stat = pb::shard_request::Op::Stat(pb::Stat { inode: inode.0, at: 0 });
                     self.ask(kernel, inode.shard(), stat, Asked::Stat(tag));
                 }
-                Output::Propose(command) => self.propose(kernel, &command)?,
+                Output::Propose(command) => self.store.propose(kernel, &self.me, GROUP, encode(&command))?,
                 Output::Replaced => {
                     self.resign(kernel);
                     self.take_over(kernel)?;
@@ -312,17 +309,9 @@ impl Coordinator {
         Ok(())
     }
 
-    fn propose(&mut self, kernel: &mut Kernel, command: &pb::CrossdirCommand) -> Result<(), String> {
-        let (wall, command) = (self.me.wall(kernel), encode(command));
-        let offered = self.store.write(GROUP, SessionId(0), 0, wall, None, |_, _| Ok(command));
-        offered?;
-        self.store.go_on(kernel, &self.me);
-        Ok(())
-    }
-
     fn take_over(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         self.taking_over = true;
-        self.propose(kernel, &Driver::take_over())
+        self.store.propose(kernel, &self.me, GROUP, encode(&Driver::take_over()))
     }
 
     fn schedule_tick(&mut self, kernel: &mut Kernel) {

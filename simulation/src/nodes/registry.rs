@@ -86,10 +86,7 @@ impl Registry {
     /// Logs what the registry has decided by itself.
     fn log(&mut self, kernel: &mut Kernel, command: Command) -> Result<(), String> {
         let command = encode(&pb::RegistryCommand { command: Some(command) });
-        let (wall, WriteId { session, sequence }) = (self.me.wall(kernel), WriteId::NONE);
-        self.store.write(GROUP, session, sequence, wall, None, |_, _| Ok(command))?;
-        self.store.go_on(kernel, &self.me);
-        Ok(())
+        self.store.propose(kernel, &self.me, GROUP, command)
     }
 
     fn not_leader(&self) -> Answer {
@@ -243,8 +240,7 @@ impl Registry {
             self.answer(kernel, waiter, result);
         }
         for waiter in turned.dropped {
-            let answer = self.not_leader();
-            self.answer(kernel, waiter, answer);
+            self.answer(kernel, waiter, self.not_leader());
         }
         let is_over = |ticket: &ReadTicket| turned.confirmed.contains(ticket) || turned.lost.contains(ticket);
         let (over, left): (Vec<_>, Vec<_>) =
@@ -264,8 +260,7 @@ impl Registry {
             };
             self.health = leads.then(health);
             if leads {
-                let (delay, life) = (SECOND / 10, self.me.life);
-                kernel.timer(self.me.id, life, delay, Timer::Tick);
+                self.me.timer(kernel, SECOND / 10, Timer::Tick);
             }
         }
         Ok(())

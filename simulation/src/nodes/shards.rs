@@ -76,10 +76,10 @@ impl Readable<Reading> for Groups<'_> {
 
     fn run(&mut self, read: &mut Reading) -> BTreeSet<GroupId> {
         let seen = RefCell::new(BTreeSet::new());
-        let now = self.store.read_time(group_of(read.shard), self.me.wall(self.kernel));
+        let now = self.store.read_time(read.shard.into(), self.me.wall(self.kernel));
         let view = |shard: ShardId| {
-            let view = self.store.view(group_of(shard))?;
-            seen.borrow_mut().insert(group_of(shard));
+            let view = self.store.view(shard.into())?;
+            seen.borrow_mut().insert(shard.into());
             Some(view)
         };
         read.found = match now {
@@ -88,10 +88,6 @@ impl Readable<Reading> for Groups<'_> {
         };
         seen.into_inner()
     }
-}
-
-pub(crate) fn group_of(shard: ShardId) -> GroupId {
-    GroupId(u16::from(shard.0))
 }
 
 fn storage(error: impl std::fmt::Display) -> String {
@@ -158,7 +154,7 @@ impl ShardStore {
 
     /// A shard led here.
     pub fn view(&self, shard: ShardId) -> Option<&MemoryTable> {
-        self.store.view(group_of(shard))
+        self.store.view(shard.into())
     }
 
     fn answer(&mut self, kernel: &mut Kernel, waiter: Waiter, mut result: Answer) {
@@ -179,7 +175,7 @@ impl ShardStore {
     }
 
     fn not_leader(&self, shard: ShardId) -> Answer {
-        let leader = self.store.hint(group_of(shard));
+        let leader = self.store.hint(shard.into());
         Answer::Error(pb::Error { leader, ..ShardError::NotLeader.bare() })
     }
 
@@ -214,7 +210,7 @@ impl ShardStore {
             return self.found(read).map(Some);
         }
         let read = Waiting::new(Reading { waiter, shard, op, found: None });
-        match self.go_on(kernel, read, vec![group_of(shard)]) {
+        match self.go_on(kernel, read, vec![shard.into()]) {
             Some(ended) => self.ended(ended).map(Some),
             None => Ok(None),
         }
@@ -262,7 +258,7 @@ impl ShardStore {
         op: Op,
     ) -> Result<Option<Answer>, String> {
         let now = self.store.clock.now(self.me.wall(kernel));
-        let local = |shard: ShardId| self.store.local_view(group_of(shard));
+        let local = |shard: ShardId| self.store.local_view(shard.into());
         let led = |shard: ShardId| self.view(shard);
         let next = eggs_shard_core::look_back(local, led, shard, &op, &self.services, now);
         match next.map_err(storage)? {
@@ -271,7 +267,7 @@ impl ShardStore {
             Next::Wait(ahead) => self.me.timer(kernel, ahead.as_nanos() as u64, Timer::Tick),
             Next::Settle(open) => {
                 for shard in open {
-                    self.settle(kernel, group_of(shard))?;
+                    self.settle(kernel, shard.into())?;
                 }
             }
         }
@@ -291,10 +287,7 @@ impl ShardStore {
     /// Moves the clock of a group to now with an empty command, unless one is on its way.
     fn settle(&mut self, kernel: &mut Kernel, group: GroupId) -> Result<(), String> {
         if self.settling.insert(group) {
-            let (wall, empty) = (self.me.wall(kernel), encode(&pb::ShardCommand::default()));
-            let offered = self.store.write(group, SessionId(0), 0, wall, None, |_, _| Ok(empty));
-            offered?;
-            self.store.go_on(kernel, &self.me);
+            self.store.propose(kernel, &self.me, group, encode(&pb::ShardCommand::default()))?;
         }
         Ok(())
     }
@@ -315,34 +308,22 @@ impl ShardStore {
             room = Err(ShardError::NoSpace.bare());
         }
         let mut chosen = None;
-        let offered = self.store.write(
-            group_of(shard),
-            session,
-            header.sequence,
-            wall,
-            Some(waiter),
-            |view, now| {
-                room?;
-                let mut entropy = || rng.next_u64();
-                let asked =
-                    matches!(bug, Some(Bug::SwapUnproven | Bug::EarlyCommands)).then(|| write.clone());
-                eggs_shard_core::prepare(shard, view, write, authorized, now, &mut entropy, services).map(
-                    |mut command| {
-                        match asked {
-                            Some(asked) if bug == Some(Bug::EarlyCommands) => {
-                                crate::bug::log_early(asked, &mut command);
-                            }
-                            Some(asked) => crate::bug::believe_swaps(view, asked, &mut command),
-                            None => {}
-                        }
-                        let command = encode(&command);
-                        chosen = Some((now, command.clone()));
-                        command
-                    },
-                )
-            },
-        )?;
-        match offered {
+        let prepare = |view: &MemoryTable, now| {
+            room?;
+            let mut entropy = || rng.next_u64();
+            let asked = matches!(bug, Some(Bug::SwapUnproven | Bug::EarlyCommands)).then(|| write.clone());
+            let mut command =
+                eggs_shard_core::prepare(shard, view, write, authorized, now, &mut entropy, services)?;
+            match asked {
+                Some(asked) if bug == Some(Bug::EarlyCommands) => crate::bug::log_early(asked, &mut command),
+                Some(asked) => crate::bug::believe_swaps(view, asked, &mut command),
+                None => {}
+            }
+            let command = encode(&command);
+            chosen = Some((now, command.clone()));
+            Ok(command)
+        };
+        match self.store.write(shard.into(), session, header.sequence, wall, Some(waiter), prepare)? {
             Offered::Proposed => {
                 self.store.go_on(kernel, &self.me);
                 if self.cluster.bug == Some(Bug::AckBeforeCommit) {
@@ -409,15 +390,11 @@ impl ShardStore {
             }
         }
         for ended in self.reads.lost(&turned.lost) {
-            let waiter = ended.read.waiter;
-            let answer = self.ended(ended)?;
-            self.answer(kernel, waiter, answer);
+            self.answer(kernel, ended.read.waiter, self.ended(ended)?);
         }
         for read in self.reads.confirmed(&turned.confirmed) {
             if let Some(ended) = self.go_on(kernel, read, Vec::new()) {
-                let waiter = ended.read.waiter;
-                let answer = self.ended(ended)?;
-                self.answer(kernel, waiter, answer);
+                self.answer(kernel, ended.read.waiter, self.ended(ended)?);
             }
         }
         Ok(())
@@ -425,17 +402,14 @@ impl ShardStore {
 
     /// As the daemon's housekeeping: files whose writers are gone, and groups that all stores can do more for.
     fn tidy(&mut self, kernel: &mut Kernel) -> Result<(), String> {
-        let wall = self.me.wall(kernel);
-        let now = self.store.clock.now(wall);
+        let now = self.store.clock.now(self.me.wall(kernel));
         for group in self.store.led() {
             let Some(view) = self.store.view(group) else { continue };
             let raise = eggs_shard_core::level::due(view, &self.services).map_err(storage)?;
             let expire = eggs_shard_core::expiry(view, now).map_err(storage)?;
             let count = eggs_shard_core::shapes::due(view, &self.services).map_err(storage)?;
             for command in raise.into_iter().chain(expire).chain(count) {
-                let command = encode(&command);
-                self.store.write(group, SessionId(0), 0, wall, None, |_, _| Ok(command))?;
-                self.store.go_on(kernel, &self.me);
+                self.store.propose(kernel, &self.me, group, encode(&command))?;
             }
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use eggs_consensus_core::{GroupId, LogStore};
 use eggs_machine::hash::StateHash;
-use eggs_machine::{Machine, MemoryTable, Table};
+use eggs_machine::{Machine, Table};
 
 use super::{StateAfter, Store};
 use crate::kernel::Kernel;
@@ -16,8 +16,8 @@ const LOOK_BYTES_MAX: u64 = u64::MAX;
 
 impl<M: Machine + Clone + 'static> Store<M> {
     /// Shows the oracle what is new in the logs, and the memberships.
-    pub(super) fn observe_logs(&self, kernel: &mut Kernel) -> Result<(), String> {
-        let Some(replicas) = &self.replicas else { return Ok(()) };
+    pub(super) fn observe_logs(&self, kernel: &mut Kernel) {
+        let Some(replicas) = &self.replicas else { return };
         for group in replicas.groups() {
             let Some(status) = replicas.status(group) else { continue };
             if status.applied_index > 0 {
@@ -37,7 +37,6 @@ impl<M: Machine + Clone + 'static> Store<M> {
             let Ok(entries) = replicas.log().entries(group, from, last + 1, LOOK_BYTES_MAX) else { continue };
             kernel.oracle.log(self.id, group, &entries, ends);
         }
-        Ok(())
     }
 
     /// State from snapshot and log alone has the same hash as the state that is served.
@@ -53,9 +52,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
             }
             replicas.turn(me.now(kernel), &mut |_, _| {}).map_err(|error| error.to_string())?;
         }
-        let after: BTreeMap<GroupId, (u64, StateHash, StateHash)> =
-            self.hashes().into_iter().map(|(group, at, hashes)| (group, (at, hashes.0, hashes.1))).collect();
-        for (group, at, (said, rows)) in before {
+        let after = self.hashes();
+        for (group, (at, said, rows)) in before {
             match after.get(&group) {
                 Some(&(now, said_after, rows_after)) if now == at => {
                     if (said, rows) != (said_after, rows_after) || said != rows {
@@ -74,22 +72,13 @@ impl<M: Machine + Clone + 'static> Store<M> {
     }
 
     /// For each group how far it is, the hash it says it has, and the one its rows have.
-    pub fn hashes(&self) -> Vec<(GroupId, u64, (StateHash, StateHash))> {
-        let Some(replicas) = &self.replicas else { return Vec::new() };
-        let of_rows = |table: &MemoryTable| {
-            let mut hash = StateHash::default();
-            for (key, value) in table.iter() {
-                hash.insert(key, value);
-            }
-            hash
+    fn hashes(&self) -> BTreeMap<GroupId, (u64, StateHash, StateHash)> {
+        let of_group = |id| {
+            let (status, mut rows) = (self.replicas()?.status(id)?, StateHash::default());
+            self.local_view(id)?.iter().for_each(|(key, value)| rows.insert(key, value));
+            Some((id, (status.applied_index, status.state_hash, rows)))
         };
-        replicas
-            .groups()
-            .filter_map(|id| {
-                let status = replicas.status(id)?;
-                Some((id, status.applied_index, (status.state_hash, of_rows(replicas.local_view(id)?))))
-            })
-            .collect()
+        self.groups().into_iter().filter_map(of_group).collect()
     }
 
     /// Rows of a group as they are here, for the checkers.
