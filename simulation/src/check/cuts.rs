@@ -168,7 +168,7 @@ fn work(world: &mut World, name: &'static str) -> Result<Calls, String> {
 async fn look(calls: &Calls, patience: u64) -> Result<(), String> {
     for shard in calls.port.cluster.shards() {
         let stat = shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
-        if calls.shard(shard, stat, None, calls.port.now() + patience).await.is_err() {
+        if calls.read(shard, stat, calls.port.now() + patience).await.is_err() {
             return Err(format!("shard {shard} does not answer within {} ms", patience / MILLISECOND));
         }
     }

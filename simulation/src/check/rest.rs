@@ -60,7 +60,7 @@ fn wake(world: &mut World) -> Result<u64, String> {
         }
         let (asked, until) = (calls.port.now(), calls.port.now() + 60 * SECOND);
         let stat = pb::shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
-        calls.shard(shard, stat, None, until).await.is_ok().then(|| calls.port.now() - asked)
+        calls.read(shard, stat, until).await.is_ok().then(|| calls.port.now() - asked)
     })?;
     world.run_for(2 * SECOND)?;
     world.crash(leader);

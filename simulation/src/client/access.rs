@@ -110,7 +110,7 @@ impl Keeper {
         let (root, name) = (InodeId::ROOT, Bytes::from_static(SHARED_NAMES[0].as_bytes()));
         let until = || calls.port.now() + PATIENCE;
         let stat = shard_request::Op::Stat(pb::Stat { inode: root.0, at: 0 });
-        let seen = calls.shard(root.shard(), stat, None, until()).await;
+        let seen = calls.read(root.shard(), stat, until()).await;
         if let Ok(Err(error)) = seen {
             self.fail(format!("a reader looked at the root, and was refused: {error}"));
         }

@@ -18,8 +18,11 @@ use bytes::Bytes;
 use eggs_janitor_core::Disks;
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
+use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
+use eggs_proto::pb::registry_request::Op as RegistryOp;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
+use eggs_proto::pb::shard_request::Op as ShardOp;
 use eggs_proto::time::ClientClock;
 use eggs_proto::{
     BlockServiceId, CrossdirError, GroupId, Retry, ServiceError, SessionId, ShardError, ShardId, Time, flags,
@@ -52,9 +55,16 @@ const RENEW_TIMEOUT: u64 = 3 * SECOND;
 /// Between two tries of what a full disk has refused.
 const ROOM_PAUSE: u64 = 200 * MILLISECOND;
 
+/// The session and the sequence number of a write.
+type Ids = (SessionId, u64);
+const NO_IDS: Ids = (SessionId(0), 0);
+
 /// The client gave up: nothing is known of what it asked for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GaveUp;
+
+/// What a service has answered, or why it has refused.
+type Answered<T, E> = Result<Result<T, E>, GaveUp>;
 
 /// What a locked name is.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -141,6 +151,12 @@ impl Calls {
     /// The same, as the user of a pass.
     pub fn with_pass(&self, pass: String) -> Calls {
         Calls { pass: Some(pass.into()), ..self.clone() }
+    }
+
+    /// The header of one attempt.
+    fn header(&self, (session, sequence): Ids, pass_on: bool, secret: bool) -> Option<pb::RequestHeader> {
+        let header = request_header(&self.port.cluster, self.port.heard(), secret);
+        Some(pb::RequestHeader { session: session.0, sequence, pass_on, ..header })
     }
 
     /// What is sent for a request.
@@ -284,9 +300,9 @@ impl Calls {
     }
 
     /// Asks the registry until it answers. Now and then a write is sent again, as if its answer had been lost (RG-31).
-    pub async fn registry(&self, op: pb::registry_request::Op, until: u64) -> Result<RegistryAnswer, GaveUp> {
+    pub async fn registry(&self, op: RegistryOp, until: u64) -> Result<RegistryAnswer, GaveUp> {
         if !eggs_shuckle_core::is_write(&op) {
-            return self.registry_in((SessionId(0), 0), &op, until).await;
+            return self.registry_in(NO_IDS, &op, until).await;
         }
         let (is_remembered, lane) = (self.registry_remembers(), self.port.take_lane());
         let ids = (lane.session, lane.sequence);
@@ -312,34 +328,19 @@ impl Calls {
         self.map.borrow().level >= LEVEL_PLACEHOLDERS
     }
 
-    async fn registry_in(
-        &self,
-        ids: (SessionId, u64),
-        op: &pb::registry_request::Op,
-        until: u64,
-    ) -> Result<RegistryAnswer, GaveUp> {
-        let attempt = |node: NodeId, pass_on| self.registry_try(node, ids, pass_on, op.clone());
+    async fn registry_in(&self, ids: Ids, op: &RegistryOp, until: u64) -> Result<RegistryAnswer, GaveUp> {
+        let attempt = |node: NodeId, pass_on| async move {
+            let header = self.header(ids, pass_on, op.needs().secret);
+            let request = self.parts(&pb::RegistryRequest { header, op: Some(op.clone()) });
+            self.attempt(node, Rpc::Registry, request, CALL_TIMEOUT, replies::of_registry).await
+        };
         let answer = self.ask(Target::Leader(GroupId::SHUCKLE), until, attempt).await?;
         Ok(answer.unwrap_or_else(RegistryAnswer::Error))
     }
 
-    async fn registry_try(
-        &self,
-        node: NodeId,
-        (session, sequence): (SessionId, u64),
-        pass_on: bool,
-        op: pb::registry_request::Op,
-    ) -> Outcome<replies::Answer<RegistryAnswer>> {
-        let mut header = request_header(&self.port.cluster, self.port.heard(), op.needs().secret);
-        (header.session, header.sequence) = (session.0, sequence);
-        header.pass_on = pass_on;
-        let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
-        self.attempt(node, Rpc::Registry, self.parts(&request), CALL_TIMEOUT, replies::of_registry).await
-    }
-
     /// Tells the registry; whether it was heard the next map shows.
     pub async fn set_flags(&self, block_services: Vec<u64>, set: u32) {
-        let op = pb::registry_request::Op::SetFlags(pb::SetFlags { block_services, set, clear: 0 });
+        let op = RegistryOp::SetFlags(pb::SetFlags { block_services, set, clear: 0 });
         let _ = self.registry(op, self.port.now() + CALL_TIMEOUT).await;
     }
 
@@ -370,12 +371,7 @@ impl Calls {
     }
 
     /// Asks one replica, once; `None`: it did not answer, or does not lead.
-    pub async fn shard_at(
-        &self,
-        node: NodeId,
-        shard: ShardId,
-        op: pb::shard_request::Op,
-    ) -> Option<ShardAnswer> {
+    pub async fn shard_at(&self, node: NodeId, shard: ShardId, op: ShardOp) -> Option<ShardAnswer> {
         let header = Some(request_header(&self.port.cluster, self.port.heard(), false));
         let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op) };
         let parts = self.port.call(node, Rpc::Shard, self.parts(&request), SHORT_TIMEOUT).await?;
@@ -398,18 +394,19 @@ impl Calls {
     }
 
     /// Asks a shard until it answers. Errors that say "later" are not answers.
-    pub async fn shard(
+    async fn shard(
         &self,
         shard: ShardId,
-        op: pb::shard_request::Op,
-        ids: Option<(SessionId, u64)>,
+        op: ShardOp,
+        ids: Ids,
         until: u64,
-    ) -> Result<Result<ShardAnswer, ShardError>, GaveUp> {
-        if !matches!(op, pb::shard_request::Op::Write(_)) {
-            self.go_astray(shard);
-        }
+    ) -> Answered<ShardAnswer, ShardError> {
         loop {
-            let attempt = |node: NodeId, pass_on| self.shard_try(node, pass_on, shard, op.clone(), ids);
+            let attempt = async |node, pass_on| {
+                let header = self.header(ids, pass_on, self.secret);
+                let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op.clone()) };
+                self.attempt(node, Rpc::Shard, self.parts(&request), CALL_TIMEOUT, replies::of_shard).await
+            };
             let answer = self.ask(Target::of(shard, &op), until, attempt).await?;
             match answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)) {
                 Err(ShardError::NoSpace) => self.wait_for_room(self.shard_adds(&op), &op, until).await?,
@@ -418,9 +415,15 @@ impl Calls {
         }
     }
 
+    /// Asks a shard for something that changes nothing.
+    pub async fn read(&self, shard: ShardId, op: ShardOp, until: u64) -> Answered<ShardAnswer, ShardError> {
+        self.go_astray(shard);
+        self.shard(shard, op, NO_IDS, until).await
+    }
+
     /// Whether a shard may refuse the request for lack of room.
-    fn shard_adds(&self, op: &pb::shard_request::Op) -> bool {
-        let pb::shard_request::Op::Write(write) = op else { return false };
+    fn shard_adds(&self, op: &ShardOp) -> bool {
+        let ShardOp::Write(write) = op else { return false };
         !self.secret && write.ops.iter().filter_map(|op| op.op.as_ref()).any(pb::write_op::Op::needs_room)
     }
 
@@ -433,23 +436,6 @@ impl Calls {
         }
         self.port.sleep(ROOM_PAUSE).await;
         if self.port.now() < until { Ok(()) } else { Err(GaveUp) }
-    }
-
-    async fn shard_try(
-        &self,
-        node: NodeId,
-        pass_on: bool,
-        shard: ShardId,
-        op: pb::shard_request::Op,
-        ids: Option<(SessionId, u64)>,
-    ) -> Outcome<replies::Answer<ShardAnswer>> {
-        let mut header = request_header(&self.port.cluster, self.port.heard(), self.secret);
-        header.pass_on = pass_on;
-        if let Some((session, sequence)) = ids {
-            (header.session, header.sequence) = (session.0, sequence);
-        }
-        let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
-        self.attempt(node, Rpc::Shard, self.parts(&request), CALL_TIMEOUT, replies::of_shard).await
     }
 
     /// Writes until there is an answer for each operation; `Locked` and the like are asked again, anew.
@@ -485,11 +471,11 @@ impl Calls {
         ops: &[pb::WriteOp],
         until: u64,
     ) -> Result<Vec<pb::WriteResult>, GaveUp> {
-        let write = pb::shard_request::Op::Write(pb::Write { ops: ops.to_vec() });
+        let write = ShardOp::Write(pb::Write { ops: ops.to_vec() });
         let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
         // A write that is given up may still be on its way: its numbers are not used again.
-        let answer = self.shard(shard, write, Some(ids), until).await?;
+        let answer = self.shard(shard, write, ids, until).await?;
         if let Ok(ShardAnswer::Write(reply)) = &answer {
             self.again(shard, ops, ids, &reply.results).await;
         }
@@ -505,22 +491,16 @@ impl Calls {
     }
 
     /// Makes an answered call again, now and then: it must get its first answer.
-    async fn again(
-        &self,
-        shard: ShardId,
-        ops: &[pb::WriteOp],
-        ids: (SessionId, u64),
-        first: &[pb::WriteResult],
-    ) {
+    async fn again(&self, shard: ShardId, ops: &[pb::WriteOp], ids: Ids, first: &[pb::WriteResult]) {
         let eden =
             |result: &pb::WriteResult| matches!(result.result, Some(pb::write_result::Result::Eden(_)));
         // The certificates of placed blocks are signed anew each time.
         if !self.port.chance(REPEATED) || first.iter().any(eden) {
             return;
         }
-        let write = pb::shard_request::Op::Write(pb::Write { ops: ops.to_vec() });
+        let write = ShardOp::Write(pb::Write { ops: ops.to_vec() });
         let until = self.port.now() + 20 * SECOND;
-        match self.shard(shard, write, Some(ids), until).await {
+        match self.shard(shard, write, ids, until).await {
             Ok(Ok(ShardAnswer::Write(reply))) if logged(&reply.results) == logged(first) => {}
             Err(GaveUp) => {}
             other => {
@@ -533,8 +513,8 @@ impl Calls {
     /// What a move or an exchange had made of the name that it locks by an instant (`None`: by now); `None`: it is over,
     /// look again.
     pub async fn fate(&self, transaction: u64, at: Option<Time>, until: u64) -> Result<Option<Fate>, GaveUp> {
-        let op = pb::crossdir_request::Op::ResolveMove(pb::ResolveMove { transaction });
-        match self.crossdir_in((SessionId(0), 0), &op, until).await? {
+        let op = CrossdirOp::ResolveMove(pb::ResolveMove { transaction });
+        match self.crossdir_in(NO_IDS, &op, until).await? {
             Ok(CrossdirAnswer::ResolveMove(reply)) => {
                 let by_then = at.is_none_or(|at| reply.moved_at <= at.0);
                 let (target, exchanged_at) = (reply.target, reply.moved_at);
@@ -556,8 +536,8 @@ impl Calls {
 
     /// What the coordinator has not finished.
     pub async fn transactions(&self, until: u64) -> Result<Vec<pb::TransactionInfo>, GaveUp> {
-        let op = pb::crossdir_request::Op::ListTransactions(pb::ListTransactions {});
-        match self.crossdir_in((SessionId(0), 0), &op, until).await? {
+        let op = CrossdirOp::ListTransactions(pb::ListTransactions {});
+        match self.crossdir_in(NO_IDS, &op, until).await? {
             Ok(CrossdirAnswer::ListTransactions(reply)) => Ok(reply.transactions),
             _ => Err(GaveUp),
         }
@@ -597,15 +577,11 @@ impl Calls {
     }
 
     /// Walks, asking what became of the moves it meets.
-    pub async fn walk(
-        &self,
-        mut walk: pb::Walk,
-        until: u64,
-    ) -> Result<Result<ShardAnswer, ShardError>, GaveUp> {
+    pub async fn walk(&self, mut walk: pb::Walk, until: u64) -> Answered<ShardAnswer, ShardError> {
         let at = (walk.at != 0).then_some(Time(walk.at));
         loop {
             let shard = eggs_proto::InodeId(walk.start).shard();
-            let answer = self.shard(shard, pb::shard_request::Op::Walk(walk.clone()), None, until).await?;
+            let answer = self.read(shard, ShardOp::Walk(walk.clone()), until).await?;
             let Ok(ShardAnswer::Walk(pb::WalkReply { locked_by, .. })) = answer else { return Ok(answer) };
             if locked_by == 0 || self.port.cluster.bug == Some(Bug::UnresolvedMoves) {
                 return Ok(answer);
@@ -620,11 +596,7 @@ impl Calls {
     }
 
     /// Asks the coordinator until it answers.
-    pub async fn crossdir(
-        &self,
-        op: pb::crossdir_request::Op,
-        until: u64,
-    ) -> Result<Result<CrossdirAnswer, CrossdirError>, GaveUp> {
+    pub async fn crossdir(&self, op: CrossdirOp, until: u64) -> Answered<CrossdirAnswer, CrossdirError> {
         let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
         let answer = self.crossdir_in(ids, &op, until).await?;
@@ -648,36 +620,25 @@ impl Calls {
 
     async fn crossdir_in(
         &self,
-        ids: (SessionId, u64),
-        op: &pb::crossdir_request::Op,
+        ids: Ids,
+        op: &CrossdirOp,
         until: u64,
-    ) -> Result<Result<CrossdirAnswer, CrossdirError>, GaveUp> {
-        use pb::crossdir_request::Op;
-        let adds = matches!(op, Op::Mkdir(_) | Op::MkdirPath(_) | Op::UndeleteInode(_));
+    ) -> Answered<CrossdirAnswer, CrossdirError> {
+        let adds =
+            matches!(op, CrossdirOp::Mkdir(_) | CrossdirOp::MkdirPath(_) | CrossdirOp::UndeleteInode(_));
         let known =
             |error: pb::Error| CrossdirError::from_code(error.code).unwrap_or(CrossdirError::Internal);
         loop {
-            let attempt = |node: NodeId, pass_on| self.crossdir_try(node, pass_on, op.clone(), ids);
+            let attempt = |node: NodeId, pass_on| async move {
+                let (header, placing) = (self.header(ids, pass_on, false), self.placing().into());
+                let request = self.parts(&pb::CrossdirRequest { header, op: Some(op.clone()), placing });
+                self.attempt(node, Rpc::Crossdir, request, TRANSACTION_TIMEOUT, replies::of_crossdir).await
+            };
             match self.ask(Target::Leader(GroupId::CROSSDIR), until, attempt).await?.map_err(known) {
                 Err(CrossdirError::NoSpace) => self.wait_for_room(adds, op, until).await?,
                 answer => return Ok(answer),
             }
         }
-    }
-
-    async fn crossdir_try(
-        &self,
-        node: NodeId,
-        pass_on: bool,
-        op: pb::crossdir_request::Op,
-        (session, sequence): (SessionId, u64),
-    ) -> Outcome<replies::Answer<CrossdirAnswer>> {
-        let mut header = request_header(&self.port.cluster, self.port.heard(), false);
-        (header.session, header.sequence, header.pass_on) = (session.0, sequence, pass_on);
-        let placing = self.placing().into();
-        let request = pb::CrossdirRequest { header: Some(header), op: Some(op), placing };
-        self.attempt(node, Rpc::Crossdir, self.parts(&request), TRANSACTION_TIMEOUT, replies::of_crossdir)
-            .await
     }
 }
 

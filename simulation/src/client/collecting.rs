@@ -125,7 +125,7 @@ impl Collector {
                     Read::ListDue(pb::ListDue { until: due_until, limit: PAGE, ..pb::ListDue::default() })
                 }
             };
-            match self.client.calls.shard(shard, op, None, until).await? {
+            match self.client.calls.read(shard, op, until).await? {
                 Ok(ShardAnswer::ListDue(reply)) => {
                     directories.extend(reply.directories.iter().map(|&id| InodeId(id)));
                 }
@@ -213,16 +213,12 @@ impl Collector {
         };
         loop {
             op.until = look.visit.skips_since().0;
-            let page = match self
-                .client
-                .calls
-                .shard(directory.shard(), Read::List(op.clone()), None, round.until)
-                .await?
-            {
-                Ok(ShardAnswer::List(page)) => page,
-                // It was purged meanwhile.
-                _ => return Ok(()),
-            };
+            let page =
+                match self.client.calls.read(directory.shard(), Read::List(op.clone()), round.until).await? {
+                    Ok(ShardAnswer::List(page)) => page,
+                    // It was purged meanwhile.
+                    _ => return Ok(()),
+                };
             (op.after_name, op.after_died_at) = match page.entries.last() {
                 Some(last) if page.looked_at.is_empty() => (last.name.clone(), last.died_at),
                 _ => (page.looked_at, page.looked_at_died_at),
@@ -271,7 +267,7 @@ impl Collector {
         let mut places = Vec::new();
         for directory in directories {
             let op = Read::GetPlaces(pb::GetPlaces { directories: vec![directory.0] });
-            match self.client.calls.shard(directory.shard(), op, None, until).await? {
+            match self.client.calls.read(directory.shard(), op, until).await? {
                 Ok(ShardAnswer::GetPlaces(reply)) => places.extend(reply.directories),
                 _ => return Err(GaveUp),
             }
@@ -327,7 +323,7 @@ impl Collector {
             limit: 1,
             ..pb::List::default()
         };
-        let answer = calls.shard(directory.shard(), Read::List(op), None, look.round.until).await?;
+        let answer = calls.read(directory.shard(), Read::List(op), look.round.until).await?;
         let Ok(ShardAnswer::List(reply)) = answer else { return Ok(false) };
         let is_it = |found: &pb::Entry| {
             (&found.name, found.died_at, found.target) == (&older.name, died_at, entry.target)
@@ -350,7 +346,7 @@ impl Collector {
         if entry.owned && target.shard() != look.directory.shard() {
             let op = Read::Stat(pb::Stat { inode: target.0, at: 0 });
             if let Ok(ShardAnswer::Stat(reply)) =
-                client.calls.shard(target.shard(), op, None, look.round.until).await?
+                client.calls.read(target.shard(), op, look.round.until).await?
             {
                 attributes = reply.attributes;
             }

@@ -129,6 +129,14 @@ impl Prepared {
 }
 
 impl Calls {
+    pub(super) async fn spans(&self, op: pb::GetSpans, until: u64) -> Result<pb::GetSpansReply, FileError> {
+        match self.read(InodeId(op.file).shard(), pb::shard_request::Op::GetSpans(op), until).await? {
+            Ok(ShardAnswer::GetSpans(reply)) => Ok(reply),
+            Ok(other) => Err(FileError::Wrong(format!("GetSpans answered {other:?}"))),
+            Err(error) => Err(FileError::Refused(error, 0)),
+        }
+    }
+
     pub(super) async fn eden(
         &self,
         directory: InodeId,
@@ -229,12 +237,7 @@ impl Calls {
         let file = InodeId(eden.file);
         let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true };
         let janitor = self.with_secret();
-        let spans =
-            match janitor.shard(file.shard(), pb::shard_request::Op::GetSpans(op), None, until).await? {
-                Ok(ShardAnswer::GetSpans(reply)) => reply.spans,
-                Ok(_) => return Err(FileError::Wrong("another reply to GetSpans".to_owned())),
-                Err(error) => return Err(FileError::Refused(error, 0)),
-            };
+        let spans = janitor.spans(op, until).await?.spans;
         let Some(span) = spans.get(self.port.below(spans.len().max(1))) else { return Ok(()) };
         let Some(blocks) = &span.blocks else { return Ok(()) };
         let index = self.port.below(blocks.blocks.len()) as u32;
@@ -275,7 +278,7 @@ impl Calls {
         loop {
             while let Some(step) = span.poll() {
                 match step {
-                    WriteStep::Write(block) => match self.send_block(&block, encoded) {
+                    WriteStep::Write(block) => match self.send_pieces(&block, encoded.slices(block.index)) {
                         Some(tag) => flying.push((tag, block)),
                         None => span.failed(block.index, block.attempt, "nowhere".to_owned()),
                     },
@@ -307,21 +310,11 @@ impl Calls {
             }
             let Some(at) = flying.iter().position(|(flying, _)| *flying == tag) else { continue };
             let (_, block) = flying.swap_remove(at);
-            match parts.and_then(|parts| decode::<pb::WriteBlockReply>(&parts)).and_then(|reply| reply.result)
-            {
-                Some(pb::write_block_reply::Result::Proof(proof)) => {
-                    span.written(block.index, block.attempt, proof);
-                }
-                Some(pb::write_block_reply::Result::Error(error)) => {
-                    span.failed(block.index, block.attempt, error.message);
-                }
-                None => span.failed(block.index, block.attempt, "no answer".to_owned()),
+            match proof(parts) {
+                Ok(proof) => span.written(block.index, block.attempt, proof),
+                Err(why) => span.failed(block.index, block.attempt, why),
             }
         }
-    }
-
-    fn send_block(&self, block: &WriteBlock, encoded: &Encoded) -> Option<u64> {
-        self.send_pieces(block, encoded.slices(block.index))
     }
 
     /// Begins to write a block; `None`: where its service is is not known.
@@ -348,17 +341,8 @@ impl Calls {
         let mut contents = Vec::with_capacity(size as usize);
         while (contents.len() as u64) < size {
             let offset = contents.len() as u64;
-            let op = pb::shard_request::Op::GetSpans(pb::GetSpans {
-                file: file.0,
-                offset,
-                limit: 2,
-                in_writing: false,
-            });
-            let reply = match self.shard(file.shard(), op, None, until).await? {
-                Ok(ShardAnswer::GetSpans(reply)) => reply,
-                Ok(_) => return Err(FileError::Wrong("another reply to GetSpans".to_owned())),
-                Err(error) => return Err(FileError::Refused(error, 0)),
-            };
+            let op = pb::GetSpans { file: file.0, offset, limit: 2, in_writing: false };
+            let reply = self.spans(op, until).await?;
             // The file may have got other spans since the last page.
             let page = check_page(reply.spans, offset, true, size, !reply.more)
                 .map_err(|error| FileError::Wrong(format!("spans of {file}: {error}")))?;
@@ -464,6 +448,15 @@ impl Calls {
     }
 }
 
+/// The proof in the reply to the write of a block.
+pub(super) fn proof(parts: Option<Vec<Bytes>>) -> Result<Bytes, String> {
+    match parts.and_then(|parts| decode::<pb::WriteBlockReply>(&parts)).and_then(|reply| reply.result) {
+        Some(pb::write_block_reply::Result::Proof(proof)) => Ok(proof),
+        Some(pb::write_block_reply::Result::Error(error)) => Err(error.message),
+        None => Err("no answer".to_owned()),
+    }
+}
+
 fn fetched(parts: &[Bytes]) -> Result<Vec<Bytes>, FetchFailure> {
     use pb::fetch_block_reply::Part;
     let mut pieces = Vec::new();
@@ -472,10 +465,8 @@ fn fetched(parts: &[Bytes]) -> Result<Vec<Bytes>, FetchFailure> {
         match decode::<pb::FetchBlockReply>(std::slice::from_ref(part)).and_then(|reply| reply.part) {
             Some(Part::Data(data)) => pieces.push(data),
             Some(Part::Crc(crc)) => {
-                let whole = pieces.iter().fold(crc32fast::Hasher::new(), |mut hasher, piece| {
-                    hasher.update(piece);
-                    hasher
-                });
+                let mut whole = crc32fast::Hasher::new();
+                pieces.iter().for_each(|piece| whole.update(piece));
                 if whole.finalize() != crc {
                     return Err(unreachable("the CRC of the transfer is wrong"));
                 }

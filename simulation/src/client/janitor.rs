@@ -246,7 +246,7 @@ impl Janitor {
         let mut all = Vec::new();
         while !files.is_empty() {
             let op = Read::OpenMany(pb::OpenMany { inodes: files.clone() });
-            let opened = match self.calls.shard(shard, op, None, self.until()).await? {
+            let opened = match self.calls.read(shard, op, self.until()).await? {
                 Ok(ShardAnswer::OpenMany(reply)) => reply.inodes,
                 other => return Err(FileError::Wrong(format!("OpenMany answered {other:?}"))),
             };
@@ -322,8 +322,7 @@ impl Janitor {
     async fn repair(&mut self, key: SpanKey) -> Result<(), FileError> {
         let SpanKey { file, offset } = key;
         let op = Read::GetSpans(pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false });
-        let Ok(ShardAnswer::GetSpans(reply)) = self.calls.shard(file.shard(), op, None, self.until()).await?
-        else {
+        let Ok(ShardAnswer::GetSpans(reply)) = self.calls.read(file.shard(), op, self.until()).await? else {
             return Ok(());
         };
         let Some(span) = reply.spans.into_iter().find(|span| span.offset == offset) else { return Ok(()) };
@@ -356,8 +355,7 @@ impl Janitor {
         let (mut after_file, mut count) = (0, 0);
         loop {
             let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100 });
-            let Ok(ShardAnswer::ListGarbage(page)) = self.calls.shard(shard, op, None, self.until()).await?
-            else {
+            let Ok(ShardAnswer::ListGarbage(page)) = self.calls.read(shard, op, self.until()).await? else {
                 return Ok(count);
             };
             let Some(last) = page.blocks.last() else { return Ok(count) };

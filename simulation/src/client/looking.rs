@@ -119,7 +119,7 @@ impl Workload {
             // Moved here from a shard of another host.
             None => {
                 let stat = pb::shard_request::Op::Stat(pb::Stat { inode: inode.0, ..pb::Stat::default() });
-                match self.calls.shard(inode.shard(), stat, None, until).await {
+                match self.calls.read(inode.shard(), stat, until).await {
                     Ok(Ok(ShardAnswer::Stat(pb::StatReply { attributes: Some(attributes) }))) => attributes,
                     Err(GaveUp) => return self.gave_up(id),
                     Ok(Err(ShardError::NotFound)) => return self.purged(id, inode),
@@ -154,7 +154,7 @@ impl Workload {
     pub(super) async fn list_page(&self, id: u32, op: pb::List) -> Option<Result<pb::ListReply, ShardError>> {
         let (shard, directory, at) = (InodeId(op.directory).shard(), op.directory, op.at);
         let until = self.calls.patience();
-        match self.calls.shard(shard, pb::shard_request::Op::List(op), None, until).await {
+        match self.calls.read(shard, pb::shard_request::Op::List(op), until).await {
             Ok(Ok(ShardAnswer::List(mut reply))) => {
                 let mut entries = Vec::new();
                 for entry in reply.entries {
@@ -371,7 +371,7 @@ impl Workload {
         until: u64,
     ) -> Result<Option<pb::Attributes>, Option<String>> {
         let stat = pb::Stat { inode: inode.0, at: at.map_or(0, |at| at.0) };
-        match self.calls.shard(inode.shard(), pb::shard_request::Op::Stat(stat), None, until).await {
+        match self.calls.read(inode.shard(), pb::shard_request::Op::Stat(stat), until).await {
             Ok(Ok(ShardAnswer::Stat(pb::StatReply { attributes }))) => Ok(attributes),
             Ok(Err(ShardError::NotFound)) => Ok(None),
             Err(GaveUp) => Err(None),

@@ -14,12 +14,11 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use rand::RngCore;
 
 use super::calls::{Calls, refusal};
-use super::files::{FileError, one, other_policies, policies};
+use super::files::{FileError, one, other_policies, policies, proof};
 use super::workload::Workload;
 use crate::bug::Bug;
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
-use crate::nodes::decode;
 
 impl Calls {
     /// Replaces blocks of a published span by copies elsewhere. The answer of PlaceReplacements comes first, so whoever
@@ -48,7 +47,7 @@ impl Calls {
         });
         let eden = self.eden(file, op, until).await?;
         placed();
-        match self.write_copies(&stored, there, &eden).await {
+        let error = match self.write_copies(&stored, there, &eden).await {
             Ok(proofs) => {
                 // Who repairs may stand still, and come back as if nothing had been.
                 if self.port.chance(25) {
@@ -62,19 +61,13 @@ impl Calls {
                 }
                 let swap = pb::SwapBlocks { eden: eden.file, cookie: eden.cookie, proofs };
                 let result = one(self.write(file.shard(), vec![Op::SwapBlocks(swap)], until).await?)?;
-                match refusal(&result) {
-                    None => Ok(()),
-                    Some(error) => {
-                        self.abandon(&eden, until).await?;
-                        Err(FileError::Refused(error, result.time))
-                    }
-                }
+                let Some(error) = refusal(&result) else { return Ok(()) };
+                FileError::Refused(error, result.time)
             }
-            Err(why) => {
-                self.abandon(&eden, until).await?;
-                Err(FileError::Blocks(why))
-            }
-        }
+            Err(why) => FileError::Blocks(why),
+        };
+        self.abandon(&eden, until).await?;
+        Err(error)
     }
 
     fn unwritable(&self) -> Vec<u64> {
@@ -101,20 +94,10 @@ impl Calls {
             if (bytes.len(), crc32fast::hash(&bytes)) != (placed.size as usize, placed.crc) {
                 return Err(format!("block {index} is not what it was"));
             }
-            proofs.push(self.write_placed(placed, bytes).await?);
+            let tag = self.send_pieces(&WriteBlock::placed(placed, 1), vec![bytes]).ok_or("nowhere")?;
+            proofs.push(proof(self.port.any(&[tag]).await.1)?);
         }
         Ok(proofs)
-    }
-
-    async fn write_placed(&self, placed: &pb::PlacedBlock, bytes: Bytes) -> Result<Bytes, String> {
-        let block = WriteBlock::placed(placed, 1);
-        let tag = self.send_pieces(&block, vec![bytes]).ok_or("nowhere")?;
-        let (_, parts) = self.port.any(&[tag]).await;
-        match parts.and_then(|parts| decode::<pb::WriteBlockReply>(&parts)).and_then(|reply| reply.result) {
-            Some(pb::write_block_reply::Result::Proof(proof)) => Ok(proof),
-            Some(pb::write_block_reply::Result::Error(error)) => Err(error.message),
-            None => Err("no answer".to_owned()),
-        }
     }
 
     /// Writes what the file holds once more, cut in another way, and swaps it in.
@@ -144,7 +127,7 @@ impl Calls {
         until: u64,
     ) -> Result<pb::ListFilesReply, FileError> {
         let op = Read::ListFiles(pb::ListFiles { after_file, limit });
-        match self.shard(shard, op, None, until).await? {
+        match self.read(shard, op, until).await? {
             Ok(ShardAnswer::ListFiles(reply)) => Ok(reply),
             Ok(other) => Err(FileError::Wrong(format!("ListFiles answered {other:?}"))),
             Err(error) => Err(FileError::Refused(error, 0)),
@@ -178,12 +161,8 @@ impl Workload {
     async fn try_move(&self, calls: &Calls, until: u64) -> Result<(), FileError> {
         let Some(file) = self.any_file(calls, until).await? else { return Ok(()) };
         let inode = InodeId(file.file);
-        let op = Read::GetSpans(pb::GetSpans { file: file.file, offset: 0, limit: 0, in_writing: false });
-        let spans = match calls.shard(inode.shard(), op, None, until).await? {
-            Ok(ShardAnswer::GetSpans(reply)) => reply.spans,
-            Ok(other) => return Err(FileError::Wrong(format!("GetSpans answered {other:?}"))),
-            Err(error) => return Err(FileError::Refused(error, 0)),
-        };
+        let op = pb::GetSpans { file: file.file, offset: 0, limit: 0, in_writing: false };
+        let spans = calls.spans(op, until).await?.spans;
         let in_blocks: Vec<&pb::Span> = spans.iter().filter(|span| span.blocks.is_some()).collect();
         if in_blocks.is_empty() {
             return Ok(());

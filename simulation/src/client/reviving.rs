@@ -136,7 +136,7 @@ impl Workload {
         // Who made it is not to be learned afterwards.
         let stat = pb::shard_request::Op::Stat(pb::Stat { inode: target.0, ..pb::Stat::default() });
         let until = self.calls.patience();
-        let maker = match self.calls.shard(target.shard(), stat, None, until).await {
+        let maker = match self.calls.read(target.shard(), stat, until).await {
             Ok(Ok(ShardAnswer::Stat(pb::StatReply { attributes: Some(attributes) }))) => Some(attributes.uid),
             Ok(Err(ShardError::NotFound)) => None,
             _ => return,

@@ -154,8 +154,7 @@ impl Member {
                 after_file,
                 limit: PAGE,
             });
-            let Ok(ShardAnswer::ListServiceFiles(page)) =
-                self.calls.shard(shard, op, None, self.until()).await?
+            let Ok(ShardAnswer::ListServiceFiles(page)) = self.calls.read(shard, op, self.until()).await?
             else {
                 return Err(GaveUp);
             };
@@ -178,12 +177,8 @@ impl Member {
     /// Looks whether the blocks that were on a disk have left their spans.
     async fn check_empty(&self, disk: BlockServiceId, blocks: Blocks, by: &str) {
         for (block, SpanKey { file, offset }) in blocks {
-            let op = Read::GetSpans(pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false });
-            let Ok(Ok(ShardAnswer::GetSpans(reply))) =
-                self.calls.shard(file.shard(), op, None, self.until()).await
-            else {
-                continue;
-            };
+            let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false };
+            let Ok(reply) = self.calls.spans(op, self.until()).await else { continue };
             let mut blocks =
                 reply.spans.iter().flat_map(|span| &span.blocks).flat_map(|blocks| &blocks.blocks);
             if blocks.any(|there| there.block == block && there.block_service == disk.0) {
