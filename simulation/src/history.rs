@@ -32,6 +32,14 @@ pub(crate) struct Death {
     pub owned: bool,
 }
 
+impl Death {
+    pub fn listed(directory: InodeId, entry: &pb::Entry) -> Death {
+        let (edge, target) = (Edge { directory, name: entry.name.clone() }, InodeId(entry.target));
+        let (created_at, died_at) = (Time(entry.created_at), Time(entry.died_at));
+        Death { edge, target, created_at, died_at, owned: entry.owned }
+    }
+}
+
 impl fmt::Debug for Death {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Death { edge, target, created_at, died_at, owned } = self;
@@ -245,8 +253,9 @@ impl History {
         self.operations.get(id.checked_sub(FIRST)? as usize)
     }
 
-    pub fn get_mut(&mut self, id: u32) -> Option<&mut Operation> {
-        self.operations.get_mut(id.checked_sub(FIRST)? as usize)
+    /// The operation that [`History::begin`] has given this id.
+    pub fn begun(&mut self, id: u32) -> &mut Operation {
+        &mut self.operations[(id - FIRST) as usize]
     }
 
     pub fn fail(&mut self, what: String) {

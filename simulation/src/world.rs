@@ -323,7 +323,7 @@ impl World {
                 Node::Client(client) => self.janitors.contains(&NodeId(at)) || (*up && client.is_done()),
                 _ => true,
             };
-            if *self.common.left.borrow() == 0 && self.nodes.iter().zip(&self.up).enumerate().all(done) {
+            if self.common.left.get() == 0 && self.nodes.iter().zip(&self.up).enumerate().all(done) {
                 return Ok(());
             }
             if !self.turn()? || self.kernel.now > CHAOS_MAX || self.kernel.trace.events() > EVENTS_MAX {

@@ -34,7 +34,7 @@ pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
     let calls = Calls::join(port).await;
     let keeper = Keeper { calls, common };
     let mut round = 0;
-    while *keeper.common.left.borrow() > 0 {
+    while keeper.common.left.get() > 0 {
         round += 1;
         keeper.calls.refresh().await;
         let is_upgraded = keeper.calls.map.borrow().level >= LEVEL_PAST;

@@ -11,9 +11,7 @@ use crate::history::{Claim, Edge, Expect, Outcome, contents};
 
 impl Workload {
     pub(super) fn set_size(&self, id: u32, size: usize) {
-        if let Some(operation) = self.common.history.borrow_mut().get_mut(id) {
-            operation.size = size as u32;
-        }
+        self.common.history.borrow_mut().begun(id).size = size as u32;
     }
 
     pub(super) fn attributes(id: u32) -> pb::NewAttributes {
@@ -191,11 +189,11 @@ impl Workload {
             }
             (Some(ShardError::NotFound), _) => {
                 let gone = Claim::Gone(edge.directory);
-                self.end(id, Outcome::Refused, vec![Claim::AnyOf(vec![saw(Expect::Absent), gone])]);
+                self.refused(id, Claim::AnyOf(vec![saw(Expect::Absent), gone]));
             }
             (Some(ShardError::Changed), _) => {
                 let expect = expected.map_or(Expect::Absent, Expect::IsNot);
-                self.end(id, Outcome::Refused, vec![saw(expect)]);
+                self.refused(id, saw(expect));
             }
             (Some(error), _) => self.end_refused(id, edge, error, Time(result.time)),
             (None, other) => self.fail(id, &format!("answered {other:?}")),
@@ -234,12 +232,10 @@ impl Workload {
             }
             (Some(ShardError::NotFound), _) => {
                 let absent = Claim::Saw { edge: old.clone(), expect: Expect::Absent, at };
-                let claim = Claim::AnyOf(vec![absent, Claim::Gone(old.directory)]);
-                self.end(id, Outcome::Refused, vec![claim]);
+                self.refused(id, Claim::AnyOf(vec![absent, Claim::Gone(old.directory)]));
             }
             (Some(ShardError::NotDirectory), _) => {
-                let claim = Claim::Saw { edge: new, expect: Expect::File, at };
-                self.end(id, Outcome::Refused, vec![claim]);
+                self.refused(id, Claim::Saw { edge: new, expect: Expect::File, at });
             }
             (Some(error), _) => self.end_refused(id, &new, error, Time(result.time)),
             (None, other) => self.fail(id, &format!("answered {other:?}")),
@@ -275,7 +271,7 @@ impl Workload {
             }
             (Some(ShardError::NotFound), _) => {
                 let claims = vec![absent(&one.0), absent(&other.0), Claim::Gone(directory)];
-                self.end(id, Outcome::Refused, vec![Claim::AnyOf(claims)]);
+                self.refused(id, Claim::AnyOf(claims));
             }
             (Some(error), _) => self.end_refused(id, &one.0, error, Time(result.time)),
             (None, other) => self.fail(id, &format!("answered {other:?}")),

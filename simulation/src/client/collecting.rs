@@ -24,7 +24,7 @@ use super::calls::{Calls, GaveUp};
 use super::port::Port;
 use super::workload::{Common, Workload};
 use crate::bug::Bug;
-use crate::history::{Claim, Death, Edge, Outcome};
+use crate::history::{Claim, Death, Outcome};
 use crate::kernel::SECOND;
 
 /// No shard of a run has more directories.
@@ -213,12 +213,10 @@ impl Collector {
         };
         loop {
             op.until = look.visit.skips_since().0;
-            let page =
-                match self.client.calls.read(directory.shard(), Read::List(op.clone()), round.until).await? {
-                    Ok(ShardAnswer::List(page)) => page,
-                    // It was purged meanwhile.
-                    _ => return Ok(()),
-                };
+            let answer =
+                self.client.calls.read(directory.shard(), Read::List(op.clone()), round.until).await?;
+            // It may have been purged meanwhile.
+            let Ok(ShardAnswer::List(page)) = answer else { return Ok(()) };
             (op.after_name, op.after_died_at) = match page.entries.last() {
                 Some(last) if page.looked_at.is_empty() => (last.name.clone(), last.died_at),
                 _ => (page.looked_at, page.looked_at_died_at),
@@ -334,13 +332,7 @@ impl Collector {
     /// Records what is about to go, for the checkers. The flag says whether a reader holds it.
     async fn note(&self, look: &Look<'_>, entry: &pb::Entry) -> Result<(u32, Claim, bool), GaveUp> {
         let (client, target) = (&self.client, InodeId(entry.target));
-        let death = Death {
-            edge: Edge { directory: look.directory, name: entry.name.clone() },
-            target,
-            created_at: Time(entry.created_at),
-            died_at: Time(entry.died_at),
-            owned: entry.owned,
-        };
+        let death = Death::listed(look.directory, entry);
         let id = client.begin(format!("collect {death:?}"), Vec::new());
         let mut attributes = entry.attributes.clone().filter(|_| entry.owned);
         if entry.owned && target.shard() != look.directory.shard() {
@@ -355,9 +347,7 @@ impl Collector {
         let maker = attributes.map(|attributes| attributes.uid);
         let collected = Some(Time(look.order.pins_read_at));
         let claim = Claim::Purged { death, maker, noted: true, collected };
-        if let Some(operation) = client.common.history.borrow_mut().get_mut(id) {
-            operation.claims = vec![claim.clone()];
-        }
+        client.common.history.borrow_mut().begun(id).claims = vec![claim.clone()];
         Ok((id, claim, is_held))
     }
 

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
+use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{CrossdirError, InodeId, Time, pb};
 
 use super::alone::Way;
+use super::calls::GaveUp;
 use super::workload::{DIRECTORIES_MAX, Workload};
 use crate::history::{Claim, Edge, Expect, Outcome};
 
@@ -13,6 +15,22 @@ impl Workload {
         let mut directories = self.common.directories.borrow_mut();
         if !directories.contains(&directory) && directory != InodeId::ROOT {
             directories.push(directory);
+        }
+    }
+
+    /// Sends the operation `id`. `None`: there is no answer, and the operation was ended.
+    async fn cross(&self, id: u32, op: Op, way: Way) -> Option<Result<CrossdirAnswer, CrossdirError>> {
+        self.calls.cross(op, way, self.calls.patience()).await.map_err(|GaveUp| self.gave_up(id)).ok()
+    }
+
+    /// Ends an operation that has not made its directory.
+    fn not_made(&self, id: u32, edge: Edge, answer: Result<CrossdirAnswer, CrossdirError>) {
+        match answer {
+            Err(CrossdirError::Exists) => {
+                self.refused(id, Claim::Saw { edge, expect: Expect::Present, at: None });
+            }
+            Err(CrossdirError::NotFound) => self.refused(id, Claim::Gone(edge.directory)),
+            other => self.fail(id, &format!("answered {other:?}")),
         }
     }
 
@@ -28,17 +46,13 @@ impl Workload {
     /// Makes a directory. `None`: it was refused, or nothing is known of it.
     pub(super) async fn make(&self, edge: Edge, way: Way) -> Option<InodeId> {
         let id = self.begin(format!("mkdir {edge:?}"), Self::born_unknown(&edge));
-        let op = pb::crossdir_request::Op::Mkdir(pb::Mkdir {
+        let op = Op::Mkdir(pb::Mkdir {
             parent: edge.directory.0,
             name: edge.name.clone(),
             attributes: Some(pb::NewAttributes { mode: 0o755, uid: id, gid: 0, mtime: None }),
             ..pb::Mkdir::default()
         });
-        let Ok(answer) = self.calls.cross(op, way, self.calls.patience()).await else {
-            self.gave_up(id);
-            return None;
-        };
-        let saw = |expect| Claim::Saw { edge: edge.clone(), expect, at: None };
+        let answer = self.cross(id, op, way).await?;
         match answer {
             Ok(CrossdirAnswer::Mkdir(made)) => {
                 let (target, at) = (InodeId(made.inode), Some(Time(made.created_at)));
@@ -46,11 +60,7 @@ impl Workload {
                 self.end(id, Outcome::Acknowledged, vec![born]);
                 return Some(target);
             }
-            Err(CrossdirError::Exists) => self.end(id, Outcome::Refused, vec![saw(Expect::Present)]),
-            Err(CrossdirError::NotFound) => {
-                self.end(id, Outcome::Refused, vec![Claim::Gone(edge.directory)]);
-            }
-            other => self.fail(id, &format!("answered {other:?}")),
+            other => self.not_made(id, edge, other),
         }
         None
     }
@@ -65,20 +75,15 @@ impl Workload {
         let names: Vec<Bytes> =
             std::iter::once(edge.name.clone()).chain((0..below).map(|_| self.name())).collect();
         let id = self.begin(format!("mkdir {edge:?} and below {names:?}"), Self::born_unknown(&edge));
-        if let Some(operation) = self.common.history.borrow_mut().get_mut(id) {
-            operation.below = below;
-        }
+        self.common.history.borrow_mut().begun(id).below = below;
         let attributes = Some(pb::NewAttributes { mode: 0o755, uid: id, gid: 0, mtime: None });
-        let op = pb::crossdir_request::Op::MkdirPath(pb::MkdirPath {
+        let op = Op::MkdirPath(pb::MkdirPath {
             parent: edge.directory.0,
             names: names.clone(),
             on_the_way: attributes,
             attributes,
         });
-        let Ok(answer) = self.calls.cross(op, Way::Any, self.calls.patience()).await else {
-            return self.gave_up(id);
-        };
-        let saw = |expect| Claim::Saw { edge: edge.clone(), expect, at: None };
+        let Some(answer) = self.cross(id, op, Way::Any).await else { return };
         match answer {
             Ok(CrossdirAnswer::MkdirPath(made)) if made.inodes.len() == names.len() => {
                 let at = Some(Time(made.created_at));
@@ -96,11 +101,7 @@ impl Workload {
                 }
                 self.end(id, Outcome::Acknowledged, claims);
             }
-            Err(CrossdirError::Exists) => self.end(id, Outcome::Refused, vec![saw(Expect::Present)]),
-            Err(CrossdirError::NotFound) => {
-                self.end(id, Outcome::Refused, vec![Claim::Gone(edge.directory)]);
-            }
-            other => self.fail(id, &format!("answered {other:?}")),
+            other => self.not_made(id, edge, other),
         }
     }
 
@@ -116,19 +117,14 @@ impl Workload {
     pub(super) async fn remove(&self, (edge, target): (Edge, InodeId), way: Way) -> Option<Time> {
         let id = self.begin_remove(&edge, target);
         let op = rmdir_of(&edge, target);
-        let Ok(answer) = self.calls.cross(op, way, self.calls.patience()).await else {
-            self.gave_up(id);
-            return None;
-        };
+        let answer = self.cross(id, op, way).await?;
         self.end_remove(id, &edge, target, answer)
     }
 
     pub(super) fn begin_remove(&self, edge: &Edge, target: InodeId) -> u32 {
         let died = Claim::Died { edge: edge.clone(), target: Some(target), at: None, owned: true };
         let id = self.begin(format!("rmdir {edge:?} {target}"), vec![died]);
-        if let Some(operation) = self.common.history.borrow_mut().get_mut(id) {
-            operation.removes = Some(target);
-        }
+        self.common.history.borrow_mut().begun(id).removes = Some(target);
         id
     }
 
@@ -159,7 +155,7 @@ impl Workload {
                 return None;
             }
         };
-        self.end(id, Outcome::Refused, vec![claim]);
+        self.refused(id, claim);
         None
     }
 
@@ -192,7 +188,7 @@ impl Workload {
             return;
         }
         let id = self.begin(format!("exchange {one:?} and {other:?}"), Self::exchanged(&one, &other, None));
-        let op = pb::crossdir_request::Op::Exchange(pb::ExchangeAcross {
+        let op = Op::Exchange(pb::ExchangeAcross {
             directory: one.0.directory.0,
             name: one.0.name.clone(),
             target: target.0,
@@ -200,9 +196,7 @@ impl Workload {
             other_name: other.0.name.clone(),
             other_target: other_target.0,
         });
-        let Ok(answer) = self.calls.cross(op, Way::Any, self.calls.patience()).await else {
-            return self.gave_up(id);
-        };
+        let Some(answer) = self.cross(id, op, Way::Any).await else { return };
         let saw = |edge: &Edge, expect| Claim::Saw { edge: edge.clone(), expect, at: None };
         let claim = match answer {
             Ok(CrossdirAnswer::Exchange(reply)) => {
@@ -227,7 +221,7 @@ impl Workload {
             }
             other => return self.fail(id, &format!("answered {other:?}")),
         };
-        self.end(id, Outcome::Refused, vec![claim]);
+        self.refused(id, claim);
     }
 
     pub(super) async fn move_entry(&self) {
@@ -255,7 +249,7 @@ impl Workload {
         let born = Claim::Born { edge: new.clone(), target: Some(target), at: None };
         let both = vec![died.clone(), born.clone()];
         let id = self.begin(format!("move {old:?} {target} to {new:?} {replace:?}"), both);
-        let op = pb::crossdir_request::Op::Move(pb::Move {
+        let op = Op::Move(pb::Move {
             old_directory: old.directory.0,
             old_name: old.name.clone(),
             target: target.0,
@@ -263,10 +257,7 @@ impl Workload {
             new_name: new.name.clone(),
             replace: replace.into(),
         });
-        let Ok(answer) = self.calls.cross(op, way, self.calls.patience()).await else {
-            self.gave_up(id);
-            return false;
-        };
+        let Some(answer) = self.cross(id, op, way).await else { return false };
         let saw = |edge: &Edge, expect| Claim::Saw { edge: edge.clone(), expect, at: None };
         let gone = |directory| Claim::Gone(directory);
         let claim = match answer {
@@ -292,12 +283,12 @@ impl Workload {
                 return false;
             }
         };
-        self.end(id, Outcome::Refused, vec![claim]);
+        self.refused(id, claim);
         false
     }
 }
 
-pub(super) fn rmdir_of(edge: &Edge, target: InodeId) -> pb::crossdir_request::Op {
+pub(super) fn rmdir_of(edge: &Edge, target: InodeId) -> Op {
     let (parent, name, target) = (edge.directory.0, edge.name.clone(), target.0);
-    pb::crossdir_request::Op::Rmdir(pb::Rmdir { parent, name, target })
+    Op::Rmdir(pb::Rmdir { parent, name, target })
 }

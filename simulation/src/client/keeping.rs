@@ -77,7 +77,7 @@ impl Workload {
             None => self.end(id, Outcome::Acknowledged, policy),
             Some(ShardError::NotFound) => {
                 let claims = vec![Claim::Gone(directory), Claim::PurgedInode(directory)];
-                self.end(id, Outcome::Refused, vec![Claim::AnyOf(claims)]);
+                self.refused(id, Claim::AnyOf(claims));
             }
             // It was changed too often; or it was answered "later" until the patience was over.
             Some(ShardError::Malformed) if !now => self.end(id, Outcome::Refused, Vec::new()),

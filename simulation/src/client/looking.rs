@@ -36,10 +36,7 @@ impl Workload {
             ..pb::Walk::default()
         };
         let until = self.calls.patience();
-        let Ok(answer) = self.calls.walk(walk, until).await else {
-            self.gave_up(id);
-            return None;
-        };
+        let answer = self.calls.walk(walk, until).await.map_err(|GaveUp| self.gave_up(id)).ok()?;
         let Ok(ShardAnswer::Walk(reply)) = answer else {
             self.fail(id, &format!("answered {answer:?}"));
             return None;
@@ -154,28 +151,18 @@ impl Workload {
     pub(super) async fn list_page(&self, id: u32, op: pb::List) -> Option<Result<pb::ListReply, ShardError>> {
         let (shard, directory, at) = (InodeId(op.directory).shard(), op.directory, op.at);
         let until = self.calls.patience();
-        match self.calls.read(shard, pb::shard_request::Op::List(op), until).await {
-            Ok(Ok(ShardAnswer::List(mut reply))) => {
-                let mut entries = Vec::new();
-                for entry in reply.entries {
-                    match self.calls.settled(entry, directory, at, until).await {
-                        Ok(entry) => entries.extend(entry),
-                        Err(GaveUp) => {
-                            self.gave_up(id);
-                            return None;
-                        }
-                    }
+        let gave_up = |GaveUp| self.gave_up(id);
+        match self.calls.read(shard, pb::shard_request::Op::List(op), until).await.map_err(gave_up).ok()? {
+            Ok(ShardAnswer::List(mut reply)) => {
+                for entry in std::mem::take(&mut reply.entries) {
+                    let settled = self.calls.settled(entry, directory, at, until).await;
+                    reply.entries.extend(settled.map_err(gave_up).ok()?);
                 }
-                reply.entries = entries;
                 Some(Ok(reply))
             }
-            Ok(Err(error)) => Some(Err(error)),
-            Ok(Ok(_)) => {
+            Err(error) => Some(Err(error)),
+            Ok(_) => {
                 self.fail(id, "another reply to List");
-                None
-            }
-            Err(GaveUp) => {
-                self.gave_up(id);
                 None
             }
         }
@@ -268,37 +255,34 @@ impl Workload {
                 (Some(error), Some(name)) if error.code == ShardError::NotFound.code() => {
                     let edge = Edge { directory: reached, name: name.clone() };
                     let absent = Claim::Saw { edge, expect: Expect::Absent, at };
-                    break if at.is_some() {
-                        absent
-                    } else {
-                        Claim::AnyOf(vec![absent, Claim::Gone(reached)])
-                    };
+                    break Some(match at {
+                        Some(_) => absent,
+                        None => Claim::AnyOf(vec![absent, Claim::Gone(reached)]),
+                    });
                 }
                 (Some(error), Some(name)) if error.code == ShardError::Collected.code() => {
                     let edge = Edge { directory: reached, name: name.clone() };
-                    break at.map_or(Claim::AnyOf(vec![]), |at| not_kept(edge, at));
+                    break at.map(|at| not_kept(edge, at));
                 }
                 (Some(error), Some(_)) if error.code == ShardError::NotDirectory.code() => {
                     if reached.is_directory() {
                         return self.fail(id, "a directory is said to be none");
                     }
-                    break Claim::AnyOf(vec![]);
+                    break None;
                 }
                 (None, _) => {}
                 other => return self.fail(id, &format!("stopped by {other:?}")),
             }
             if let (None, Some(name)) = (left.first(), walked.last()) {
                 let edge = Edge { directory: InodeId(reply.directory), name: name.clone() };
-                break Claim::Saw { edge, expect: Expect::Is(reached), at };
+                break Some(Claim::Saw { edge, expect: Expect::Is(reached), at });
             }
             if walked.is_empty() {
                 return self.fail(id, "a walk does not get on");
             }
             (here, rest) = (reached, left);
         };
-        let claims =
-            if matches!(&claim, Claim::AnyOf(all) if all.is_empty()) { Vec::new() } else { vec![claim] };
-        self.end(id, Outcome::Acknowledged, claims);
+        self.end(id, Outcome::Acknowledged, Vec::from_iter(claim));
     }
 
     // ---- attributes ----
@@ -332,7 +316,7 @@ impl Workload {
             }
             Some(ShardError::NotFound) => {
                 let claims = vec![Claim::Gone(inode), Claim::PurgedInode(inode)];
-                self.end(id, Outcome::Refused, vec![Claim::AnyOf(claims)]);
+                self.refused(id, Claim::AnyOf(claims));
             }
             Some(error) => self.fail(id, &format!("refused with {error:?}")),
         }

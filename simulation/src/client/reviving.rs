@@ -114,18 +114,15 @@ impl Workload {
                 self.end(id, Outcome::Acknowledged, vec![born(Some(at))]);
             }
             Err((Some(Refused::Exists), _)) => {
-                let claim = Claim::Saw { edge: new, expect: Expect::Present, at };
-                self.end(id, Outcome::Refused, vec![claim]);
+                self.refused(id, Claim::Saw { edge: new, expect: Expect::Present, at });
             }
             Err((Some(Refused::NotFound), _)) => {
                 // A directory that was moved away may have died, and been purged, elsewhere.
                 let purged = Claim::PurgedInode(target);
                 let claims = vec![Claim::Gone(new.directory), Claim::NoDeath(death), purged];
-                self.end(id, Outcome::Refused, vec![Claim::AnyOf(claims)]);
+                self.refused(id, Claim::AnyOf(claims));
             }
-            Err((Some(Refused::NotOwned), _)) => {
-                self.end(id, Outcome::Refused, vec![Claim::NotOwned(death)]);
-            }
+            Err((Some(Refused::NotOwned), _)) => self.refused(id, Claim::NotOwned(death)),
             Err((_, error)) => self.fail(id, &format!("refused with {error}")),
         }
     }
@@ -180,7 +177,7 @@ impl Workload {
             Err((Some(Refused::NotEmpty), _)) => Claim::HadDead(target),
             Err((_, error)) => return self.fail(id, &format!("refused with {error}")),
         };
-        self.end(id, Outcome::Refused, vec![claim]);
+        self.refused(id, claim);
     }
 
     /// The dead map of a directory; that it is so is claimed.
@@ -198,14 +195,7 @@ impl Workload {
                 return None;
             }
         };
-        let death = |entry: pb::Entry| Death {
-            edge: Edge { directory, name: entry.name },
-            target: InodeId(entry.target),
-            created_at: Time(entry.created_at),
-            died_at: Time(entry.died_at),
-            owned: entry.owned,
-        };
-        let deaths: Vec<Death> = reply.entries.into_iter().map(death).collect();
+        let deaths: Vec<Death> = reply.entries.iter().map(|entry| Death::listed(directory, entry)).collect();
         self.end(id, Outcome::Acknowledged, deaths.iter().cloned().map(Claim::Version).collect());
         Some(deaths)
     }

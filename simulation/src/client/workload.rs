@@ -44,7 +44,7 @@ pub(crate) struct Common {
     /// Shared names that were given lately, and to what.
     pub recent: RefCell<VecDeque<(Edge, InodeId)>>,
     /// Operations still to be begun by all together.
-    pub left: RefCell<usize>,
+    pub left: Cell<usize>,
     /// The janitor is to come to an end: what is left to do is done when all is quiet.
     pub janitor_rests: Cell<bool>,
     /// Files that somebody is moving blocks of: what others do to them meets it.
@@ -95,14 +95,8 @@ pub(super) struct Workload {
 pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>) {
     let calls = Calls::join(port).await;
     let workload = Workload::new(client, format!("c{client}.{life}-"), calls, common);
-    loop {
-        {
-            let mut left = workload.common.left.borrow_mut();
-            if *left == 0 {
-                return;
-            }
-            *left -= 1;
-        }
+    while let Some(left) = workload.common.left.get().checked_sub(1) {
+        workload.common.left.set(left);
         workload.one().await;
         // Who has changed something looks at it.
         let last = workload.last.take();
@@ -225,9 +219,7 @@ impl Workload {
         let (now, seen) = (self.port().now(), self.port().heard());
         let mut history = self.common.history.borrow_mut();
         let id = history.begin(self.client, what, now, seen);
-        if let Some(operation) = history.get_mut(id) {
-            operation.claims = claims;
-        }
+        history.begun(id).claims = claims;
         id
     }
 
@@ -257,14 +249,18 @@ impl Workload {
             }
         }
         let mut history = self.common.history.borrow_mut();
-        if let Some(operation) = history.get_mut(id) {
-            operation.claims = claims;
-            operation.outcome = outcome;
-            if outcome != Outcome::Unknown {
-                operation.returned = Some(now);
-                operation.heard = heard;
-            }
+        let operation = history.begun(id);
+        operation.claims = claims;
+        operation.outcome = outcome;
+        if outcome != Outcome::Unknown {
+            operation.returned = Some(now);
+            operation.heard = heard;
         }
+    }
+
+    /// It did not happen, for the reason that the claim gives.
+    pub(super) fn refused(&self, id: u32, because: Claim) {
+        self.end(id, Outcome::Refused, vec![because]);
     }
 
     pub(super) fn fail(&self, id: u32, what: &str) {

@@ -1,6 +1,5 @@
 //! Builds the cluster of a run: its seed and the options decide everything about it.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -85,7 +84,7 @@ impl World {
         let common = Rc::new(Common {
             seed,
             shards: options.shards,
-            left: RefCell::new(options.operations),
+            left: options.operations.into(),
             ..Common::default()
         });
         let mut world = World {
