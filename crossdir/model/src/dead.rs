@@ -2,7 +2,7 @@
 
 use crate::Protocol;
 use crate::Weakness::{DeathStaysOwned, PurgeUnlocked};
-use crate::scenario::{DeathId, Directory, EdgeId, Op, Transaction};
+use crate::scenario::{Directory, EdgeId, Op, Transaction};
 use crate::state::{Reply, State, Step, bit, has};
 
 /// The death of a name, and whether the dead edge owns the directory that died.
@@ -29,31 +29,14 @@ impl Death {
     }
 }
 
-/// An undelete: the directory, its death, and its new name.
-#[derive(Debug, Clone, Copy)]
-struct Undelete {
-    target: Directory,
-    death: DeathId,
-    new: EdgeId,
-}
-
 impl Protocol {
-    /// Runs a step of an undelete or a purge on its shard; see [`crate::shard`].
-    pub(crate) fn run_dead(&self, state: &mut State, transaction: Transaction, step: Step) -> bool {
-        match self.scenario.ops[transaction] {
-            Op::Undelete { target, death, new } => {
-                self.run_undelete(state, transaction, step, Undelete { target, death, new })
-            }
-            Op::Purge { target, death } => self.run_purge(state, transaction, step, (target, death)),
-            op => unreachable!("{op:?} has no {step:?}"),
-        }
-    }
-
-    fn run_undelete(&self, state: &mut State, transaction: Transaction, step: Step, op: Undelete) -> bool {
-        let (at, death) = (usize::from(op.target), usize::from(op.death));
+    /// Runs a step of an undelete on its shard; see [`crate::shard`].
+    pub(crate) fn run_undelete(&self, state: &mut State, transaction: Transaction, step: Step) -> bool {
+        let Op::Undelete { target, death, new } = self.scenario.ops[transaction] else { unreachable!() };
+        let (at, death) = (usize::from(target), usize::from(death));
         let by = Some(transaction as u8);
-        let parent = self.scenario.parent(op.new);
-        let new = usize::from(op.new);
+        let parent = self.scenario.parent(new);
+        let new = usize::from(new);
         match step {
             Step::ReviveDirectory => {
                 if has(state.purged, at) || state.owner[at].is_some() || state.locked[at].is_some() {
@@ -74,23 +57,18 @@ impl Protocol {
                 if !state.can_change(parent) || taken || (here && !state.deaths[death].is_for(transaction)) {
                     return false;
                 }
-                state.edges[new].target = Some(op.target);
+                state.edges[new].target = Some(target);
                 state.make(transaction);
                 if here {
-                    self.disown(state, op.death);
+                    self.disown(state, death);
                 }
             }
             Step::FreeDeadEdge => {
                 if state.deaths[death] == Death::Owned(by) {
                     state.deaths[death] = Death::Owned(None);
                     if has(state.made, transaction) {
-                        self.disown(state, op.death);
+                        self.disown(state, death);
                     }
-                }
-            }
-            Step::UnlockDirectory => {
-                if state.locked[at] == by {
-                    state.locked[at] = None;
                 }
             }
             Step::RemoveDirectory => {
@@ -104,8 +82,7 @@ impl Protocol {
         true
     }
 
-    fn disown(&self, state: &mut State, death: DeathId) {
-        let death = usize::from(death);
+    fn disown(&self, state: &mut State, death: usize) {
         if has(state.undeleted, death) {
             state.must_not_be("what died once was undeleted twice");
         }
@@ -115,13 +92,9 @@ impl Protocol {
         }
     }
 
-    fn run_purge(
-        &self,
-        state: &mut State,
-        transaction: Transaction,
-        step: Step,
-        (target, death): (Directory, DeathId),
-    ) -> bool {
+    /// The same for a purge.
+    pub(crate) fn run_purge(&self, state: &mut State, transaction: Transaction, step: Step) -> bool {
+        let Op::Purge { target, death } = self.scenario.ops[transaction] else { unreachable!() };
         let (at, death) = (usize::from(target), usize::from(death));
         let by = Some(transaction as u8);
         match step {
@@ -145,11 +118,6 @@ impl Protocol {
                 }
                 state.purged |= bit(at);
                 (state.owner[at], state.locked[at]) = (None, None);
-            }
-            Step::UnlockDirectory => {
-                if state.locked[at] == by {
-                    state.locked[at] = None;
-                }
             }
             step => unreachable!("purge has no {step:?}"),
         }

@@ -65,7 +65,7 @@ pub struct Removal {
     pub death: DeathId,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Scenario {
     /// The parent of each directory. The root is its own parent.
     pub parents: Vec<Directory>,
@@ -91,17 +91,7 @@ impl Scenario {
     /// `parents[n]` is the parent of directory `n + 1`, whose name in it is `n + 1`.
     pub fn new(parents: &[Directory], crashes: u8) -> Scenario {
         assert!(parents.len() < DIRECTORIES_MAX);
-        let mut scenario = Scenario {
-            parents: vec![ROOT],
-            edges: Vec::new(),
-            living: Vec::new(),
-            deaths: Vec::new(),
-            removed: Vec::new(),
-            ops: Vec::new(),
-            removals: Vec::new(),
-            crashes,
-            lingering: false,
-        };
+        let mut scenario = Scenario { parents: vec![ROOT], crashes, ..Scenario::default() };
         for (directory, &parent) in (1u8..).zip(parents) {
             scenario.parents.push(parent);
             scenario.edges.push(EdgeName { parent, name: directory });
@@ -376,46 +366,17 @@ impl Scenario {
 
     /// The base locks. `true` means exclusive.
     fn locks(&self, transaction: Transaction, undelete_shares: bool) -> Vec<(Resource, bool)> {
-        match self.ops[transaction] {
-            Op::Move { target, old, new } => vec![
-                (Resource::Edge(old), true),
-                (Resource::Edge(new), true),
-                (Resource::Directory(self.parent(old)), false),
-                (Resource::Directory(self.parent(new)), false),
-                (Resource::Directory(target), false),
-            ],
-            Op::Exchange { one, edge, other, other_edge } => vec![
-                (Resource::Edge(edge), true),
-                (Resource::Edge(other_edge), true),
-                (Resource::Directory(self.parent(edge)), false),
-                (Resource::Directory(self.parent(other_edge)), false),
-                (Resource::Directory(one), false),
-                (Resource::Directory(other), false),
-            ],
-            Op::Undelete { target, death, new } => {
-                let (old, _) = self.deaths[usize::from(death)];
-                vec![
-                    (Resource::Edge(old), true),
-                    (Resource::Edge(new), true),
-                    (Resource::Directory(self.parent(old)), false),
-                    (Resource::Directory(self.parent(new)), false),
-                    (Resource::Directory(target), !undelete_shares),
-                ]
-            }
-            Op::Purge { target, death } => {
-                let (edge, _) = self.deaths[usize::from(death)];
-                vec![
-                    (Resource::Edge(edge), true),
-                    (Resource::Directory(self.parent(edge)), false),
-                    (Resource::Directory(target), true),
-                ]
-            }
-            Op::Rmdir { target, edge, .. } => vec![
-                (Resource::Edge(edge), true),
-                (Resource::Directory(self.parent(edge)), false),
-                (Resource::Directory(target), true),
-            ],
-        }
+        let died_at = |death: DeathId| self.deaths[usize::from(death)].0;
+        let (edges, is_exclusive): (&[EdgeId], _) = match self.ops[transaction] {
+            Op::Move { old, new, .. } => (&[old, new], false),
+            Op::Exchange { edge, other_edge, .. } => (&[edge, other_edge], false),
+            Op::Undelete { death, new, .. } => (&[died_at(death), new], !undelete_shares),
+            Op::Purge { death, .. } => (&[died_at(death)], true),
+            Op::Rmdir { edge, .. } => (&[edge], true),
+        };
+        let of_edge = |&edge| [(Resource::Edge(edge), true), (Resource::Directory(self.parent(edge)), false)];
+        let of_target = |target| (Resource::Directory(target), is_exclusive);
+        edges.iter().flat_map(of_edge).chain(self.targets(transaction).into_iter().map(of_target)).collect()
     }
 }
 

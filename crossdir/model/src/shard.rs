@@ -105,9 +105,11 @@ fn apply(state: &mut State, protocol: &Protocol, transaction: Transaction, step:
         (Op::Rmdir { target, edge, .. }, Step::RestoreDirectory) => {
             state.owner[usize::from(target)] = Some(scenario.parent(edge));
         }
-        (Op::Undelete { .. } | Op::Purge { .. }, step) => {
-            return Some(protocol.run_dead(state, transaction, step));
+        (Op::Undelete { target, .. } | Op::Purge { target, .. }, Step::UnlockDirectory) => {
+            state.locked[usize::from(target)].take_if(|by| usize::from(*by) == transaction);
         }
+        (Op::Undelete { .. }, step) => return Some(protocol.run_undelete(state, transaction, step)),
+        (Op::Purge { .. }, step) => return Some(protocol.run_purge(state, transaction, step)),
         (op, step) => unreachable!("{op:?} has no {step:?}"),
     }
     Some(true)
