@@ -2,10 +2,10 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use eggs_client::{Client, ClientBuilder, ClusterSecret, Options};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -67,7 +67,7 @@ pub struct Cluster {
 
 #[derive(Debug)]
 struct Own {
-    child: Child,
+    child: process::Process,
     took: Duration,
 }
 
@@ -144,7 +144,7 @@ impl Cluster {
 
     /// The process, when it is ours.
     pub fn pid(&self) -> Option<u32> {
-        self.own.as_ref().map(|own| own.child.id())
+        self.own.as_ref().map(|own| own.child.0.id())
     }
 
     /// Of the first shuckle.
@@ -182,30 +182,17 @@ impl Cluster {
     }
 
     /// Drains it, as an operator would.
-    pub fn stop(mut self) -> Result<()> {
-        let Some(mut own) = self.own.take() else { return Ok(()) };
-        signal(&own.child, Signal::TERM)?;
-        let status = process::wait(&mut own.child, STOP_TIMEOUT).context("the cluster on SIGTERM")?;
+    pub fn stop(self) -> Result<()> {
+        let Some(own) = self.own else { return Ok(()) };
+        kill_process(Pid::from_child(&own.child.0), Signal::TERM)?;
+        let status = process::wait(own.child, STOP_TIMEOUT).context("the cluster on SIGTERM")?;
         ensure!(status.success(), "the cluster ended with {status} on SIGTERM");
         Ok(())
     }
 
     /// Ends it as a crash does.
-    pub fn crash(mut self) -> Result<()> {
-        if let Some(mut own) = self.own.take() {
-            own.child.kill()?;
-            own.child.wait()?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if let Some(own) = &mut self.own {
-            own.child.kill().ok();
-            own.child.wait().ok();
-        }
+    pub fn crash(self) -> Result<()> {
+        Ok(self.own.map_or(Ok(()), |mut own| own.child.0.kill())?)
     }
 }
 
@@ -217,12 +204,6 @@ pub fn secret(data: &Path) -> Result<ClusterSecret> {
         anyhow::Ok(u8::from_str_radix(pair, 16)?)
     });
     Ok(ClusterSecret::new(bytes.collect::<Result<Vec<u8>>>()?))
-}
-
-fn signal(child: &Child, signal: Signal) -> Result<()> {
-    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| anyhow!("no process"))?;
-    kill_process(pid, signal)?;
-    Ok(())
 }
 
 /// The first of `count` free ports in a row.

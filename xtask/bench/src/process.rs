@@ -7,33 +7,42 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+/// A program that is killed when it is dropped.
+#[derive(Debug)]
+pub struct Process(pub Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+pub fn spawn(command: &mut Command) -> Result<Process> {
+    command.spawn().map(Process).with_context(|| format!("cannot run {}", command.get_program().display()))
+}
+
 /// Runs a program, and waits until it prints a line that begins with `word`. Returns when it did. A program that ends before, or takes
 /// longer than `limit`, has failed.
-pub fn start(command: &mut Command, word: &'static str, limit: Duration) -> Result<(Child, Instant)> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = child.with_context(|| format!("cannot run {program}"))?;
-    let said = match watch(&mut child, word).recv_timeout(limit) {
+pub fn start(command: &mut Command, word: &'static str, limit: Duration) -> Result<(Process, Instant)> {
+    let mut child = spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
+    let said = match watch(&mut child.0, word).recv_timeout(limit) {
         Ok(Ok(at)) => return Ok((child, at)),
         Ok(Err(said)) => said.trim().to_owned(),
         Err(_) => format!("not ready after {} s", limit.as_secs()),
     };
-    child.kill().ok();
-    child.wait().ok();
-    bail!("{program} did not start: {said}");
+    bail!("{} did not start: {said}", command.get_program().display());
 }
 
 /// Waits until a program ends. One that takes longer than `limit` is killed.
-pub fn wait(child: &mut Child, limit: Duration) -> Result<ExitStatus> {
+pub fn wait(mut child: Process, limit: Duration) -> Result<ExitStatus> {
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
-        if let Some(status) = child.try_wait()? {
+        if let Some(status) = child.0.try_wait()? {
             return Ok(status);
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    child.kill()?;
-    child.wait()?;
     bail!("it did not end within {} s", limit.as_secs());
 }
 

@@ -6,7 +6,7 @@
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -19,6 +19,7 @@ use super::proxy::Proxy;
 use super::{Code, coded_directory, large, until};
 use crate::Setup;
 use crate::cluster::Cluster;
+use crate::process::{self, Process};
 use crate::report::{Report, Sample};
 
 const CODE: Code = Code { data: 4, parity: 2 };
@@ -36,8 +37,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     let data = setup.scratch.fresh("cluster")?;
     let cluster = Cluster::start_with_disks(&setup.eggsctl, &data, CODE.data + CODE.parity - 1)?;
     let mut proxy = Proxy::bind().await?;
-    let disk = SlowDisk::start(setup, &cluster, &data, proxy.address)?;
-    proxy.pass(disk.address);
+    let (disk, address) = start_disk(setup, &cluster, &data, proxy.address)?;
+    proxy.pass(address);
     setup.settle(&cluster).await;
     let client = cluster.client().await?;
     until(|| async { Ok(client.cluster_map().await?.block_services.len() == 6) }).await?;
@@ -80,44 +81,34 @@ async fn reads(client: &Client, path: &str, random: &Bytes, seed: u64) -> Result
     Ok(took)
 }
 
-/// A block service with one disk, in a process of its own.
-struct SlowDisk {
-    child: Child,
-    address: SocketAddr,
-}
-
-impl SlowDisk {
-    fn start(setup: &Setup, cluster: &Cluster, data: &Path, advertised: SocketAddr) -> Result<SlowDisk> {
-        let program = setup.eggsctl.with_file_name("eggs-blockd");
-        let mut child = Command::new(&program)
-            .args(["--listen", "127.0.0.1:0", "--host", "slow", "--failure-domain", "slow"])
-            .args(["--advertise", &advertised.to_string(), "--shuckle", cluster.address()?])
-            .arg("--secret-file")
-            .arg(data.join("secret"))
-            .arg("--disk")
-            .arg(format!("{}:FLASH", setup.scratch.path().join("slow-disk").display()))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .with_context(|| format!("cannot run {}", program.display()))?;
-        let mut log = BufReader::new(child.stderr.take().context("no log")?).lines();
-        for line in log.by_ref().map_while(Result::ok) {
-            let address = line.split_whitespace().find_map(|word| word.strip_prefix("address="));
-            if let Some(address) = address.and_then(|address| address.parse().ok()) {
-                // It must never wait for a reader of its log.
-                std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
-                return Ok(SlowDisk { child, address });
-            }
+/// Starts a block service with one disk, in a process of its own. Also returns where it listens.
+fn start_disk(
+    setup: &Setup,
+    cluster: &Cluster,
+    data: &Path,
+    proxy: SocketAddr,
+) -> Result<(Process, SocketAddr)> {
+    let mut command = Command::new(setup.eggsctl.with_file_name("eggs-blockd"));
+    command
+        .args(["--listen", "127.0.0.1:0", "--host", "slow", "--failure-domain", "slow"])
+        .args(["--advertise", &proxy.to_string(), "--shuckle", cluster.address()?])
+        .arg("--secret-file")
+        .arg(data.join("secret"))
+        .arg("--disk")
+        .arg(format!("{}:FLASH", setup.scratch.path().join("slow-disk").display()))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
+    let mut child = process::spawn(&mut command)?;
+    let mut log = BufReader::new(child.0.stderr.take().context("no log")?).lines();
+    for line in log.by_ref().map_while(Result::ok) {
+        let address = line.split_whitespace().find_map(|word| word.strip_prefix("address="));
+        if let Some(address) = address.and_then(|address| address.parse().ok()) {
+            // It must never wait for a reader of its log.
+            std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
+            return Ok((child, address));
         }
-        let status = child.wait()?;
-        anyhow::bail!("eggs-blockd ended: {status}")
     }
-}
-
-impl Drop for SlowDisk {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
+    let status = child.0.wait()?;
+    anyhow::bail!("eggs-blockd ended: {status}")
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -15,6 +15,7 @@ use eggs_proto::pb;
 
 use super::network::{HOSTS, Network, address};
 use crate::cluster::{Cluster, secret};
+use crate::process::{self, Process};
 
 /// What runs on each host, in the order of its ports.
 const PARTS: [&str; 4] = ["shuckle", "shard", "crossdir", "blockd"];
@@ -38,7 +39,7 @@ pub struct Hosts {
 struct Daemon {
     name: String,
     log: PathBuf,
-    child: Child,
+    child: Process,
 }
 
 impl Hosts {
@@ -61,10 +62,13 @@ impl Hosts {
                 add_options(&mut command, part, &folder, &shuckles.join(","));
                 let (name, log) =
                     (format!("{part} of host {}", host + 1), folder.join(format!("{part}.log")));
-                daemons.push(network.on_host(host, || Daemon::start(command, name, log))?);
+                let output = File::create(&log)?;
+                command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+                let child = network.on_host(host, || process::spawn(&mut command))?;
+                daemons.push(Daemon { name, log, child });
             }
         }
-        let processes = daemons.iter().map(|daemon| daemon.child.id()).collect();
+        let processes = daemons.iter().map(|daemon| daemon.child.0.id()).collect();
         let cluster = Cluster::of_hosts(shuckles, processes, secret(data)?);
         tokio::select! {
             whole = wait_until_whole(&cluster) => whole?,
@@ -90,28 +94,11 @@ fn add_options(command: &mut Command, part: &str, folder: &Path, shuckles: &str)
     }
 }
 
-impl Daemon {
-    fn start(mut command: Command, name: String, log: PathBuf) -> Result<Daemon> {
-        let file = File::create(&log)?;
-        let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn();
-        let child =
-            child.with_context(|| format!("cannot run {}", command.get_program().to_string_lossy()))?;
-        Ok(Daemon { name, log, child })
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
 /// Waits until one of them has ended, and returns what it said last.
 async fn last_words(daemons: &mut [Daemon]) -> String {
     loop {
         for daemon in daemons.iter_mut() {
-            if let Ok(Some(status)) = daemon.child.try_wait() {
+            if let Ok(Some(status)) = daemon.child.0.try_wait() {
                 let log = std::fs::read_to_string(&daemon.log).unwrap_or_default();
                 let said = log.lines().next_back().unwrap_or_default();
                 return format!("{} ended with {status}: {said}", daemon.name);

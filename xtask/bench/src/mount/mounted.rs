@@ -6,7 +6,7 @@
 
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const READ_AHEAD_KIB: &str = "1024";
 pub struct Mounted {
     command: Command,
     mountpoint: PathBuf,
-    process: Option<Child>,
+    process: Option<process::Process>,
 }
 
 impl Mounted {
@@ -69,8 +69,8 @@ impl Mounted {
 
     fn unmount(&mut self) -> Result<()> {
         rustix::mount::unmount(&self.mountpoint, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
-        if let Some(mut process) = self.process.take() {
-            let status = process::wait(&mut process, END_TIMEOUT).context("the process of the mount")?;
+        if let Some(process) = self.process.take() {
+            let status = process::wait(process, END_TIMEOUT).context("the process of the mount")?;
             ensure!(status.success(), "the process of the mount ended with {status}");
         }
         Ok(())
@@ -87,10 +87,6 @@ impl Drop for Mounted {
             cut(&connection);
         }
         rustix::mount::unmount(&self.mountpoint, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).ok();
-        if let Some(process) = &mut self.process {
-            process.kill().ok();
-            process.wait().ok();
-        }
     }
 }
 
