@@ -56,24 +56,20 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
             measure(setup, report, &load, rows, clients, (each, mkdir), (each, rmdir)).await?;
         }
     }
-    for clients in CLIENTS {
-        for rows in rows("move_file").into_iter().filter(|rows| setup.wants(&rows.0)) {
-            let make = |worker: Arc<Worker>, _| async move {
-                let [here, _] = sides(&worker).await?;
-                here.make(thing(&worker)).file("").await?;
-                Ok(())
-            };
-            measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, to_and_fro)).await?;
-        }
-    }
-    for clients in CLIENTS {
-        for rows in rows("move_directory").into_iter().filter(|rows| setup.wants(&rows.0)) {
-            let make = |worker: Arc<Worker>, _| async move {
-                let [here, _] = sides(&worker).await?;
+    for (name, is_directory) in [("move_file", false), ("move_directory", true)] {
+        let make = move |worker: Arc<Worker>, _| async move {
+            let [here, _] = sides(&worker).await?;
+            if is_directory {
                 here.make(thing(&worker)).directory().await?;
-                Ok(())
-            };
-            measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, to_and_fro)).await?;
+            } else {
+                here.make(thing(&worker)).file("").await?;
+            }
+            Ok(())
+        };
+        for clients in CLIENTS {
+            for rows in rows(name).into_iter().filter(|rows| setup.wants(&rows.0)) {
+                measure(setup, report, &load, rows, clients, (1, make), (u64::MAX, to_and_fro)).await?;
+            }
         }
     }
     load.close().await;

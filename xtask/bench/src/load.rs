@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use eggs_client::{AttributeChanges, Client, Directory};
+use eggs_client::{AttributeChanges, Client, Directory, SmallFile};
+use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
 use tokio::sync::OnceCell;
 
@@ -194,6 +195,11 @@ impl<'a> Load<'a> {
 pub async fn new_directory(client: &Client, path: &str) -> Result<Directory> {
     client.make(path).directory().await?;
     Ok(client.directory(path).await?)
+}
+
+/// Writes small files with one call, and returns their inodes.
+pub async fn put_many(directory: &Directory, files: impl Iterator<Item = SmallFile>) -> Result<Vec<InodeId>> {
+    directory.put_many(files.collect()).await.into_iter().map(|published| Ok(published?.inode)).collect()
 }
 
 /// Makes a directory. `spreads`: what is made in it goes to all shards in turn.

@@ -101,17 +101,8 @@ enum Suite {
 }
 
 impl Suite {
-    fn name(self) -> &'static str {
-        match self {
-            Suite::Start => "start",
-            Suite::Meta => "meta",
-            Suite::Crossdir => "crossdir",
-            Suite::Data => "data",
-            Suite::Replicated => "replicated",
-            Suite::Hosts => "hosts",
-            Suite::Time => "time",
-            Suite::Mount => "mount",
-        }
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
     }
 
     /// Whether the clusters of several builds can run at the same time, because the suite passes its [`Turn`] on.

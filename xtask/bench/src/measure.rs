@@ -36,28 +36,25 @@ pub fn machine_cpu_seconds() -> Result<f64> {
 
 /// Resident memory in MiB.
 pub fn resident_mib(pid: u32) -> Result<f64> {
-    status_mib(pid, "VmRSS:")
+    Ok(proc_field(pid, "status", "VmRSS:")? / 1024.0)
 }
 
 /// The most memory that was ever resident, in MiB.
 pub fn peak_mib(pid: u32) -> Result<f64> {
-    status_mib(pid, "VmHWM:")
+    Ok(proc_field(pid, "status", "VmHWM:")? / 1024.0)
 }
 
-fn status_mib(pid: u32, field: &str) -> Result<f64> {
-    let path = format!("/proc/{pid}/status");
-    let status = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).context("no such memory")?;
-    let kib: f64 = line.trim().trim_end_matches("kB").trim().parse()?;
-    Ok(kib / 1024.0)
+/// The number after `field` in a file of a process in /proc.
+fn proc_field(pid: u32, file: &str, field: &str) -> Result<f64> {
+    let path = format!("/proc/{pid}/{file}");
+    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
+    let number = text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
+    Ok(number.with_context(|| format!("{path} has no {field}"))?.parse()?)
 }
 
 /// Bytes a process has made the disks write so far.
 pub fn written_bytes(pid: u32) -> Result<f64> {
-    let path = format!("/proc/{pid}/io");
-    let io = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    let line = io.lines().find_map(|line| line.strip_prefix("write_bytes:")).context("no write_bytes")?;
-    Ok(line.trim().parse()?)
+    proc_field(pid, "io", "write_bytes:")
 }
 
 /// Load average of the last minute.

@@ -16,7 +16,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::Setup;
 use super::counted::Counted;
-use super::load::{Load, Operation, Worker, Workspace};
+use super::load::{Load, Operation, Worker, Workspace, new_directory, put_many};
 use super::report::Report;
 
 /// Entries of the directory that is listed.
@@ -30,15 +30,15 @@ const MANY: u32 = 16;
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = setup.cluster()?;
     let load = Load::new(setup, &cluster, "meta", MANY).await?;
-    let bench = Bench { setup, load };
-    bench.create(report).await?;
-    bench.small(report).await?;
-    bench.mkdir(report).await?;
-    bench.rmdir(report).await?;
-    bench.rename(report).await?;
-    bench.move_across(report).await?;
-    bench.unlink(report).await?;
-    bench.read(report).await?;
+    let mut bench = Bench { setup, load, report };
+    bench.create().await?;
+    bench.small().await?;
+    bench.mkdir().await?;
+    bench.rmdir().await?;
+    bench.rename().await?;
+    bench.move_across().await?;
+    bench.unlink().await?;
+    bench.read().await?;
     bench.load.close().await;
     cluster.stop()
 }
@@ -46,48 +46,48 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
 struct Bench<'a> {
     setup: &'a Setup,
     load: Load<'a>,
+    report: &'a mut Report,
 }
 
 impl Bench<'_> {
-    async fn create(&self, report: &mut Report) -> Result<()> {
+    async fn create(&mut self) -> Result<()> {
         let create = |worker: Arc<Worker>, n| async move {
             let name = format!("file-{}-{n}", worker.number);
             worker.directory.make(name).file("").await?;
             Ok(())
         };
-        self.rate(report, "create_empty", 1, Workspace::Own, create).await?;
-        self.rate(report, "create_empty", MANY, Workspace::Own, create).await?;
-        self.rate(report, "create_empty_apart", MANY, Workspace::Apart, create).await?;
-        self.rate(report, "create_empty_shared", MANY, Workspace::Shared, create).await
+        self.rate("create_empty", 1, Workspace::Own, create).await?;
+        self.rate("create_empty", MANY, Workspace::Own, create).await?;
+        self.rate("create_empty_apart", MANY, Workspace::Apart, create).await?;
+        self.rate("create_empty_shared", MANY, Workspace::Shared, create).await
     }
 
-    async fn small(&self, report: &mut Report) -> Result<()> {
+    async fn small(&mut self) -> Result<()> {
         let put = |worker: Arc<Worker>, n| async move {
             let contents = Bytes::from_static(&[0xe9; 1024]);
             worker.directory.make(format!("small-{n}")).file(contents).await?;
             Ok(())
         };
-        self.rate(report, "put_1kib", 1, Workspace::Own, put).await?;
-        self.rate(report, "put_1kib", MANY, Workspace::Own, put).await?;
-        self.rate(report, "put_1kib_apart", MANY, Workspace::Apart, put).await
+        self.rate("put_1kib", 1, Workspace::Own, put).await?;
+        self.rate("put_1kib", MANY, Workspace::Own, put).await?;
+        self.rate("put_1kib_apart", MANY, Workspace::Apart, put).await
     }
 
-    async fn mkdir(&self, report: &mut Report) -> Result<()> {
+    async fn mkdir(&mut self) -> Result<()> {
         let mkdir = |worker: Arc<Worker>, n| async move {
             worker.directory.make(format!("directory-{}-{n}", worker.number)).directory().await?;
             Ok(())
         };
-        self.counted(report, "mkdir", 1, Workspace::Own, mkdir).await?;
-        self.counted(report, "mkdir", MANY, Workspace::Own, mkdir).await?;
-        self.counted(report, "mkdir_apart", MANY, Workspace::Apart, mkdir).await?;
-        self.counted(report, "mkdir_shared", MANY, Workspace::Shared, mkdir).await
+        self.counted("mkdir", 1, Workspace::Own, mkdir).await?;
+        self.counted("mkdir", MANY, Workspace::Own, mkdir).await?;
+        self.counted("mkdir_apart", MANY, Workspace::Apart, mkdir).await?;
+        self.counted("mkdir_shared", MANY, Workspace::Shared, mkdir).await
     }
 
     /// As `rate`, with what the cluster did for each operation.
     async fn counted(
-        &self,
-        report: &mut Report,
-        name: &'static str,
+        &mut self,
+        name: &str,
         clients: u32,
         place: Workspace,
         operation: impl Operation,
@@ -109,28 +109,28 @@ impl Bench<'_> {
             }
             rates.push(done.sample);
         }
-        report.row(name, clients, "ops/s", &rates);
+        self.report.row(name, clients, "ops/s", &rates);
         if !fsyncs.is_empty() {
-            report.row(format!("{name}_fsyncs"), clients, "/op", &fsyncs);
-            report.row(format!("{name}_alone"), clients, "%", &alone);
+            self.report.row(format!("{name}_fsyncs"), clients, "/op", &fsyncs);
+            self.report.row(format!("{name}_alone"), clients, "%", &alone);
         }
         Ok(())
     }
 
     /// A directory made and removed: two operations, counted as one.
-    async fn rmdir(&self, report: &mut Report) -> Result<()> {
+    async fn rmdir(&mut self) -> Result<()> {
         let brief = |worker: Arc<Worker>, n| async move {
             let name = format!("brief-{n}");
             worker.directory.make(&name).directory().await?;
             worker.directory.rmdir(&name).await?;
             Ok(())
         };
-        self.counted(report, "mkdir_rmdir", 1, Workspace::Own, brief).await?;
-        self.counted(report, "mkdir_rmdir", MANY, Workspace::Own, brief).await
+        self.counted("mkdir_rmdir", 1, Workspace::Own, brief).await?;
+        self.counted("mkdir_rmdir", MANY, Workspace::Own, brief).await
     }
 
     /// One file per client, given a new name again and again.
-    async fn rename(&self, report: &mut Report) -> Result<()> {
+    async fn rename(&mut self) -> Result<()> {
         let rename = |worker: Arc<Worker>, n: u64| async move {
             if n == 0 {
                 worker.directory.make("name-0").file("").await?;
@@ -139,12 +139,12 @@ impl Bench<'_> {
             worker.directory.rename_to(from, &worker.directory, to, Replace::Refuse).await?;
             Ok(())
         };
-        self.rate(report, "rename_same_dir", 1, Workspace::Own, rename).await?;
-        self.rate(report, "rename_same_dir", MANY, Workspace::Own, rename).await
+        self.rate("rename_same_dir", 1, Workspace::Own, rename).await?;
+        self.rate("rename_same_dir", MANY, Workspace::Own, rename).await
     }
 
     /// One file per client, moved to and fro between two directories.
-    async fn move_across(&self, report: &mut Report) -> Result<()> {
+    async fn move_across(&mut self) -> Result<()> {
         let to_and_fro = |worker: Arc<Worker>, n: u64| {
             let place = |side: u64| format!("{}/side-{side}", worker.path);
             let (here, there) = (place(n % 2), place((n + 1) % 2));
@@ -160,25 +160,24 @@ impl Bench<'_> {
                 Ok(())
             }
         };
-        self.counted(report, "rename_across", 1, Workspace::Own, to_and_fro).await?;
-        self.counted(report, "rename_across", MANY, Workspace::Own, to_and_fro).await
+        self.counted("rename_across", 1, Workspace::Own, to_and_fro).await?;
+        self.counted("rename_across", MANY, Workspace::Own, to_and_fro).await
     }
 
     /// A file made and removed: two operations, counted as one.
-    async fn unlink(&self, report: &mut Report) -> Result<()> {
+    async fn unlink(&mut self) -> Result<()> {
         let brief = |worker: Arc<Worker>, n| async move {
             let name = format!("brief-{n}");
             worker.directory.make(&name).file("").await?;
             worker.directory.unlink(&name).await?;
             Ok(())
         };
-        self.rate(report, "create_unlink", MANY, Workspace::Own, brief).await
+        self.rate("create_unlink", MANY, Workspace::Own, brief).await
     }
 
-    async fn read(&self, report: &mut Report) -> Result<()> {
+    async fn read(&mut self) -> Result<()> {
         let path = format!("{}/listed", self.load.root);
-        self.load.clients[0].make(&path).directory().await?;
-        let files: Arc<[InodeId]> = fill(&self.load.clients[0].directory(&path).await?).await?.into();
+        let files: Arc<[InodeId]> = fill(&new_directory(&self.load.clients[0], &path).await?).await?.into();
         let by_id = move |worker: Arc<Worker>, n: u64| {
             let mut random = ChaCha8Rng::seed_from_u64((u64::from(worker.number) << 32) | n);
             let file = files[random.random_range(0..files.len())];
@@ -188,8 +187,8 @@ impl Bench<'_> {
                 Ok(())
             }
         };
-        self.rate(report, "stat_by_id", 1, Workspace::Own, by_id.clone()).await?;
-        self.rate(report, "stat_by_id", MANY, Workspace::Own, by_id).await?;
+        self.rate("stat_by_id", 1, Workspace::Own, by_id.clone()).await?;
+        self.rate("stat_by_id", MANY, Workspace::Own, by_id).await?;
         let listed = path.clone();
         let by_path = move |worker: Arc<Worker>, n: u64| {
             let file = format!("{listed}/file-{}", n % u64::from(LISTED));
@@ -198,11 +197,11 @@ impl Bench<'_> {
                 Ok(())
             }
         };
-        self.rate(report, "stat_by_path", MANY, Workspace::Own, by_path).await?;
-        self.list(report, &path).await
+        self.rate("stat_by_path", MANY, Workspace::Own, by_path).await?;
+        self.list(&path).await
     }
 
-    async fn list(&self, report: &mut Report, path: &str) -> Result<()> {
+    async fn list(&mut self, path: &str) -> Result<()> {
         const ROW: &str = "list_10000";
         if !self.setup.wants(ROW) {
             return Ok(());
@@ -225,15 +224,14 @@ impl Bench<'_> {
             };
             samples.push(self.load.measure(Some(self.setup.run_time), list).await?.sample);
         }
-        report.row(ROW, 1, "entries/s", &samples);
+        self.report.row(ROW, 1, "entries/s", &samples);
         Ok(())
     }
 
     /// A row: `clients` clients do `operation` for the time of a run, in every run.
     async fn rate(
-        &self,
-        report: &mut Report,
-        name: &'static str,
+        &mut self,
+        name: &str,
         clients: u32,
         place: Workspace,
         operation: impl Operation,
@@ -246,7 +244,7 @@ impl Bench<'_> {
             let folder = format!("{name}-{clients}-{run}");
             samples.push(self.load.run(&folder, clients, place, operation.clone()).await?.sample);
         }
-        report.row(name, clients, "ops/s", &samples);
+        self.report.row(name, clients, "ops/s", &samples);
         Ok(())
     }
 }
@@ -257,9 +255,7 @@ async fn fill(directory: &Directory) -> Result<Vec<InodeId>> {
     for batch in 0..LISTED / FILL_BATCH {
         let files = (batch * FILL_BATCH..(batch + 1) * FILL_BATCH)
             .map(|n| SmallFile { name: Bytes::from(format!("file-{n}")), ..SmallFile::default() });
-        for published in directory.put_many(files.collect()).await {
-            inodes.push(published?.inode);
-        }
+        inodes.extend(put_many(directory, files).await?);
     }
     Ok(inodes)
 }

@@ -13,9 +13,9 @@ use super::measure::{load1, median};
 const OVER: &str = "OVER";
 
 /// Collects what a suite finds.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Report {
-    suite: &'static str,
+    suite: String,
     load1: f64,
     /// What the names of their rows end with.
     builds: Vec<String>,
@@ -25,7 +25,7 @@ pub struct Report {
 }
 
 /// A row before its median is taken.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Figure {
     name: String,
     clients: u32,
@@ -50,7 +50,7 @@ impl From<f64> for Sample {
 /// What a suite found.
 #[derive(Debug, Serialize)]
 pub struct Results {
-    suite: &'static str,
+    suite: String,
     /// Load average of the last minute when the suite began: what else the machine was doing.
     load1: f64,
     rows: Vec<Row>,
@@ -73,14 +73,14 @@ struct Row {
 }
 
 impl Report {
-    pub fn begin(suite: &'static str, builds: &[Build]) -> Result<Report> {
+    pub fn begin(suite: String, builds: &[Build]) -> Result<Report> {
         let builds = builds.iter().map(|build| build.suffix.clone()).collect();
         Ok(Report { suite, load1: load1()?, builds, build: 0, figures: Vec::new() })
     }
 
     /// An empty report for the rows of one build.
     pub fn of_build(&self, build: usize) -> Report {
-        Report { builds: self.builds.clone(), build, figures: Vec::new(), ..*self }
+        Report { build, figures: Vec::new(), ..self.clone() }
     }
 
     /// An empty report for more rows of the same build.
@@ -116,7 +116,7 @@ impl Report {
     /// The medians of all runs, and how the builds compare.
     pub fn results(&self) -> Results {
         let rows = self.figures.iter().flat_map(|figure| self.rows(figure)).collect();
-        Results { suite: self.suite, load1: self.load1, rows }
+        Results { suite: self.suite.clone(), load1: self.load1, rows }
     }
 
     fn rows(&self, figure: &Figure) -> Vec<Row> {
@@ -124,7 +124,7 @@ impl Report {
         let mut rows = Vec::new();
         for (build, own) in self.builds.iter().zip(samples).filter(|(_, own)| !own.is_empty()) {
             // Builds that take turns have no bounds: an earlier release need not keep them.
-            let bound = bounds::of(self.suite, name, clients).filter(|_| build.is_empty());
+            let bound = bounds::of(&self.suite, name, clients).filter(|_| build.is_empty());
             rows.push(Row { bound, ..Row::new(format!("{name}{build}"), clients, unit, own) });
         }
         if unit.starts_with("of ") {
@@ -240,9 +240,9 @@ fn rounded(value: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn report(suite: &'static str, builds: &[&str]) -> Report {
+    fn report(suite: &str, builds: &[&str]) -> Report {
         let builds = builds.iter().map(|&build| build.to_owned()).collect();
-        Report { suite, load1: 0.5, builds, build: 0, figures: Vec::new() }
+        Report { suite: suite.to_owned(), load1: 0.5, builds, build: 0, figures: Vec::new() }
     }
 
     fn verdicts(report: &Report) -> Vec<&'static str> {

@@ -9,6 +9,7 @@ use eggs_client::{Client, CreateOptions, SmallFile};
 use tokio::time::sleep_until;
 
 use super::cluster::Cluster;
+use super::load::{new_directory, put_many};
 use super::report::{Report, Sample};
 use super::{Setup, data, measure, million};
 
@@ -110,14 +111,11 @@ async fn fill(cluster: &Cluster) -> Result<()> {
 
 /// Makes a directory of small files.
 pub async fn put_files(client: &Client, path: &str, files: u32) -> Result<()> {
-    client.make(path).directory().await?;
     let files = (0..files).map(|n| SmallFile {
         name: Bytes::from(format!("file-{n}")),
         contents: Bytes::from(format!("contents of file {n}")),
         ..SmallFile::default()
     });
-    for published in client.directory(path).await?.put_many(files.collect()).await {
-        published?;
-    }
+    put_many(&new_directory(client, path).await?, files).await?;
     Ok(())
 }

@@ -14,7 +14,7 @@ use eggs_proto::{Time, pb};
 
 use super::Setup;
 use super::cluster::{Cluster, secret};
-use super::load::{new_directory, sample};
+use super::load::{new_directory, put_many, sample};
 use super::report::{Report, Sample};
 
 /// Files given to the library at once.
@@ -76,10 +76,7 @@ async fn put(directory: &Directory, files: u32, contents: &Bytes) -> Result<()> 
             replace: Replace::File,
             ..SmallFile::default()
         };
-        let files = (first..files.min(first + CALL)).map(file).collect();
-        for published in directory.put_many(files).await {
-            published?;
-        }
+        put_many(directory, (first..files.min(first + CALL)).map(file)).await?;
     }
     Ok(())
 }
@@ -148,9 +145,7 @@ async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> R
     let (directory, empty) = (new_directory(client, "/above").await?, Bytes::new());
     let version = SmallFile { name: "file-7".into(), replace: Replace::File, ..SmallFile::default() };
     for _ in 0..1000 {
-        for published in directory.put_many(vec![version.clone(); CALL as usize]).await {
-            published?;
-        }
+        put_many(&directory, std::iter::repeat_n(version.clone(), CALL as usize)).await?;
     }
     put(&directory, CALL, &empty).await?;
     let then = now(client).await?;

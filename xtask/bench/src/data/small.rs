@@ -10,7 +10,7 @@ use eggs_proto::InodeId;
 
 use super::costed;
 use crate::Setup;
-use crate::load::new_directory;
+use crate::load::{new_directory, put_many};
 use crate::report::{Report, Sample};
 
 /// Files given to the library at once.
@@ -100,9 +100,7 @@ async fn put(directory: &Directory, rows: &Rows, random: &Bytes) -> Result<Vec<I
             attributes: None,
             replace: Replace::Refuse,
         };
-        for published in directory.put_many(call.iter().map(file).collect()).await {
-            inodes.push(published?.inode);
-        }
+        inodes.extend(put_many(directory, call.iter().map(file)).await?);
     }
     Ok(inodes)
 }
