@@ -46,9 +46,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     // The mount of a cluster gets no knob.
     ("eggs-chaos-core", &["eggs-glob"]),
     ("eggs-chaos", &["eggs-chaos-core", "eggs-mount-point"]),
-    ("eggs-shard", &SERVICE_OF_SHARD),
-    ("eggs-crossdir", &SERVICE_OF_CROSSDIR),
-    ("eggs-shuckle", &SERVICE_OF_SHUCKLE),
+    ("eggs-shard", &service("eggs-shard-core")),
+    ("eggs-crossdir", &service("eggs-crossdir-core")),
+    ("eggs-shuckle", &service("eggs-shuckle-core")),
     ("eggs-shuckle", &["eggs-report-core"]),
     ("eggs-blockd", &["eggs-proto", "eggs-daemon", "eggs-blockd-core"]),
     (
@@ -100,10 +100,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-bench", &["eggs-proto", "eggs-client", "eggs-client-core", "eggs-janitor-core"]),
     ("xtask", &[]),
 ];
-
-const SERVICE_OF_SHARD: [&str; 9] = service("eggs-shard-core");
-const SERVICE_OF_CROSSDIR: [&str; 9] = service("eggs-crossdir-core");
-const SERVICE_OF_SHUCKLE: [&str; 9] = service("eggs-shuckle-core");
 
 const fn service(core: &'static str) -> [&'static str; 9] {
     [
