@@ -15,7 +15,6 @@ use eggs_proto::pb::{shard_reply, shard_request, write_op, write_result};
 use eggs_proto::{ClusterId, GroupId, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
 use eggs_wire::{Trust, entropy};
 use eggs_wire_core::ask::Outcome;
-use eggs_wire_core::lanes::Lane;
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
@@ -43,33 +42,6 @@ pub(crate) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 type Ids = (SessionId, u64);
 const READ: Ids = (SessionId(0), 0);
 
-/// Gives its lane back when the write was answered. One that was given up or dropped half-way may still
-/// be under way: its lane is not used again.
-struct LaneGuard<'a> {
-    shared: &'a Shared,
-    lane: Option<Lane>,
-    settled: bool,
-}
-
-impl<'a> LaneGuard<'a> {
-    fn next(shared: &'a Shared) -> LaneGuard<'a> {
-        let lane = shared.lanes.lock().take(entropy);
-        LaneGuard { shared, lane: Some(lane), settled: false }
-    }
-
-    fn ids(&self) -> (SessionId, u64) {
-        self.lane.as_ref().map_or((SessionId(0), 0), |lane| (lane.session, lane.sequence))
-    }
-}
-
-impl Drop for LaneGuard<'_> {
-    fn drop(&mut self) {
-        if let (true, Some(lane)) = (self.settled, self.lane.take()) {
-            self.shared.lanes.lock().answered(lane);
-        }
-    }
-}
-
 /// Whether an operation that was refused may succeed later.
 fn worth_again(op: &pb::WriteOp, result: &pb::WriteResult, patience: &Patience) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
@@ -91,6 +63,15 @@ impl Shared {
 
     fn header_of(&self, (session, sequence): Ids, pass_on: bool) -> pb::RequestHeader {
         pb::RequestHeader { session: session.0, sequence, pass_on, ..self.header() }
+    }
+
+    /// Sends a write with the numbers of a lane. A write that has failed or was dropped may still be under way, so only an answer frees
+    /// the lane for the next one.
+    async fn in_lane<T, F: Future<Output = Result<T>>>(&self, write: impl FnOnce(Ids) -> F) -> Result<T> {
+        let lane = self.lanes.lock().take(entropy);
+        let answer = write((lane.session, lane.sequence)).await?;
+        self.lanes.lock().answered(lane);
+        Ok(answer)
     }
 
     /// Reads from a shard. Refusals are returned as they are, so that the caller can name the path.
@@ -148,11 +129,8 @@ impl Shared {
         patience: Patience,
     ) -> Result<Vec<pb::WriteResult>> {
         let count = ops.len();
-        let mut lane = LaneGuard::next(self);
         let op = shard_request::Op::Write(pb::Write { ops });
-        let answer = self.shard_call(shard, op, lane.ids(), patience).await?;
-        lane.settled = true;
-        match answer {
+        match self.in_lane(|ids| self.shard_call(shard, op, ids, patience)).await? {
             Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
             Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
             // The whole request was refused: so was each of its operations.
@@ -213,10 +191,7 @@ impl Shared {
         op: crossdir_request::Op,
         placing: pb::Placing,
     ) -> Result<Result<crossdir_reply::Result, pb::Error>> {
-        let mut lane = LaneGuard::next(self);
-        let answer = self.crossdir_call(op, lane.ids(), placing).await?;
-        lane.settled = true;
-        Ok(answer)
+        self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await
     }
 
     pub fn crossdir_read<'a>(
@@ -272,12 +247,7 @@ impl Shared {
         op: registry_request::Op,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<registry_reply::Result>> {
-        Box::pin(async move {
-            let mut lane = LaneGuard::next(self);
-            let answer = self.registry_and_peer(op, lane.ids(), timeout).await;
-            lane.settled = answer.is_ok();
-            Ok(answer?.0)
-        })
+        Box::pin(async move { Ok(self.in_lane(|ids| self.registry_and_peer(op, ids, timeout)).await?.0) })
     }
 
     /// The same, and also returns the replica that has answered.
