@@ -131,8 +131,13 @@ impl ClientError {
         ClientError::Refused { kind, reason: reason.to_string(), path: path.to_string() }
     }
 
+    /// The refusal that a shard would give, for what the client finds out itself.
+    pub(crate) fn of(code: ShardError, path: impl fmt::Display) -> ClientError {
+        ClientError::from_shard(&code.bare(), path)
+    }
+
     pub(crate) fn not_found(path: impl fmt::Display) -> ClientError {
-        ClientError::refused(Refusal::NotFound, ShardError::NotFound, path)
+        ClientError::of(ShardError::NotFound, path)
     }
 
     pub(crate) fn local(what: impl fmt::Display, error: std::io::Error) -> ClientError {

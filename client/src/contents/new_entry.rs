@@ -13,7 +13,7 @@ use tokio::io::AsyncRead;
 use crate::contents::local_file::blocking;
 use crate::contents::reader::FileReader;
 use crate::contents::writer::FileWriter;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Result};
 use crate::names::by_path::{DIRECTORY_MODE, FILE_MODE, check_name};
 use crate::names::directory::LINK_MODE;
 use crate::names::file_time::file_time;
@@ -214,7 +214,7 @@ impl<'a> NewEntry<'a> {
             if let Target::Path(_, path) = &self.target
                 && Path::parse(path)?.names.is_empty()
             {
-                return Err(ClientError::refused(Refusal::Exists, ShardError::Exists, "/"));
+                return Err(ClientError::of(ShardError::Exists, "/"));
             }
             let (parent, name) = self.target.find().await?;
             let attributes = self.create_options(DIRECTORY_MODE).attributes;

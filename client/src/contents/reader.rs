@@ -174,7 +174,7 @@ impl FileReader {
         what: &str,
     ) -> Result<FileReader> {
         if metadata.is_directory() {
-            return Err(ClientError::refused(Refusal::IsDirectory, ShardError::IsDirectory, what));
+            return Err(ClientError::of(ShardError::IsDirectory, what));
         }
         if let Some(special) = metadata.special_file() {
             let reason = format_args!("a {special} has no contents");

@@ -33,11 +33,13 @@ pub(crate) fn file_attributes(options: &CreateOptions) -> NewAttributes {
 
 pub(crate) fn check_name<'a>(name: &'a [u8], what: &dyn std::fmt::Display) -> Result<&'a [u8]> {
     names::validate(name).map(|()| name).map_err(|error| match error {
-        names::NameError::TooLong => {
-            ClientError::refused(Refusal::NameTooLong, ShardError::NameTooLong, what)
-        }
+        names::NameError::TooLong => ClientError::of(ShardError::NameTooLong, what),
         error => ClientError::refused(Refusal::InvalidName, error, what),
     })
+}
+
+pub(crate) fn check_directory(inode: InodeId, what: &dyn std::fmt::Display) -> Result<()> {
+    if inode.is_directory() { Ok(()) } else { Err(ClientError::of(ShardError::NotDirectory, what)) }
 }
 
 /// A write operation on one name or inode, and its answer.
@@ -102,9 +104,7 @@ impl Client {
     }
 
     pub(crate) fn directory_of(&self, walked: Walked, what: &str, text: String) -> Result<Directory> {
-        if !walked.inode.is_directory() {
-            return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
-        }
+        check_directory(walked.inode, &what)?;
         if walked.attributes.is_none() {
             return Err(ClientError::not_found(what));
         }
@@ -119,7 +119,7 @@ impl Client {
                 let metadata = self.stat_inode(here).await?;
                 let Some(parent) = metadata.parent else {
                     let what = format_args!("inode {here}");
-                    return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
+                    return Err(ClientError::of(ShardError::NotDirectory, what));
                 };
                 inherited.add(&metadata.policies.unwrap_or_default(), parent);
             }
@@ -132,9 +132,7 @@ impl Client {
         Box::pin(async move {
             let path = Path::parse(path)?;
             let what = path.to_string();
-            let (parent, name) = path
-                .split()
-                .ok_or_else(|| ClientError::refused(Refusal::IsDirectory, ShardError::IsDirectory, "/"))?;
+            let (parent, name) = path.split().ok_or_else(|| ClientError::of(ShardError::IsDirectory, "/"))?;
             let text = parent.to_string();
             let want = Want { attributes: true, follow: true, ..Want::default() };
             let walked = self.walk(&Start::root(), parent, want, &what).await?;
@@ -179,7 +177,7 @@ impl Client {
                 if walked.rest.is_empty() {
                     return match walked.inode.is_directory() {
                         true => Ok(walked.inode),
-                        false => Err(ClientError::refused(Refusal::Exists, ShardError::Exists, what)),
+                        false => Err(ClientError::of(ShardError::Exists, what)),
                     };
                 }
                 let missing = walked.rest.len();
@@ -230,7 +228,7 @@ impl Client {
         let path = Path::parse(path.as_ref())?;
         let what = path.to_string();
         if path.names.is_empty() {
-            return Err(ClientError::refused(Refusal::IsRoot, ShardError::IsRoot, what));
+            return Err(ClientError::of(ShardError::IsRoot, what));
         }
         self.rmdir_from(&Start::root(), path, &what).await
     }
@@ -246,9 +244,7 @@ impl Client {
             let mut again = true;
             loop {
                 let walked = self.walk(start, path.clone(), Want::default(), what).await?;
-                if !walked.inode.is_directory() {
-                    return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
-                }
+                check_directory(walked.inode, &what)?;
                 let (parent, name, target) = (walked.directory.0, name.clone(), walked.inode.0);
                 let op = write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name: name.clone(), target });
                 if let Some(result) = self.alone((walked.directory, walked.inode), op).await? {
@@ -291,14 +287,10 @@ impl Client {
     pub async fn unlink(&self, path: impl AsRef<[u8]>) -> Result<()> {
         let path = Path::parse(path.as_ref())?;
         let what = path.to_string();
-        let (parent, name) = path
-            .split()
-            .ok_or_else(|| ClientError::refused(Refusal::IsDirectory, ShardError::IsDirectory, "/"))?;
+        let (parent, name) = path.split().ok_or_else(|| ClientError::of(ShardError::IsDirectory, "/"))?;
         let want = Want { follow: true, ..Want::default() };
         let walked = self.walk(&Start::root(), parent, want, &what).await?;
-        if !walked.inode.is_directory() {
-            return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
-        }
+        check_directory(walked.inode, &what)?;
         let op = pb::Unlink { directory: walked.inode.0, name, expected: 0 };
         done(self.write_one(walked.inode, write_op::Op::Unlink(op)).await?, &what)
     }
@@ -423,10 +415,8 @@ impl Client {
         let what = path.to_string();
         let want = Want { attributes: true, follow: true, ..Want::default() };
         let resolved = self.walk(&Start::root(), path, want, &what).await?.resolved(&what)?;
-        let own = resolved
-            .metadata
-            .policies
-            .ok_or_else(|| ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what))?;
+        let own =
+            resolved.metadata.policies.ok_or_else(|| ClientError::of(ShardError::NotDirectory, what))?;
         Ok(DirectoryPolicies { own, effective: resolved.policies })
     }
 

@@ -6,11 +6,13 @@ use bytes::Bytes;
 use eggs_client_core::layout::Rules;
 use eggs_proto::limits::{BATCH_OPS_MAX, PATH_BYTES_MAX};
 use eggs_proto::pb::{crossdir_reply, crossdir_request, write_op};
-use eggs_proto::{CrossdirError, Device, InodeId, ServiceError, ShardError, SpecialFile, Time, pb, policy};
+use eggs_proto::{CrossdirError, Device, InodeId, ServiceError, SpecialFile, Time, pb, policy};
 use futures_util::future::BoxFuture;
 
-use crate::error::{ClientError, Refusal, Result};
-use crate::names::by_path::{DIRECTORY_MODE, attributes_or, check_name, done, file_attributes, link_reply};
+use crate::error::{ClientError, Result};
+use crate::names::by_path::{
+    DIRECTORY_MODE, attributes_or, check_directory, check_name, done, file_attributes, link_reply,
+};
 use crate::names::listing::Listing;
 use crate::names::more_attributes::More;
 use crate::names::path::Path;
@@ -49,9 +51,7 @@ impl Client {
         path: impl Into<String>,
     ) -> Result<Directory> {
         let path = path.into();
-        if !directory.is_directory() {
-            return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, path));
-        }
+        check_directory(directory, &path)?;
         Directory::new(self, directory, policies, path)
     }
 }

@@ -142,7 +142,7 @@ impl Client {
                 return Err(ClientError::refused(Refusal::Invalid, reason, what).into());
             }
             let Some(replaced) = replaced_path(&paths.0).filter(|_| !paths.1.names.is_empty()) else {
-                return Err(ClientError::refused(Refusal::IsRoot, ShardError::IsRoot, "/").into());
+                return Err(ClientError::of(ShardError::IsRoot, "/").into());
             };
             // An earlier call may have left an old tree.
             self.remove_replaced(&replaced).await?;

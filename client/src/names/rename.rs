@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::by_path::{check_name, is_changed, link_reply, optional};
+use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
 use crate::names::path::Path;
 use crate::names::walk::{Start, Want};
 use crate::types::{Moved, Replace};
@@ -22,7 +22,7 @@ impl Client {
         replace: Replace,
     ) -> Result<Option<InodeId>> {
         let (from, to) = (Path::parse(from.as_ref())?, Path::parse(to.as_ref())?);
-        let is_root = || ClientError::refused(Refusal::IsRoot, ShardError::IsRoot, "/");
+        let is_root = || ClientError::of(ShardError::IsRoot, "/");
         let (from_text, to_text) = (from.to_string(), to.to_string());
         let old_name = from.names.last().cloned().ok_or_else(is_root)?;
         let (parent, new_name) = to.split().ok_or_else(is_root)?;
@@ -61,13 +61,7 @@ impl Client {
                         ((old.directory, old.inode), new.inode)
                     }
                 };
-                if !new_directory.is_directory() {
-                    return Err(ClientError::refused(
-                        Refusal::NotDirectory,
-                        ShardError::NotDirectory,
-                        words.to,
-                    ));
-                }
+                check_directory(new_directory, &words.to)?;
                 if old_directory == new_directory {
                     return self.rename_within(new_directory, old_name, new_name, replace, words).await;
                 }
@@ -141,7 +135,7 @@ impl Client {
         expected: Option<(InodeId, InodeId)>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let is_root = || ClientError::refused(Refusal::IsRoot, ShardError::IsRoot, "/");
+            let is_root = || ClientError::of(ShardError::IsRoot, "/");
             let name = one.names.last().cloned().ok_or_else(is_root)?;
             let other_name = other.names.last().cloned().ok_or_else(is_root)?;
             let what = format!("{one_text} <-> {other_text}");
@@ -151,7 +145,7 @@ impl Client {
                 let second = (other_start, other.clone(), Want::default(), other_text);
                 let (first, second) = self.walk_both(first, second).await?;
                 if expected.is_some_and(|expected| expected != (first.inode, second.inode)) {
-                    return Err(ClientError::refused(Refusal::Changed, ShardError::Changed, what));
+                    return Err(ClientError::of(ShardError::Changed, what));
                 }
                 if first.directory == second.directory {
                     if expected.is_some() {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_proto::pb::{shard_reply, shard_request};
-use eggs_proto::{InodeId, ShardError, Time, pb};
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
-use crate::error::{ClientError, Refusal, Result};
-use crate::names::by_path::check_name;
+use crate::error::{ClientError, Result};
+use crate::names::by_path::{check_directory, check_name};
 use crate::names::listing::Listing;
 use crate::names::path::Path;
 use crate::names::removals::Removals;
@@ -126,9 +126,7 @@ impl View {
     pub async fn list(&self, path: impl AsRef<[u8]>, options: ListOptions) -> Result<Listing> {
         let want = Want { follow: true, ..Want::default() };
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
-        if !walked.inode.is_directory() {
-            return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
-        }
+        check_directory(walked.inode, &what)?;
         Ok(self.listing(walked.inode, options, what))
     }
 

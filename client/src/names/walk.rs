@@ -249,7 +249,7 @@ impl Client {
                 if want.as_far && missing {
                     return Ok((walked, consumed));
                 }
-                return Err(stopped(&error, path, consumed, what));
+                return Err(ClientError::from_shard(&error, what));
             }
             if consumed == path.names.len() {
                 let described = walked.attributes.is_some() || !(want.attributes || want.spans);
@@ -296,13 +296,4 @@ impl Client {
             Err(error) => Ok(Err(error)),
         }
     }
-}
-
-/// Why there is no way on, said of the part of the path that was reached.
-fn stopped(error: &pb::Error, path: &Path, consumed: usize, what: &str) -> ClientError {
-    // A file on the way: named itself. Anything missing: the whole path, as POSIX tools do.
-    if ShardError::from_code(error.code) == Some(ShardError::NotDirectory) && consumed < path.names.len() {
-        return ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what);
-    }
-    ClientError::from_shard(error, what)
 }

@@ -11,7 +11,7 @@ use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::by_path::{check_name, done, link_reply};
+use crate::names::by_path::{check_directory, check_name, done, link_reply};
 use crate::names::listing::Listing;
 use crate::names::path::Path;
 use crate::names::removals::{REMOVAL_BEGAN, said_to_begin};
@@ -90,14 +90,12 @@ impl Client {
         let path = Path::parse(path)?;
         let what = path.to_string();
         let Some((parent, name)) = path.split() else {
-            return Err(ClientError::refused(Refusal::IsRoot, ShardError::IsRoot, what));
+            return Err(ClientError::of(ShardError::IsRoot, what));
         };
         check_name(&name, &what)?;
         let want = Want { follow: true, ..Want::default() };
         let (walked, _) = self.at(at).find(parent, want).await.map_err(|error| error.on(&what))?;
-        if !walked.inode.is_directory() {
-            return Err(ClientError::refused(Refusal::NotDirectory, ShardError::NotDirectory, what));
-        }
+        check_directory(walked.inode, &what)?;
         Ok((walked.inode, name, what))
     }
 
@@ -128,7 +126,7 @@ impl Client {
             return Err(ClientError::refused(Refusal::Exists, "it was not deleted since then", &what));
         };
         if !death.owned {
-            return Err(ClientError::refused(Refusal::NotOwned, ShardError::NotOwned, &what));
+            return Err(ClientError::of(ShardError::NotOwned, &what));
         }
         Ok(death)
     }

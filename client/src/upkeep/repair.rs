@@ -15,7 +15,7 @@ use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::contents::span_reader::{SpanReader, Wanted};
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Result};
 use crate::types::Span;
 use crate::upkeep::Upkeep;
 
@@ -86,8 +86,7 @@ impl Upkeep {
             .buffered(ROUNDS_IN_FLIGHT);
         let mut pieces = Vec::new();
         while let Some(round) = rounds.next().await {
-            let changed =
-                || ClientError::refused(Refusal::Changed, ShardError::Changed, format!("inode {file}"));
+            let changed = || ClientError::of(ShardError::Changed, format!("inode {file}"));
             pieces.extend(round?.ok_or_else(changed)?);
         }
         Ok(pieces)
