@@ -325,6 +325,14 @@ impl ClientError {
     }
 }
 
+/// Turns "not found" into `None`.
+pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// What a block service refused, for people.
 pub(crate) fn block_error_words(error: &pb::Error) -> String {
     match BlockError::from_code(error.code) {

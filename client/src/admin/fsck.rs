@@ -28,7 +28,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
 use crate::Client;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::locked::Moves;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Want};
@@ -142,11 +142,8 @@ impl Client {
 
     /// `None`: it is gone.
     async fn owner(&self, directory: InodeId) -> Result<Option<InodeId>> {
-        match self.stat_inode(directory).await {
-            Ok(metadata) => Ok(metadata.parent.filter(|parent| !parent.is_null())),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
-        }
+        let metadata = if_found(self.stat_inode(directory).await)?;
+        Ok(metadata.and_then(|metadata| metadata.parent).filter(|parent| !parent.is_null()))
     }
 
     /// Whether a name leads to the directory, and has all the time. One that stays locked is taken to lead where it did.
@@ -249,18 +246,9 @@ impl Client {
         let dead = ListOptions { dead: true, since: began, ..ListOptions::default() };
         for options in [living, dead] {
             let listing = crate::Listing::new(self, owner, options, owner.to_string().into());
-            let mut listing = listing.with_what_is_locked();
-            loop {
-                let page = match listing.next_page().await {
-                    Ok(Some(page)) => page,
-                    Ok(None) => break,
-                    // Removed: who it died under is still known.
-                    Err(error) if error.is_not_found() => break,
-                    Err(error) => return Err(error),
-                };
-                if let Some(entry) = page.into_iter().find(|entry| entry.target == id) {
-                    return Ok(entry.died_at.map_or(Named::Since(entry.created_at), |_| Named::Before));
-                }
+            // An owner that was removed still has its dead entries.
+            if let Some(entry) = listing.with_what_is_locked().entry_of(id).await? {
+                return Ok(entry.died_at.map_or(Named::Since(entry.created_at), |_| Named::Before));
             }
         }
         Ok(Named::Never)

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::link::connection::Shared;
 use crate::names::by_path::{self, link_reply, optional};
 use crate::names::more_attributes::More;
@@ -389,7 +389,7 @@ impl EdenFile {
             Ok(_) => return Err(ClientError::other_reply("link")),
             Err(error) => {
                 // The request before this one may have been accepted, and its answer was lost.
-                if !may_be_linked || !self.is_linked(file).await? {
+                if !may_be_linked || if_found(self.client.stat_inode(file).await)?.is_none() {
                     self.may_be_linked = false;
                     return Err(error);
                 }
@@ -438,14 +438,6 @@ impl EdenFile {
             died_at,
             owned: true,
         })
-    }
-
-    async fn is_linked(&self, file: InodeId) -> Result<bool> {
-        match self.client.stat_inode(file).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.is_not_found() => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// The file is not in writing any more.

@@ -12,7 +12,7 @@ use eggs_proto::{InodeId, Time, TransactionId, pb};
 use futures_util::{StreamExt, stream};
 
 use crate::Client;
-use crate::error::{ClientError, NOT_KEPT, Refusal, Result};
+use crate::error::{ClientError, NOT_KEPT, Refusal, Result, if_found};
 use crate::names::locked::{Fate, Moves};
 use crate::names::path::Path;
 use crate::names::removals::Removals;
@@ -151,6 +151,16 @@ impl Listing {
         Ok(all)
     }
 
+    /// The first entry that leads to `inode`. `None` also if the directory was removed.
+    pub(crate) async fn entry_of(mut self, inode: InodeId) -> Result<Option<Entry>> {
+        while let Some(page) = if_found(self.next_page().await)?.flatten() {
+            if let Some(entry) = page.into_iter().find(|entry| entry.target == inode) {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
     /// Fails, once, if the pages so far lack names whose old versions were collected. [`Listing::next_page`] does this
     /// after the last page, so only callers that stop before then need it.
     pub fn check_whole(&mut self) -> Result<()> {
@@ -287,11 +297,9 @@ impl Listing {
             None => {
                 let path = Path { names: vec![entry.name.clone()] };
                 let want = Want { at: self.options.at, ..Want::default() };
-                match self.client.walk(&Start::at(self.directory), path, want, &self.what).await {
-                    Ok(walked) => (walked.inode, walked.created_at),
-                    Err(error) if error.is_not_found() => return Ok(None),
-                    Err(error) => return Err(error),
-                }
+                let walked = self.client.walk(&Start::at(self.directory), path, want, &self.what).await;
+                let Some(walked) = if_found(walked)? else { return Ok(None) };
+                (walked.inode, walked.created_at)
             }
         };
         let attributes = entry.attributes.filter(|attributes| attributes.inode == target.0);
@@ -312,18 +320,11 @@ impl Listing {
             .filter_map(|(n, Listed { entry, .. })| entry.metadata.is_none().then_some((n, entry.target)))
             .collect();
         let then = &self.client.at(self.options.at);
-        let stats = missing.into_iter().map(|(n, target)| async move {
-            match then.stat_inode(target).await {
-                Ok(metadata) => Ok((n, Some(metadata))),
-                // Gone since, or collected: listed without.
-                Err(error) if error.is_not_found() => Ok((n, None)),
-                Err(error) => Err(error),
-            }
-        });
+        let stats = missing.into_iter().map(|(n, target)| async move { (n, then.stat_inode(target).await) });
         let mut stats = stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT);
-        while let Some(answer) = stats.next().await {
-            let (n, metadata) = answer?;
-            page[n].entry.metadata = metadata;
+        while let Some((n, metadata)) = stats.next().await {
+            // Gone since, or collected: listed without.
+            page[n].entry.metadata = if_found(metadata)?;
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::Client;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::types::{
@@ -191,10 +191,7 @@ impl Client {
 
     /// `None`: nothing has the name.
     async fn found(&self, path: &[u8]) -> Result<Option<Resolved>> {
-        match self.at(Time::ZERO).lookup(path).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            found => found.map(Some),
-        }
+        if_found(self.at(Time::ZERO).lookup(path).await)
     }
 
     /// When an inode got the name that it was given just now.
@@ -387,10 +384,7 @@ fn replaced_path(staging: &Path) -> Option<Vec<u8>> {
 
 /// A name that another program has removed first is as good as removed.
 fn or_gone<T>(removed: Result<T>) -> Result<()> {
-    match removed {
-        Err(error) if error.is_not_found() => Ok(()),
-        removed => removed.map(drop),
-    }
+    if_found(removed).map(drop)
 }
 
 /// One policy, as it is set.

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::Client;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Result, if_found};
 use crate::types::{Entry, ListOptions, Metadata};
 
 /// An extended attribute of a directory: when the removal of all in it began, in nanoseconds.
@@ -98,10 +98,7 @@ impl Removals {
                     break;
                 }
             };
-            let metadata = match answer {
-                Err(error) if error.is_not_found() => break,
-                metadata => metadata?,
-            };
+            let Some(metadata) = if_found(answer)? else { break };
             if let Some(began) = said_to_begin(&metadata, self.since..=Time::MAX) {
                 return Ok(Some(began));
             }
@@ -125,10 +122,7 @@ impl Client {
             if directory == InodeId::ROOT {
                 break;
             }
-            let metadata = match self.stat_inode(directory).await {
-                Err(error) if error.is_not_found() => return Ok(true),
-                metadata => metadata?,
-            };
+            let Some(metadata) = if_found(self.stat_inode(directory).await)? else { return Ok(true) };
             let Some(parent) = metadata.parent.filter(|parent| !parent.is_null()) else { return Ok(true) };
             if let Some(began) = said_to_begin(&metadata, Time::ZERO..=Time::MAX) {
                 let is_recent = self.now().since(began) < OTHERS_COUNT_FOR;
@@ -148,17 +142,7 @@ impl Client {
     /// removed.
     #[doc(hidden)]
     pub async fn entry_of(&self, parent: InodeId, inode: InodeId) -> Result<Option<Entry>> {
-        let mut listing = self.list_inode(parent, ListOptions::default());
-        loop {
-            let page = match listing.next_page().await {
-                Err(error) if error.is_not_found() => None,
-                page => page?,
-            };
-            let Some(page) = page else { return Ok(None) };
-            if let Some(entry) = page.into_iter().find(|entry| entry.target == inode) {
-                return Ok(Some(entry));
-            }
-        }
+        self.list_inode(parent, ListOptions::default()).entry_of(inode).await
     }
 
     /// The directory that a removed one was in. Null if that is not known.

@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
 use super::{FileWriter, published, put_small};
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{check_name, done};
 use crate::types::{CreateOptions, Death, Published, Replace};
 use crate::{Client, Directory};
@@ -110,10 +110,7 @@ impl FileWriter {
 
     /// What the name leads to, if that is what an unanswered request has put there.
     async fn find_put(&self, size: u64, crc: u32, expected: InodeId) -> Result<Option<Published>> {
-        let found = match self.directory.lookup(&self.name).await {
-            Err(error) if error.is_not_found() => return Ok(None),
-            found => found?,
-        };
+        let Some(found) = if_found(self.directory.lookup(&self.name).await)? else { return Ok(None) };
         let mtime = self.options.attributes.and_then(|attributes| attributes.mtime).map(Time);
         let is_it = (found.metadata.size, found.metadata.crc) == (size, Some(crc))
             && mtime.is_none_or(|mtime| mtime == found.metadata.mtime);
