@@ -272,7 +272,8 @@ impl Client {
                 Err(error) => Err(error),
             },
             Suspicion::StuckLock(shard, lock) => {
-                let reply = self.resolve_move(TransactionId(lock.transaction)).await?;
+                let reply =
+                    self.shared.crossdir_read(pb::ResolveMove { transaction: lock.transaction }).await?;
                 Ok(reply.outcome() == pb::MoveOutcome::MoveOver && self.is_locked(*shard, lock).await?)
             }
         }

@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use eggs_proto::pb::{registry_reply, registry_request};
 use eggs_proto::{ClusterId, pb};
 use eggs_wire::Trust;
 
@@ -71,12 +70,9 @@ impl Invitation {
             Some(Refusal::PermissionDenied) => other(),
             _ => error,
         })?;
-        let join = pb::Join { number: self.number.to_vec().into() };
-        let secret = match shared.registry(registry_request::Op::Join(join), timeout).await? {
-            registry_reply::Result::Join(reply) => <[u8; 32]>::try_from(&reply.secret[..]).ok(),
-            _ => None,
-        };
-        let secret = secret.ok_or_else(|| ClientError::other_reply("the cluster secret"))?;
+        let reply = shared.ask_registry(pb::Join { number: self.number.to_vec().into() }).await?;
+        let secret =
+            reply.secret[..].try_into().map_err(|_| ClientError::other_reply("the cluster secret"))?;
         if Trust::of_secret(&secret).authority() != self.authority {
             return Err(other());
         }

@@ -29,15 +29,14 @@ impl Client {
             preferred: preferred.map_or(0, |store| store.0),
             force,
         };
-        let op = registry_request::Op::SetReplicas(op);
-        self.shared.registry(op, self.shared.options.timeout).await.map(drop)
+        self.shared.tell_registry(registry_request::Op::SetReplicas(op)).await
     }
 
     /// Moves every replica off a host, or (`undo`) lets the host take part again. Needs
     /// [`crate::Options::secret`].
     pub async fn drain_host(&self, host: &str, undo: bool) -> Result<()> {
         let op = registry_request::Op::DrainHost(pb::DrainHost { host: host.to_owned(), undo });
-        self.shared.registry(op, self.shared.options.timeout).await.map(drop)
+        self.shared.tell_registry(op).await
     }
 
     /// Fetches the map again and again until `judge` returns something. Returns `None` if it does not within

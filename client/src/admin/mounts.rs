@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use eggs_proto::pb::{registry_reply, registry_request};
+use eggs_proto::pb::registry_request;
 use eggs_proto::{Time, pb};
 
 use crate::Client;
-use crate::error::{ClientError, Result};
+use crate::error::Result;
 
 /// How long to try to send a report. The next one follows soon, and nothing depends on a single report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -72,14 +72,9 @@ impl Client {
 
     /// As [`Client::mounts`], with the warnings of each mount in the same order. A mount or a registry of 0.2.0 has none.
     pub async fn mounts_with_warnings(&self) -> Result<(KnownMounts, Vec<MountWarnings>)> {
-        let op = registry_request::Op::ListMounts(pb::ListMounts {});
-        match self.shared.registry(op, self.shared.options.timeout).await? {
-            registry_reply::Result::ListMounts(list) => {
-                let (mounts, warnings) = list.mounts.into_iter().map(KnownMount::from_wire).unzip();
-                Ok((KnownMounts { mounts, now: Time(list.now) }, warnings))
-            }
-            _ => Err(ClientError::other_reply("mounts")),
-        }
+        let list = self.shared.ask_registry(pb::ListMounts {}).await?;
+        let (mounts, warnings) = list.mounts.into_iter().map(KnownMount::from_wire).unzip();
+        Ok((KnownMounts { mounts, now: Time(list.now) }, warnings))
     }
 
     /// Reports a mount of this host, or that it has ended. Its texts and paths must be as [`eggs_proto::names::mount_text`] makes

@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use eggs_proto::names::user_name;
-use eggs_proto::pb::{registry_reply, registry_request};
+use eggs_proto::pb::registry_request;
 use eggs_proto::{Time, address, pb};
 
 use crate::Client;
 use crate::admin::invitation::Invitation;
 use crate::error::{ClientError, Result};
 use crate::link::login::{Login, registry_addresses};
+use crate::link::requests::RegistryRequest;
 use crate::types::{User, UserRole};
 
 /// # Administration: users
@@ -24,23 +25,19 @@ impl Client {
         let (addresses, secret) = (self.registry_addresses().await?, random()?);
         let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
         let add = pb::AddUser { name: name.to_owned(), role: role.to_wire(), secret_hash };
-        let authority = self.ask_authority(registry_request::Op::AddUser(add)).await?;
+        let authority = self.ask_authority(add).await?;
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 
     /// Removes a user. The cluster does not accept the login any more, and refuses programs that use it within seconds.
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let op = registry_request::Op::RemoveUser(pb::RemoveUser { name: name.to_owned() });
-        self.shared.registry(op, self.shared.options.timeout).await.map(drop)
+        self.shared.tell_registry(op).await
     }
 
     /// All users, by name.
     pub async fn users(&self) -> Result<Vec<User>> {
-        let op = registry_request::Op::ListUsers(pb::ListUsers {});
-        match self.shared.registry(op, self.shared.options.timeout).await? {
-            registry_reply::Result::ListUsers(list) => Ok(list.users.into_iter().map(user).collect()),
-            _ => Err(ClientError::other_reply("users")),
-        }
+        Ok(self.shared.ask_registry(pb::ListUsers {}).await?.users.into_iter().map(user).collect())
     }
 
     /// Makes an invitation, with which one new host can get the cluster secret within an hour. Refused if no other host can reach the
@@ -56,21 +53,15 @@ impl Client {
             return Err(ClientError::Invalid(why));
         }
         let invite = pb::Invite { number_hash: blake3::hash(&number).as_bytes().to_vec().into() };
-        let authority = self.ask_authority(registry_request::Op::Invite(invite)).await?;
+        let authority = self.ask_authority(invite).await?;
         Ok(Invitation { addresses, authority, number })
     }
 
     /// Closes the cluster for good: it then answers only those with a login or the cluster secret, and the local user that runs it.
     /// Refused while a host runs a version that would continue to answer every caller.
     pub async fn close_cluster(&self) -> Result<()> {
-        let op = registry_request::Op::Close(pb::Close {});
-        match self.shared.registry(op, self.shared.options.timeout).await? {
-            registry_reply::Result::Registered(reply) => {
-                self.shared.learn_access(reply.access.as_ref());
-                Ok(())
-            }
-            _ => Err(ClientError::other_reply("close")),
-        }
+        self.shared.learn_access(self.shared.ask_registry(pb::Close {}).await?.access.as_ref());
+        Ok(())
     }
 
     /// Whether the cluster has said that it is closed.
@@ -97,14 +88,9 @@ impl Client {
         Ok(addresses)
     }
 
-    async fn ask_authority(&self, op: registry_request::Op) -> Result<[u8; 32]> {
-        let authority = match self.shared.registry(op, self.shared.options.timeout).await? {
-            registry_reply::Result::Authority(authority) => {
-                <[u8; 32]>::try_from(&authority.key_hash[..]).ok()
-            }
-            _ => None,
-        };
-        authority.ok_or_else(|| ClientError::other_reply("the cluster's authority"))
+    async fn ask_authority(&self, request: impl RegistryRequest<Reply = pb::Authority>) -> Result<[u8; 32]> {
+        let authority = self.shared.ask_registry(request).await?;
+        authority.key_hash[..].try_into().map_err(|_| ClientError::other_reply("the cluster's authority"))
     }
 }
 

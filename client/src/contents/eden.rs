@@ -10,7 +10,7 @@ use eggs_client_core::encode::{Encoded, encode, is_zero};
 use eggs_client_core::layout::{Rules, Storage};
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_client_core::write::WriteSpan;
-use eggs_proto::pb::{new_span, shard_reply, shard_request, write_op};
+use eggs_proto::pb::{new_span, write_op};
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -205,12 +205,8 @@ impl EdenFile {
     /// Its inode, and what its shard has of it.
     pub async fn stat(&self) -> Result<(InodeId, pb::StatEdenReply)> {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
-        let op = shard_request::Op::StatEden(pb::StatEden { file: file.0, cookie });
-        match self.client.shared.shard_read(file.shard(), op).await? {
-            Ok(shard_reply::Result::StatEden(told)) => Ok((file, told)),
-            Ok(_) => Err(ClientError::other_reply("unfinished file")),
-            Err(error) => Err(ClientError::from_shard(&error, &self.what)),
-        }
+        let told = self.client.shared.shard_read(file.shard(), pb::StatEden { file: file.0, cookie }).await?;
+        Ok((file, told.map_err(|error| ClientError::from_shard(&error, &self.what))?))
     }
 
     /// Places the next span and begins to write its blocks, after waiting for those of the span before. One

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_client_core::read::{Damage, Fetch, ReadSpan, ReadStep};
-use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
@@ -117,11 +116,8 @@ impl Client {
 
     /// Of the first of the inodes, at least one.
     pub(crate) async fn open_page(&self, shard: ShardId, inodes: &[u64]) -> Result<Vec<pb::Opened>> {
-        let op = shard_request::Op::OpenMany(pb::OpenMany { inodes: inodes.to_vec() });
-        match self.shared.ask_shard(shard, op).await? {
-            shard_reply::Result::OpenMany(reply) if (1..=inodes.len()).contains(&reply.inodes.len()) => {
-                Ok(reply.inodes)
-            }
+        match self.shared.ask_shard(shard, pb::OpenMany { inodes: inodes.to_vec() }).await?.inodes {
+            opened if (1..=inodes.len()).contains(&opened.len()) => Ok(opened),
             _ => Err(ClientError::other_reply("open")),
         }
     }

@@ -103,7 +103,7 @@ impl Client {
             let mut offset = 0;
             loop {
                 let page = pb::GetSpans { file: file.0, offset, limit: 256, in_writing };
-                let (page, more) = self.span_page_of(page).await?;
+                let pb::GetSpansReply { spans: page, more, .. } = self.shared.ask_about(file, page).await?;
                 let end = page.last().map(|span| span.offset.saturating_add(span.size.into()));
                 match end {
                     _ if !more && (page.is_empty() || end > Some(offset)) => {

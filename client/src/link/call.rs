@@ -12,7 +12,7 @@ use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::pb::{crossdir_reply, crossdir_request, registry_reply, registry_request};
 use eggs_proto::pb::{shard_reply, shard_request, write_op, write_result};
-use eggs_proto::{ClusterId, GroupId, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
+use eggs_proto::{ClusterId, GroupId, InodeId, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
 use eggs_wire::{Trust, entropy};
 use eggs_wire_core::ask::Outcome;
 use eggs_wire_core::leaders::Target;
@@ -25,6 +25,7 @@ use crate::link::ask::{Patience, hopeless, within};
 use crate::link::connection::Shared;
 use crate::link::login::Login;
 use crate::link::peer::Peer;
+use crate::link::requests::{CrossdirRequest, RegistryRequest, ShardRead};
 use crate::metrics::Kind;
 use crate::types::{ClusterSecret, Options};
 
@@ -75,22 +76,27 @@ impl Shared {
     }
 
     /// Reads from a shard. Refusals are returned as they are, so that the caller can name the path.
-    pub fn shard_read<'a>(
-        self: &'a Arc<Self>,
+    pub async fn shard_read<R: ShardRead>(
+        self: &Arc<Self>,
         shard: ShardId,
-        op: shard_request::Op,
-    ) -> BoxFuture<'a, Result<Result<shard_reply::Result, pb::Error>>> {
-        self.shard_call(shard, op, READ, self.patience())
+        request: R,
+    ) -> Result<Result<R::Reply, pb::Error>> {
+        match self.shard_call(shard, request.op(), READ, self.patience()).await? {
+            Ok(result) => R::reply(result).map(Ok),
+            Err(refusal) => Ok(Err(refusal)),
+        }
     }
 
     /// As [`Shared::shard_read`], for a request about the shard as a whole: a refusal is an error that names the shard.
-    pub async fn ask_shard(
-        self: &Arc<Self>,
-        shard: ShardId,
-        op: shard_request::Op,
-    ) -> Result<shard_reply::Result> {
-        let reply = self.shard_read(shard, op).await?;
+    pub async fn ask_shard<R: ShardRead>(self: &Arc<Self>, shard: ShardId, request: R) -> Result<R::Reply> {
+        let reply = self.shard_read(shard, request).await?;
         reply.map_err(|error| ClientError::from_shard(&error, format_args!("shard {shard}")))
+    }
+
+    /// The same for a request about an inode, which a refusal names.
+    pub async fn ask_about<R: ShardRead>(self: &Arc<Self>, inode: InodeId, request: R) -> Result<R::Reply> {
+        let reply = self.shard_read(inode.shard(), request).await?;
+        reply.map_err(|error| ClientError::from_shard(&error, format_args!("inode {inode}")))
     }
 
     /// Runs operations on one shard in one request. Returns the result of each, in order. Operations that are
@@ -177,28 +183,27 @@ impl Shared {
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
     }
 
-    /// Runs a transaction. It is asked for again with the same session and sequence until there is an answer.
-    pub async fn crossdir_write(
-        self: &Arc<Self>,
-        op: crossdir_request::Op,
-    ) -> Result<Result<crossdir_reply::Result, pb::Error>> {
-        self.crossdir_make(op, pb::Placing::Unknown).await
+    /// Runs a transaction about `what`. It is asked for again with the same session and sequence until there is an answer.
+    pub async fn transact<R: CrossdirRequest>(self: &Arc<Self>, request: R, what: &str) -> Result<R::Reply> {
+        let reply = self.crossdir_make(request, pb::Placing::Unknown).await?;
+        reply.map_err(|error| ClientError::from_crossdir(&error, what))
     }
 
-    /// As [`Shared::crossdir_write`], for new directories; with what the shard of their parent has said of them.
-    pub async fn crossdir_make(
+    /// As [`Shared::transact`], for new directories; with what the shard of their parent has said of them.
+    pub async fn crossdir_make<R: CrossdirRequest>(
         self: &Arc<Self>,
-        op: crossdir_request::Op,
+        request: R,
         placing: pb::Placing,
-    ) -> Result<Result<crossdir_reply::Result, pb::Error>> {
-        self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await
+    ) -> Result<Result<R::Reply, pb::Error>> {
+        match self.in_lane(|ids| self.crossdir_call(request.op(), ids, placing)).await? {
+            Ok(result) => R::reply(result).map(Ok),
+            Err(refusal) => Ok(Err(refusal)),
+        }
     }
 
-    pub fn crossdir_read<'a>(
-        self: &'a Arc<Self>,
-        op: crossdir_request::Op,
-    ) -> BoxFuture<'a, Result<Result<crossdir_reply::Result, pb::Error>>> {
-        self.crossdir_call(op, READ, pb::Placing::Unknown)
+    pub async fn crossdir_read<R: CrossdirRequest>(self: &Arc<Self>, request: R) -> Result<R::Reply> {
+        let result = self.crossdir_call(request.op(), READ, pb::Placing::Unknown).await?;
+        R::reply(result.map_err(|error| ClientError::from_crossdir(&error, "the coordinator"))?)
     }
 
     fn crossdir_call<'a>(
@@ -239,6 +244,15 @@ impl Shared {
     fn authorized(&self, header: pb::RequestHeader, needs: Needs) -> pb::RequestHeader {
         let secret = self.options.secret.as_ref().filter(|_| needs.secret);
         pb::RequestHeader { secret: secret.map(ClusterSecret::to_bytes).unwrap_or_default(), ..header }
+    }
+
+    pub async fn ask_registry<R: RegistryRequest>(self: &Arc<Self>, request: R) -> Result<R::Reply> {
+        R::reply(self.registry(request.op(), self.options.timeout).await?)
+    }
+
+    /// For a request whose reply says nothing.
+    pub async fn tell_registry(self: &Arc<Self>, op: registry_request::Op) -> Result<()> {
+        self.registry(op, self.options.timeout).await.map(drop)
     }
 
     /// Sends a request to the registry, and tries for `timeout`. Every request takes a lane: the registry knows which are writes.

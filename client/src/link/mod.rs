@@ -11,4 +11,5 @@ pub(crate) mod map;
 pub(crate) mod passes;
 pub(crate) mod peer;
 pub(crate) mod placings;
+pub(crate) mod requests;
 pub(crate) mod token;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use eggs_client_core::span::{Body, check_page};
 use eggs_proto::balance::SPREAD;
 use eggs_proto::limits::{LEVEL_PAST, MKDIR_NAMES_MAX, PATH_BYTES_MAX};
-use eggs_proto::pb::{crossdir_reply, crossdir_request, shard_reply, shard_request, write_op, write_result};
-use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, Time, level, names, pb, policy};
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ShardError, Time, level, names, pb, policy};
 use futures_util::future::BoxFuture;
 
 use crate::error::{ClientError, Refusal, Result};
@@ -62,9 +62,14 @@ pub(crate) fn done(result: pb::WriteResult, what: &dyn std::fmt::Display) -> Res
     }
 }
 
-pub(crate) fn is_changed(result: &pb::WriteResult) -> bool {
-    let Some(write_result::Result::Error(error)) = &result.result else { return false };
-    error.code == ShardError::Changed.code()
+/// As [`done`], with the instant of the change.
+pub(crate) fn done_at(result: pb::WriteResult, what: &dyn std::fmt::Display) -> Result<Time> {
+    let at = Time(result.time);
+    done(result, what).map(|()| at)
+}
+
+pub(crate) fn is_changed<T>(result: &Result<T>) -> bool {
+    result.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::Changed))
 }
 
 pub(crate) fn optional(inode: u64) -> Option<InodeId> {
@@ -212,15 +217,10 @@ impl Client {
             }
         }
         let count = op.names.len();
-        match self.shared.crossdir_make(crossdir_request::Op::MkdirPath(op), placing).await? {
-            Ok(crossdir_reply::Result::MkdirPath(reply)) if reply.inodes.len() == count => reply
-                .inodes
-                .last()
-                .map(|&inode| InodeId(inode))
-                .ok_or_else(|| ClientError::other_reply("mkdir")),
-            Ok(_) => Err(ClientError::other_reply("mkdir")),
-            Err(error) => Err(ClientError::from_crossdir(&error, what)),
-        }
+        let reply = self.shared.crossdir_make(op, placing).await?;
+        let made = reply.map_err(|error| ClientError::from_crossdir(&error, what))?.inodes;
+        let last = made.last().filter(|_| made.len() == count);
+        last.copied().map(InodeId).ok_or_else(|| ClientError::other_reply("mkdir"))
     }
 
     /// Removes an empty directory. Returns when it died.
@@ -247,20 +247,15 @@ impl Client {
                 check_directory(walked.inode, &what)?;
                 let (parent, name, target) = (walked.directory.0, name.clone(), walked.inode.0);
                 let op = write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name: name.clone(), target });
-                if let Some(result) = self.alone((walked.directory, walked.inode), op).await? {
-                    if again && is_changed(&result) {
-                        again = false;
-                        continue;
+                let removed = match self.alone((walked.directory, walked.inode), op).await? {
+                    Some(result) => done_at(result, &what),
+                    None => {
+                        let reply = self.shared.transact(pb::Rmdir { parent, name, target }, what).await;
+                        reply.map(|reply| Time(reply.died_at))
                     }
-                    let died_at = Time(result.time);
-                    return done(result, &what).map(|()| died_at);
-                }
-                let op = pb::Rmdir { parent, name, target };
-                match self.shared.crossdir_write(crossdir_request::Op::Rmdir(op)).await? {
-                    Ok(crossdir_reply::Result::Rmdir(reply)) => return Ok(Time(reply.died_at)),
-                    Ok(_) => return Err(ClientError::other_reply("rmdir")),
-                    Err(error) if again && error.code == CrossdirError::Changed.code() => again = false,
-                    Err(error) => return Err(ClientError::from_crossdir(&error, what)),
+                };
+                if !is_changed(&removed) || !std::mem::take(&mut again) {
+                    return removed;
                 }
             }
         })
@@ -344,17 +339,8 @@ impl Client {
 
     /// A page of a file's spans from the one that holds `offset`, and whether there are more.
     pub(crate) async fn span_page(&self, file: InodeId, offset: u64) -> Result<(Vec<pb::Span>, bool)> {
-        self.span_page_of(pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false }).await
-    }
-
-    pub(crate) async fn span_page_of(&self, spans: pb::GetSpans) -> Result<(Vec<pb::Span>, bool)> {
-        let file = InodeId(spans.file);
-        let op = shard_request::Op::GetSpans(spans);
-        match self.shared.shard_read(file.shard(), op).await? {
-            Ok(shard_reply::Result::GetSpans(reply)) => Ok((reply.spans, reply.more)),
-            Ok(_) => Err(ClientError::other_reply("spans")),
-            Err(error) => Err(ClientError::from_shard(&error, format_args!("inode {file}"))),
-        }
+        let request = pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false };
+        self.shared.ask_about(file, request).await.map(|page| (page.spans, page.more))
     }
 
     /// Changes mode, owner, times or extended attributes. A link at the end is not followed.

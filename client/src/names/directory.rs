@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client_core::layout::Rules;
 use eggs_proto::limits::{BATCH_OPS_MAX, PATH_BYTES_MAX};
-use eggs_proto::pb::{crossdir_reply, crossdir_request, write_op};
+use eggs_proto::pb::write_op;
 use eggs_proto::{CrossdirError, Device, InodeId, ServiceError, SpecialFile, Time, pb, policy};
 use futures_util::future::BoxFuture;
 
@@ -148,13 +148,10 @@ impl Directory {
                         break made;
                     }
                 }
-                let op = crossdir_request::Op::Mkdir(pb::Mkdir { parent, name, attributes, more });
+                let op = pb::Mkdir { parent, name, attributes, more };
                 match self.client.shared.crossdir_make(op, placing).await? {
                     // The answer says when the directory got its name. It was made a moment before that.
-                    Ok(crossdir_reply::Result::Mkdir(reply)) => {
-                        break Made { inode: InodeId(reply.inode), at: None };
-                    }
-                    Ok(_) => return Err(ClientError::other_reply("mkdir")),
+                    Ok(reply) => break Made { inode: InodeId(reply.inode), at: None },
                     // The coordinator does not know yet that all hosts are upgraded.
                     Err(error)
                         if with_name.is_some() && error.code == CrossdirError::UnsupportedVersion.code() =>

@@ -7,8 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
-use eggs_proto::pb::{shard_reply, shard_request};
-use eggs_proto::{InodeId, Time, TransactionId, pb};
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::{StreamExt, stream};
 
 use crate::Client;
@@ -198,7 +197,7 @@ impl Listing {
     pub(crate) fn fetch_listed(&mut self) -> BoxFuture<'_, Result<Vec<Listed>>> {
         Box::pin(async move {
             let options = &self.options;
-            let op = shard_request::Op::List(pb::List {
+            let op = pb::List {
                 directory: self.directory.0,
                 dead: options.dead,
                 after_name: self.after_name.clone(),
@@ -210,12 +209,9 @@ impl Listing {
                 want_attributes: options.attributes,
                 prefix: options.prefix.clone(),
                 goes_on: true,
-            });
-            let reply = match self.client.shared.shard_read(self.directory.shard(), op).await? {
-                Ok(shard_reply::Result::List(reply)) => reply,
-                Ok(_) => return Err(ClientError::other_reply("list")),
-                Err(error) => return Err(ClientError::from_shard(&error, &self.what)),
             };
+            let reply = self.client.shared.shard_read(self.directory.shard(), op).await?;
+            let reply = reply.map_err(|error| ClientError::from_shard(&error, &self.what))?;
             let is_first = !std::mem::replace(&mut self.has_begun, true);
             if reply.may_lack_moves && is_first && !self.locked_are_there && !self.only_settled {
                 self.await_moves().await?;
@@ -261,7 +257,7 @@ impl Listing {
                 page => page?,
             };
             for locked in page.iter().filter(|listed| listed.locked_by != 0) {
-                self.client.await_move(TransactionId(locked.locked_by), &self.what).await?;
+                self.client.await_move(locked.locked_by, &self.what).await?;
             }
         }
         Ok(())

@@ -1,7 +1,6 @@
 //! Names that a move or an exchange has locked. The coordinator knows whether they are still there.
 
-use eggs_proto::pb::{crossdir_reply, crossdir_request};
-use eggs_proto::{InodeId, Time, TransactionId, pb};
+use eggs_proto::{InodeId, Time, pb};
 use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 
@@ -49,7 +48,7 @@ impl Moves {
         if let Some(known) = self.exchanged.iter().find(|known| known.transaction == transaction) {
             return Ok(Some(Fate::Leads(InodeId(known.target), Time(known.exchanged_at))));
         }
-        let reply = client.resolve_move(TransactionId(transaction)).await?;
+        let reply = client.shared.crossdir_read(pb::ResolveMove { transaction }).await?;
         let by_then = self.at.is_unset() || reply.moved_at <= self.at.0;
         let fate = match reply.outcome() {
             pb::MoveOutcome::MoveMade if by_then => Fate::Gone,
@@ -81,25 +80,15 @@ impl Moves {
 
 impl Client {
     /// Waits for the last step of a move that has happened. Does not wait for a move that has not.
-    pub(crate) async fn await_move(&self, transaction: TransactionId, what: &str) -> Result<()> {
+    pub(crate) async fn await_move(&self, transaction: u64, what: &str) -> Result<()> {
         let (patience, mut backoff) = (self.shared.patience(), Backoff::default());
         while let pb::MoveOutcome::MoveMade | pb::MoveOutcome::MoveExchanged =
-            self.resolve_move(transaction).await?.outcome()
+            self.shared.resolve_move(transaction).await?.outcome()
         {
             if !patience.sleep(backoff.pause(entropy())).await {
                 return Err(ClientError::refused(Refusal::Busy, "a move is not finished", what));
             }
         }
         Ok(())
-    }
-
-    /// What has become of a move that locks a name.
-    pub(crate) async fn resolve_move(&self, transaction: TransactionId) -> Result<pb::ResolveMoveReply> {
-        let op = crossdir_request::Op::ResolveMove(pb::ResolveMove { transaction: transaction.0 });
-        match self.shared.crossdir_read(op).await? {
-            Ok(crossdir_reply::Result::ResolveMove(reply)) => Ok(reply),
-            Ok(_) => Err(ClientError::other_reply("resolve move")),
-            Err(error) => Err(ClientError::from_crossdir(&error, "the coordinator")),
-        }
     }
 }

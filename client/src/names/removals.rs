@@ -11,13 +11,12 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use eggs_proto::names::REPLACED;
-use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::Client;
-use crate::error::{ClientError, Result, if_found};
+use crate::error::{Result, if_found};
 use crate::types::{Entry, ListOptions, Metadata};
 
 /// An extended attribute of a directory: when the removal of all in it began, in nanoseconds.
@@ -150,10 +149,8 @@ impl Client {
         if !self.shared.map().has_level_past {
             return Ok(InodeId::NULL);
         }
-        let op = shard_request::Op::GetPlaces(pb::GetPlaces { directories: vec![removed.0] });
-        let shard_reply::Result::GetPlaces(reply) = self.shared.ask_shard(removed.shard(), op).await? else {
-            return Err(ClientError::other_reply("places"));
-        };
+        let op = pb::GetPlaces { directories: vec![removed.0] };
+        let reply = self.shared.ask_shard(removed.shard(), op).await?;
         let last = reply.directories.first().and_then(|places| places.was_in.last());
         Ok(last.map_or(InodeId::NULL, |last| InodeId(last.directory)))
     }

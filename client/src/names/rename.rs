@@ -1,8 +1,8 @@
 //! Moves: names that lead elsewhere afterwards, one or two at an instant.
 
 use bytes::Bytes;
-use eggs_proto::pb::{crossdir_reply, crossdir_request, write_op};
-use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, pb};
+use eggs_proto::pb::write_op;
+use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::future::BoxFuture;
 
 use crate::Client;
@@ -73,25 +73,18 @@ impl Client {
                     new_name: new_name.clone(),
                     replace: replace.to_wire(),
                 };
-                if !target.is_directory()
+                let moved = if !target.is_directory()
                     && let Some(result) = self.alone((old_directory, new_directory), local_move(&op)).await?
                 {
-                    if more_tries > 0 && is_changed(&result) {
-                        more_tries -= 1;
-                        continue;
-                    }
-                    return moved(result, words);
+                    moved(result, words)
+                } else {
+                    let reply = self.shared.transact(op, words.from).await.map_err(|error| words.say(error));
+                    reply.map(|reply| Moved { replaced: optional(reply.replaced), at: None })
+                };
+                if more_tries == 0 || !is_changed(&moved) {
+                    return moved;
                 }
-                match self.shared.crossdir_write(crossdir_request::Op::Move(op)).await? {
-                    Ok(crossdir_reply::Result::Move(reply)) => {
-                        return Ok(Moved { replaced: optional(reply.replaced), at: None });
-                    }
-                    Ok(_) => return Err(ClientError::other_reply("move")),
-                    Err(error) if more_tries > 0 && error.code == CrossdirError::Changed.code() => {
-                        more_tries -= 1;
-                    }
-                    Err(error) => return Err(words.say(ClientError::from_crossdir(&error, words.from))),
-                }
+                more_tries -= 1;
             }
         })
     }
@@ -166,27 +159,19 @@ impl Client {
                     other_target: second.inode.0,
                 };
                 let are_files = !first.inode.is_directory() && !second.inode.is_directory();
-                let error = if first.inode == second.inode {
+                let exchanged = if first.inode == second.inode {
                     // It was moved from the one to the other between the two looks.
-                    CrossdirError::Changed.bare()
+                    Err(ClientError::of(ShardError::Changed, &what))
                 } else if are_files
                     && let Some(result) =
                         self.alone((first.directory, second.directory), local_exchange(&op)).await?
                 {
-                    if again && is_changed(&result) {
-                        again = false;
-                        continue;
-                    }
-                    return link_reply(result, &what).map(drop);
+                    link_reply(result, &what).map(drop)
                 } else {
-                    match self.shared.crossdir_write(crossdir_request::Op::Exchange(op)).await? {
-                        Ok(crossdir_reply::Result::Exchange(_)) => return Ok(()),
-                        Ok(_) => return Err(ClientError::other_reply("exchange")),
-                        Err(error) => error,
-                    }
+                    self.shared.transact(op, &what).await.map(drop)
                 };
-                if !std::mem::take(&mut again) || error.code != CrossdirError::Changed.code() {
-                    return Err(ClientError::from_crossdir(&error, &what));
+                if !is_changed(&exchanged) || !std::mem::take(&mut again) {
+                    return exchanged;
                 }
             }
         })
@@ -243,6 +228,7 @@ pub(crate) struct RenameWords<'a> {
 }
 
 impl RenameWords<'_> {
+    /// `error` was made with the old path.
     fn say(&self, error: ClientError) -> ClientError {
         match error.refusal() {
             // The parent directories were checked before, so these refusals are about the new name.
@@ -254,7 +240,7 @@ impl RenameWords<'_> {
                 | Refusal::NameTooLong,
             ) => error.on(self.to),
             Some(Refusal::Loop) => error.on(format_args!("{} -> {}", self.from, self.to)),
-            _ => error.on(self.from),
+            _ => error,
         }
     }
 }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
@@ -96,14 +95,8 @@ impl View {
     }
 
     pub async fn stat_inode(&self, inode: InodeId) -> Result<Metadata> {
-        let op = shard_request::Op::Stat(pb::Stat { inode: inode.0, at: self.at.0 });
-        match self.client.shared.shard_read(inode.shard(), op).await? {
-            Ok(shard_reply::Result::Stat(pb::StatReply { attributes: Some(attributes) })) => {
-                Metadata::from_wire(inode, attributes)
-            }
-            Ok(_) => Err(ClientError::other_reply("stat")),
-            Err(error) => Err(ClientError::from_shard(&error, format_args!("inode {inode}"))),
-        }
+        let reply = self.client.shared.ask_about(inode, pb::Stat { inode: inode.0, at: self.at.0 }).await?;
+        Metadata::from_wire(inode, reply.attributes.ok_or_else(|| ClientError::other_reply("stat"))?)
     }
 
     /// The path with all links resolved, which is where a write to it goes. The last name may be missing.

@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_proto::limits::WALK_COMPONENTS_MAX;
-use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, policy};
 use futures_util::future::{BoxFuture, try_join};
 
@@ -284,16 +283,10 @@ impl Client {
     }
 
     async fn ask_to_walk(&self, walk: pb::Walk) -> Result<Result<pb::WalkReply, pb::Error>> {
-        let shard = InodeId(walk.start).shard();
-        match self.shared.shard_read(shard, shard_request::Op::Walk(walk)).await? {
-            Ok(shard_reply::Result::Walk(reply)) => {
-                for reply in iter::once(&reply).chain(reply.second.as_deref()) {
-                    self.shared.placings.lock().learn(InodeId(reply.inode), reply.placing());
-                }
-                Ok(Ok(reply))
-            }
-            Ok(_) => Err(ClientError::other_reply("walk")),
-            Err(error) => Ok(Err(error)),
+        let answer = self.shared.shard_read(InodeId(walk.start).shard(), walk).await?;
+        for reply in answer.iter().flat_map(|reply| iter::once(reply).chain(reply.second.as_deref())) {
+            self.shared.placings.lock().learn(InodeId(reply.inode), reply.placing());
         }
+        Ok(answer)
     }
 }

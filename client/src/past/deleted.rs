@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::limits::BATCH_OPS_MAX;
-use eggs_proto::pb::{crossdir_reply, crossdir_request, write_op};
+use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
@@ -168,11 +168,7 @@ impl Client {
                 new_directory: directory.0,
                 new_name,
             };
-            match self.shared.crossdir_write(crossdir_request::Op::UndeleteInode(op)).await? {
-                Ok(crossdir_reply::Result::UndeleteInode(reply)) => Ok(Time(reply.created_at)),
-                Ok(_) => Err(ClientError::other_reply("undelete")),
-                Err(error) => Err(ClientError::from_crossdir(&error, &what)),
-            }
+            self.shared.transact(op, &what).await.map(|reply| Time(reply.created_at))
         };
         undeleted.map_err(|error| not_there(error, &what))
     }
@@ -268,11 +264,7 @@ impl Client {
             target: death.target.0,
             removal,
         };
-        match self.shared.crossdir_write(crossdir_request::Op::PurgeInode(op)).await? {
-            Ok(crossdir_reply::Result::PurgeInode(_)) => Ok(()),
-            Ok(_) => Err(ClientError::other_reply("purge")),
-            Err(error) => Err(ClientError::from_crossdir(&error, &what)),
-        }
+        self.shared.transact(op, &what).await.map(drop)
     }
 
     async fn batch(

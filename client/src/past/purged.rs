@@ -1,7 +1,6 @@
 //! Deaths that the past of a directory has lost, because they were purged or collected.
 
 use eggs_proto::limits::NAME_BYTES_MAX;
-use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::Client;
@@ -26,17 +25,16 @@ impl Client {
     pub(crate) async fn last_lost_death(&self, directory: InodeId) -> Result<Time> {
         // There were no names in the first nanosecond of 1970. But a directory that has lost names refuses that instant, and says which
         // is the first that it can answer for. No name comes after this one, so the shard reads no entries.
-        let op = shard_request::Op::List(pb::List {
+        let op = pb::List {
             directory: directory.0,
             at: Time::ZERO.next().0,
             after_name: vec![u8::MAX; NAME_BYTES_MAX].into(),
             limit: 1,
             goes_on: true,
             ..pb::List::default()
-        });
+        };
         match self.shared.shard_read(directory.shard(), op).await? {
-            Ok(shard_reply::Result::List(_)) => Ok(Time::ZERO),
-            Ok(_) => Err(ClientError::other_reply("list")),
+            Ok(_) => Ok(Time::ZERO),
             Err(error) if error.code == ShardError::Collected.code() => Ok(Time(error.oldest)),
             Err(error) => Err(ClientError::from_shard(&error, format_args!("inode {directory}"))),
         }

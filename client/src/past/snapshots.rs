@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_client_core::retention::Places;
-use eggs_proto::pb::{registry_reply, registry_request, write_op};
+use eggs_proto::pb::{registry_request, write_op};
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
@@ -148,35 +148,24 @@ impl Client {
         Box::pin(async move {
             // A snapshot that is made while this request is under way may be missing from the reply.
             let before = self.now();
-            match self.ask_registry(registry_request::Op::ListPins(pb::ListPins {})).await? {
-                registry_reply::Result::ListPins(mut reply) => {
-                    reply.read_at = reply.read_at.min(before.0);
-                    Ok(reply)
-                }
-                _ => Err(ClientError::other_reply("snapshots")),
-            }
+            let reply = self.shared.ask_registry(pb::ListPins {}).await?;
+            Ok(pb::ListPinsReply { read_at: reply.read_at.min(before.0), ..reply })
         })
     }
 
     pub(crate) async fn put_pin(&self, pin: pb::Pin) -> Result<pb::Pin> {
         let what = format!("snapshot {}", pin.name);
-        let created = self.ask_registry(registry_request::Op::PutPin(pb::PutPin { pin: Some(pin) })).await;
+        let created = self.shared.ask_registry(pb::PutPin { pin: Some(pin) }).await;
         *self.pinned.lock() = None;
-        match created.map_err(|error| error.on(what))? {
-            registry_reply::Result::Pin(pin) => Ok(pin),
-            _ => Err(ClientError::other_reply("a snapshot")),
-        }
+        created.map_err(|error| error.on(what))
     }
 
     /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on.
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
         let op = pb::DeletePin { name: name.to_owned(), directory: directory.0 };
-        let removed = self.ask_registry(registry_request::Op::DeletePin(op)).await;
+        let removed = self.shared.ask_registry(op).await;
         *self.pinned.lock() = None;
-        match removed.map_err(|error| error.on(format_args!("snapshot {name}")))? {
-            registry_reply::Result::Pin(pin) => Ok(Snapshot::from_wire(pin)),
-            _ => Err(ClientError::other_reply("a snapshot")),
-        }
+        removed.map(Snapshot::from_wire).map_err(|error| error.on(format_args!("snapshot {name}")))
     }
 
     /// Changes how much of the past of a directory is kept: sets what `set` says, and inherits the words in `unset` again.
@@ -237,8 +226,7 @@ impl Client {
 
     /// Pauses or continues collection. Needs [`crate::Options::secret`].
     pub async fn pause_collection(&self, paused: bool) -> Result<()> {
-        let op = registry_request::Op::PauseCollection(pb::PauseCollection { paused });
-        self.ask_registry(op).await.map(drop)
+        self.shared.tell_registry(registry_request::Op::PauseCollection(pb::PauseCollection { paused })).await
     }
 
     /// Keeps files from being collected for the next hour, also if they have lost their names. Readers of this library
@@ -249,10 +237,6 @@ impl Client {
             done(self.write_one(file, op).await?, &format_args!("inode {file}"))?;
         }
         Ok(())
-    }
-
-    async fn ask_registry(&self, op: registry_request::Op) -> Result<registry_reply::Result> {
-        self.shared.registry(op, self.shared.options.timeout).await
     }
 
     /// All snapshots, which must stay readable after a purge.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
-use eggs_proto::pb::{crossdir_reply, crossdir_request, shard_reply, shard_request, write_op, write_result};
+use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_wire_core::ask::Link as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Result, if_found};
 use crate::names::by_path::done;
 use crate::upkeep::{Keepers, Upkeep};
 
@@ -25,7 +25,8 @@ impl Upkeep {
     /// Returns the job.
     pub async fn put_collection(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
         let (kind, path) = (pb::JanitorTaskKind::JanitorTaskCollect.into(), path.to_owned());
-        self.client.put_job(pb::PutJob { id: 0, cancel: false, kind, directory: directory.0, path }).await
+        let job = pb::PutJob { id: 0, cancel: false, kind, directory: directory.0, path };
+        self.client.shared.ask_registry(job).await
     }
 
     /// All snapshots, to find out what they and the policies keep.
@@ -58,15 +59,12 @@ impl Upkeep {
             for (&shard, directories) in &shards {
                 for page in directories.chunks(PAGE_ENTRIES_MAX as usize) {
                     let op = pb::GetPlaces { directories: page.to_vec() };
-                    asked.push(self.client.shared.ask_shard(shard, shard_request::Op::GetPlaces(op)));
+                    asked.push(self.client.shared.ask_shard(shard, op));
                 }
             }
             let (mut replies, mut places) = (stream::iter(asked).buffered(PLACES_IN_FLIGHT), Vec::new());
             while let Some(reply) = replies.next().await {
-                match reply? {
-                    shard_reply::Result::GetPlaces(reply) => places.extend(reply.directories),
-                    _ => return Err(ClientError::other_reply("places")),
-                }
+                places.extend(reply?.directories);
             }
             Ok(places)
         })
@@ -81,11 +79,8 @@ impl Upkeep {
         with_dead: bool,
     ) -> Result<pb::ListPoliciesReply> {
         let op = pb::ListPolicies { after_directory: after.0, with_dead };
-        let op = shard_request::Op::ListPolicies(op);
         match self.client.shared.ask_shard(shard, op).await? {
-            shard_reply::Result::ListPolicies(reply) if reply.looked_at == 0 || reply.looked_at > after.0 => {
-                Ok(reply)
-            }
+            reply if reply.looked_at == 0 || reply.looked_at > after.0 => Ok(reply),
             _ => Err(ClientError::other_reply("directories")),
         }
     }
@@ -107,10 +102,7 @@ impl Upkeep {
 
     /// Directories that the collector should look at, of all shards that the leader of this one leads.
     pub async fn due_directories(&self, host: ShardId, op: pb::ListDue) -> Result<pb::ListDueReply> {
-        match self.client.shared.ask_shard(host, shard_request::Op::ListDue(op)).await? {
-            shard_reply::Result::ListDue(reply) => Ok(reply),
-            _ => Err(ClientError::other_reply("directories that are due")),
-        }
+        self.client.shared.ask_shard(host, op).await
     }
 
     /// All dead entries of a directory, page by page. Inodes of the directory's own shard come with their attributes.
@@ -144,7 +136,7 @@ impl Upkeep {
         died_at: Time,
         target: InodeId,
     ) -> Result<Option<pb::Entry>> {
-        let op = shard_request::Op::List(pb::List {
+        let op = pb::List {
             directory: directory.0,
             dead: true,
             after_name: name.clone(),
@@ -152,19 +144,11 @@ impl Upkeep {
             limit: 1,
             goes_on: true,
             ..pb::List::default()
-        });
-        match self.client.shared.shard_read(directory.shard(), op).await? {
-            Ok(shard_reply::Result::List(reply)) => Ok(reply
-                .entries
-                .into_iter()
-                .find(|entry| (&entry.name, entry.died_at, entry.target) == (name, died_at.0, target.0))),
-            Ok(_) => Err(ClientError::other_reply("list")),
-            Err(error) => match ClientError::from_shard(&error, format_args!("inode {directory}")) {
-                // The directory was purged.
-                error if error.is_not_found() => Ok(None),
-                error => Err(error),
-            },
-        }
+        };
+        // The directory may have been purged.
+        let reply = if_found(self.client.shared.ask_about(directory, op).await)?.unwrap_or_default();
+        let wanted = (name, died_at.0, target.0);
+        Ok(reply.entries.into_iter().find(|entry| (&entry.name, entry.died_at, entry.target) == wanted))
     }
 
     /// The entry that the inode of a dead entry had before it was moved there or undeleted, with its directory. `None` if that entry
@@ -197,15 +181,8 @@ impl Upkeep {
 
     /// The attributes of an inode, or `None` if it does not exist.
     pub async fn attributes_of(&self, inode: InodeId) -> Result<Option<pb::Attributes>> {
-        let op = shard_request::Op::Stat(pb::Stat { inode: inode.0, at: 0 });
-        match self.client.shared.shard_read(inode.shard(), op).await? {
-            Ok(shard_reply::Result::Stat(reply)) => Ok(reply.attributes),
-            Ok(_) => Err(ClientError::other_reply("stat")),
-            Err(error) => match ClientError::from_shard(&error, format_args!("inode {inode}")) {
-                error if error.is_not_found() => Ok(None),
-                error => Err(error),
-            },
-        }
+        let reply = self.client.shared.ask_about(inode, pb::Stat { inode: inode.0, at: 0 }).await;
+        Ok(if_found(reply)?.and_then(|reply| reply.attributes))
     }
 
     /// Removes dead entries of one directory that nothing keeps any more. The reply names those that the shard has
@@ -228,11 +205,7 @@ impl Upkeep {
     /// Has the coordinator remove one entry that owns a directory, or a file of another shard.
     pub async fn collect_inode(&self, op: pb::PurgeInode) -> Result<()> {
         let what = format!("inode {}", InodeId(op.target));
-        match self.client.shared.crossdir_write(crossdir_request::Op::PurgeInode(op)).await? {
-            Ok(crossdir_reply::Result::PurgeInode(_)) => Ok(()),
-            Ok(_) => Err(ClientError::other_reply("purge")),
-            Err(error) => Err(ClientError::from_crossdir(&error, what)),
-        }
+        self.client.shared.transact(op, &what).await.map(drop)
     }
 
     /// Reports that the collector has looked at a directory, and when it should look again.
@@ -280,7 +253,7 @@ impl DeadEntries {
         if self.ended {
             return Ok(None);
         }
-        let op = shard_request::Op::List(pb::List {
+        let op = pb::List {
             directory: self.directory.0,
             dead: true,
             after_name: self.after.clone(),
@@ -290,14 +263,8 @@ impl DeadEntries {
             want_attributes: true,
             goes_on: true,
             ..pb::List::default()
-        });
-        let reply = match self.client.shared.shard_read(self.directory.shard(), op).await? {
-            Ok(shard_reply::Result::List(reply)) => reply,
-            Ok(_) => return Err(ClientError::other_reply("list")),
-            Err(error) => {
-                return Err(ClientError::from_shard(&error, format_args!("inode {}", self.directory)));
-            }
         };
+        let reply = self.client.shared.ask_about(self.directory, op).await?;
         let last = match reply.entries.last() {
             _ if !reply.looked_at.is_empty() => Some((reply.looked_at, reply.looked_at_died_at)),
             last => last.map(|last| (last.name.clone(), last.died_at)),

@@ -4,13 +4,13 @@
 use bytes::Bytes;
 use eggs_client_core::layout::Storage;
 use eggs_proto::limits::{BATCH_OPS_MAX, CLASS_EMPTY};
-use eggs_proto::pb::{shard_reply, shard_request, write_op, write_result};
-use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::Directory;
 use crate::contents::reader::stream::FileStream;
 use crate::contents::writer::FileWriter;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::{CreateOptions, Span};
 use crate::upkeep::Upkeep;
 
@@ -25,15 +25,9 @@ impl Upkeep {
         after: InodeId,
         limit: u32,
     ) -> Result<pb::ListFilesReply> {
-        let op = shard_request::Op::ListFiles(pb::ListFiles { after_file: after.0, limit });
-        match self.client.shared.ask_shard(shard, op).await? {
-            shard_reply::Result::ListFiles(page) => {
-                let ids = page.files.iter().map(|file| file.file);
-                follows(after, ids, page.more)?;
-                Ok(page)
-            }
-            _ => Err(ClientError::other_reply("files")),
-        }
+        let page = self.client.shared.ask_shard(shard, pb::ListFiles { after_file: after.0, limit }).await?;
+        follows(after, page.files.iter().map(|file| file.file), page.more)?;
+        Ok(page)
     }
 
     /// Published files of a shard that have under-spread spans of a shape, in the order of their ids.
@@ -45,13 +39,9 @@ impl Upkeep {
         limit: u32,
     ) -> Result<pb::ListUnderSpreadReply> {
         let op = pb::ListUnderSpread { shape: Some(shape), after_file: after.0, limit };
-        match self.client.shared.ask_shard(shard, shard_request::Op::ListUnderSpread(op)).await? {
-            shard_reply::Result::ListUnderSpread(page) => {
-                follows(after, page.files.iter().copied(), page.more)?;
-                Ok(page)
-            }
-            _ => Err(ClientError::other_reply("files")),
-        }
+        let page = self.client.shared.ask_shard(shard, op).await?;
+        follows(after, page.files.iter().copied(), page.more)?;
+        Ok(page)
     }
 
     /// Files of a shard that have blocks on a block service.
@@ -63,13 +53,9 @@ impl Upkeep {
         limit: u32,
     ) -> Result<pb::ListServiceFilesReply> {
         let list = pb::ListServiceFiles { block_service: service, after_file: after.0, limit };
-        match self.client.shared.ask_shard(shard, shard_request::Op::ListServiceFiles(list)).await? {
-            shard_reply::Result::ListServiceFiles(page) => {
-                follows(after, page.files.iter().map(|file| file.file), page.more)?;
-                Ok(page)
-            }
-            _ => Err(ClientError::other_reply("files of a block service")),
-        }
+        let page = self.client.shared.ask_shard(shard, list).await?;
+        follows(after, page.files.iter().map(|file| file.file), page.more)?;
+        Ok(page)
     }
 
     /// Blocks of a shard that are not needed any more, from files after `after`.
@@ -79,16 +65,12 @@ impl Upkeep {
         after: InodeId,
         limit: u32,
     ) -> Result<pb::ListGarbageReply> {
-        let op = shard_request::Op::ListGarbage(pb::ListGarbage { after_file: after.0, limit });
-        match self.client.shared.ask_shard(shard, op).await? {
-            shard_reply::Result::ListGarbage(page) => {
-                if page.more && page.blocks.last().is_none_or(|last| last.file <= after.0) {
-                    return Err(ClientError::protocol("a page of garbage does not follow the one before"));
-                }
-                Ok(page)
-            }
-            _ => Err(ClientError::other_reply("garbage")),
+        let page =
+            self.client.shared.ask_shard(shard, pb::ListGarbage { after_file: after.0, limit }).await?;
+        if page.more && page.blocks.last().is_none_or(|last| last.file <= after.0) {
+            return Err(ClientError::protocol("a page of garbage does not follow the one before"));
         }
+        Ok(page)
     }
 
     /// The spans of a file that is being written. The last one may be in progress, and then not all of its
@@ -101,13 +83,9 @@ impl Upkeep {
     /// cluster secret, this works also for a file that is being written.
     pub async fn span_of(&self, file: InodeId, offset: u64) -> Result<Option<Span>> {
         let in_writing = self.client.shared.options.secret.is_some();
-        let op = shard_request::Op::GetSpans(pb::GetSpans { file: file.0, offset, limit: 1, in_writing });
-        match self.client.shared.shard_read(file.shard(), op).await? {
-            Ok(shard_reply::Result::GetSpans(page)) => Ok(page.spans.into_iter().next()),
-            Ok(_) => Err(ClientError::other_reply("spans")),
-            Err(error) if error.code == ShardError::NotFound.code() => Ok(None),
-            Err(error) => Err(ClientError::from_shard(&error, format_args!("inode {file}"))),
-        }
+        let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing };
+        let page = if_found(self.client.shared.ask_about(file, op).await)?;
+        Ok(page.and_then(|page| page.spans.into_iter().next()))
     }
 
     /// Places copies of blocks, for spans of files of one shard. Returns a result for each. Hosts that this client has found silent get

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use eggs_client_core::ancestry::{Ancestry, End};
 use eggs_client_core::edges::{Edges, Share};
-use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_wire_core::ask::shortened;
 use futures_util::{StreamExt, stream};
@@ -139,12 +138,9 @@ impl Client {
     /// The next page of a shard's check of its rows. The last one has no cursor.
     pub(super) async fn check_page(&self, shard: ShardId, cursor: &Bytes) -> Result<pb::CheckReply> {
         let check = pb::Check { cursor: cursor.clone(), limit_rows: CHECK_ROWS };
-        match self.shared.ask_shard(shard, shard_request::Op::Check(check)).await? {
-            shard_reply::Result::Check(page) if page.cursor.is_empty() || page.cursor > *cursor => Ok(page),
-            shard_reply::Result::Check(_) => {
-                Err(ClientError::protocol("a page of a check does not follow the one before"))
-            }
-            _ => Err(ClientError::other_reply("check")),
+        match self.shared.ask_shard(shard, check).await? {
+            page if page.cursor.is_empty() || page.cursor > *cursor => Ok(page),
+            _ => Err(ClientError::protocol("a page of a check does not follow the one before")),
         }
     }
 

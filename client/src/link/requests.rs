@@ -1,0 +1,80 @@
+//! Which reply belongs to which request, so that callers send a message and get the reply of its type.
+
+use eggs_proto::pb;
+
+use crate::error::{ClientError, Result};
+
+/// Declares the trait of the requests to one service. Each line has the variant and type of a request, those of its reply, and the
+/// subject of the error if another reply comes.
+macro_rules! requests {
+    ($name:ident: $ops:ident => $results:ident;
+     $($op:ident($request:ident) => $result:ident($reply:ident), $what:literal;)*) => {
+        pub(crate) trait $name {
+            type Reply;
+            fn op(self) -> pb::$ops::Op;
+            fn reply(result: pb::$results::Result) -> Result<Self::Reply>;
+        }
+
+        $(impl $name for pb::$request {
+            type Reply = pb::$reply;
+
+            fn op(self) -> pb::$ops::Op {
+                pb::$ops::Op::$op(self)
+            }
+
+            fn reply(result: pb::$results::Result) -> Result<pb::$reply> {
+                match result {
+                    pb::$results::Result::$result(reply) => Ok(reply),
+                    _ => Err(ClientError::other_reply($what)),
+                }
+            }
+        })*
+    };
+}
+
+requests! {
+    ShardRead: shard_request => shard_reply;
+    Walk(Walk) => Walk(WalkReply), "walk";
+    Stat(Stat) => Stat(StatReply), "stat";
+    List(List) => List(ListReply), "list";
+    OpenMany(OpenMany) => OpenMany(OpenManyReply), "open";
+    GetSpans(GetSpans) => GetSpans(GetSpansReply), "spans";
+    StatEden(StatEden) => StatEden(StatEdenReply), "unfinished file";
+    ListEden(ListEden) => ListEden(ListEdenReply), "unfinished files";
+    Status(ShardStatus) => Status(ShardStatusReply), "status";
+    Check(Check) => Check(CheckReply), "check";
+    ListFiles(ListFiles) => ListFiles(ListFilesReply), "files";
+    ListUnderSpread(ListUnderSpread) => ListUnderSpread(ListUnderSpreadReply), "files";
+    ListServiceFiles(ListServiceFiles) => ListServiceFiles(ListServiceFilesReply), "files of a block service";
+    ListGarbage(ListGarbage) => ListGarbage(ListGarbageReply), "garbage";
+    GetPlaces(GetPlaces) => GetPlaces(GetPlacesReply), "places";
+    ListPolicies(ListPolicies) => ListPolicies(ListPoliciesReply), "directories";
+    ListDue(ListDue) => ListDue(ListDueReply), "directories that are due";
+}
+
+requests! {
+    CrossdirRequest: crossdir_request => crossdir_reply;
+    Mkdir(Mkdir) => Mkdir(MkdirReply), "mkdir";
+    MkdirPath(MkdirPath) => MkdirPath(MkdirPathReply), "mkdir";
+    Rmdir(Rmdir) => Rmdir(RmdirReply), "rmdir";
+    Move(Move) => Move(MoveReply), "move";
+    Exchange(ExchangeAcross) => Exchange(ExchangeReply), "exchange";
+    UndeleteInode(UndeleteInode) => UndeleteInode(UndeleteInodeReply), "undelete";
+    PurgeInode(PurgeInode) => PurgeInode(PurgeInodeReply), "purge";
+    ResolveMove(ResolveMove) => ResolveMove(ResolveMoveReply), "resolve move";
+    ListTransactions(ListTransactions) => ListTransactions(ListTransactionsReply), "transactions";
+}
+
+requests! {
+    RegistryRequest: registry_request => registry_reply;
+    PutJob(PutJob) => Job(Job), "a job";
+    ListMounts(ListMounts) => ListMounts(ListMountsReply), "mounts";
+    ListUsers(ListUsers) => ListUsers(ListUsersReply), "users";
+    AddUser(AddUser) => Authority(Authority), "the cluster's authority";
+    Invite(Invite) => Authority(Authority), "the cluster's authority";
+    Join(Join) => Join(JoinReply), "the cluster secret";
+    Close(Close) => Registered(Registered), "close";
+    ListPins(ListPins) => ListPins(ListPinsReply), "snapshots";
+    PutPin(PutPin) => Pin(Pin), "a snapshot";
+    DeletePin(DeletePin) => Pin(Pin), "a snapshot";
+}
