@@ -18,7 +18,7 @@ use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::link::connection::Shared;
-use crate::names::by_path::{self, link_reply, optional};
+use crate::names::by_path::{self, done_at, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::types::Unfinished;
 use crate::types::{Death, MoreAttributes, NewAttributes, Published, Replace};
@@ -266,7 +266,7 @@ impl EdenFile {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let asked = self.client.shared.elapsed();
         let extend = pb::ExtendEden { file: file.0, cookie, certify, span };
-        let reply = self.client.write_one(self.directory, write_op::Op::ExtendEden(extend)).await?;
+        let reply = self.client.shared.write_one(self.directory, write_op::Op::ExtendEden(extend)).await?;
         let reply = eden_reply(reply, &self.what)?;
         self.client.shared.keeper.lock().kept(file, asked);
         Ok(reply)
@@ -379,7 +379,7 @@ impl EdenFile {
         let op = self.linking(name, replace, expected).await?;
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
         let may_be_linked = std::mem::replace(&mut self.may_be_linked, true);
-        let result = self.client.write_one(self.directory, op).await?;
+        let result = self.client.shared.write_one(self.directory, op).await?;
         let linked = match link_reply(result, &self.what) {
             Ok((reply, _)) if InodeId(reply.inode) == file => Some(reply),
             Ok(_) => return Err(ClientError::other_reply("link")),
@@ -413,19 +413,17 @@ impl EdenFile {
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
         let (directory, expected) = (self.directory.0, file.0);
         let unlink = write_op::Op::Unlink(pb::Unlink { directory, name: name.clone(), expected });
-        let ops = [link, unlink.clone()].map(|op| pb::WriteOp { op: Some(op) });
-        let results = self.client.shared.shard_write(self.directory.shard(), Vec::from(ops)).await?;
+        let ops = vec![link, unlink.clone()];
+        let results = self.client.shared.shard_write(self.directory.shard(), ops).await?;
         let [linked, unlinked] =
             <[_; 2]>::try_from(results).map_err(|_| ClientError::other_reply("write"))?;
         let (reply, _) = link_reply(linked, &self.what)?;
         self.has_name(file);
-        let mut died_at = Time(unlinked.time);
-        if by_path::done(unlinked, &self.what).is_err() {
+        let died_at = match done_at(unlinked, &self.what) {
+            Ok(died_at) => died_at,
             // The name was refused at first, and given when it was asked for again.
-            let unlinked = self.client.write_one(self.directory, unlink).await?;
-            died_at = Time(unlinked.time);
-            by_path::done(unlinked, &self.what)?;
-        }
+            Err(_) => done_at(self.client.shared.write_one(self.directory, unlink).await?, &self.what)?,
+        };
         Ok(Death {
             directory: self.directory,
             name: name.clone(),
@@ -450,7 +448,7 @@ impl EdenFile {
         let certify = self.settle(&mut Spare::default()).await?;
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
         let swap = pb::SwapContents { file: published.0, eden: eden.0, cookie, certify };
-        let result = self.client.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
+        let result = self.client.shared.write_one(self.directory, write_op::Op::SwapContents(swap)).await?;
         by_path::done(result, &format_args!("inode {published}"))?;
         // What it holds now is garbage already.
         begun.published(eden);

@@ -134,22 +134,16 @@ impl Directory {
 
     /// Files that live in the metadata: one request makes, fills and names them.
     async fn put_inline_batch(&self, files: Vec<Numbered>, more: &[More]) -> Answers {
-        let ops = files.iter().map(|(n, file)| {
+        let op = |(n, file): &Numbered| {
             let (name, contents, more) = (file.name.clone(), file.contents.clone(), &more[*n].with_name);
-            let op = put_small(self.inode, name, contents, &options_of(file), more.clone());
-            pb::WriteOp { op: Some(op) }
-        });
-        match self.client.shared.shard_write(self.inode.shard(), ops.collect()).await {
-            Err(error) => files.into_iter().map(|(n, _)| (n, Err(error.clone()))).collect(),
-            Ok(results) => {
-                let pairs = files.into_iter().zip(results);
-                let answer = |((n, file), result): (Numbered, pb::WriteResult)| {
-                    let (size, crc) = (file.contents.len() as u64, crc32fast::hash(&file.contents));
-                    (n, published(result, size, crc, &self.what(&file.name)))
-                };
-                pairs.map(answer).collect()
-            }
-        }
+            put_small(self.inode, name, contents, &options_of(file), more.clone())
+        };
+        let answer = |(_, file): &Numbered, result| {
+            let (size, crc) = (file.contents.len() as u64, crc32fast::hash(&file.contents));
+            published(result, size, crc, &self.what(&file.name))
+        };
+        let answers = self.client.shared.write_each(self.inode.shard(), &files, op, answer).await;
+        files.iter().map(|(n, _)| *n).zip(answers).collect()
     }
 
     /// Files of one span: placed in one request, written, published in one request.
@@ -203,7 +197,7 @@ impl Directory {
                 crc: placed.sum.value,
                 expected: 0,
             });
-            ops.push(pb::WriteOp { op: Some(op) });
+            ops.push(op);
         }
         if ops.is_empty() {
             return answers;

@@ -95,11 +95,11 @@ impl SpanWriter {
     /// it does not matter what the shard answers.
     pub async fn certify_later(self, certify: pb::CertifySpan) {
         let early = pb::CertifyEarly { file: self.file.0, cookie: self.cookie, certify: Some(certify) };
-        let op = pb::WriteOp { op: Some(write_op::Op::CertifyEarly(early)) };
+        let op = write_op::Op::CertifyEarly(early);
         loop {
             sleep(PAUSE).await;
             let is_known = self.shared.map().has_level_placeholders;
-            if is_known && self.shared.shard_write(self.file.shard(), vec![op.clone()]).await.is_ok() {
+            if is_known && self.shared.write_one(self.file, op.clone()).await.is_ok() {
                 return;
             }
         }
@@ -124,12 +124,8 @@ impl SpanWriter {
 
     async fn replace(&self, indexes: &[u32], avoid: &[u64]) -> Result<pb::WriteResult> {
         let (file, cookie, indexes, avoid) = (self.file.0, self.cookie, indexes.to_vec(), avoid.to_vec());
-        let op = Some(write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid }));
-        let ask = || async {
-            let results =
-                self.shared.shard_write(self.file.shard(), vec![pb::WriteOp { op: op.clone() }]).await?;
-            results.into_iter().next().ok_or_else(|| ClientError::other_reply("write"))
-        };
+        let op = write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid });
+        let ask = || self.shared.write_one(self.file, op.clone());
         let mut result = ask().await?;
         for _ in 1..REPLACE_TRIES {
             if !is_refused(&result, ShardError::Changed) {

@@ -41,7 +41,6 @@ impl Unpublished {
     ) -> Result<(Vec<pb::WriteResult>, Unpublished)> {
         let (shared, runtime) = (shared.clone(), Handle::current());
         let mut begun = Unpublished { shared, shard, files: BTreeMap::new(), left: false, runtime };
-        let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
         let tasks = begun.shared.tasks.clone();
         let asking = tasks.spawn(async move {
             let asked = begun.shared.elapsed();
@@ -134,12 +133,8 @@ impl Shared {
     /// Pushes deadlines out. What is not answered is asked again.
     async fn push_out(self: &Arc<Self>, (shard, files): Batch) {
         let asked = self.elapsed();
-        let extend = |&(file, cookie): &(InodeId, u64)| pb::WriteOp {
-            op: Some(write_op::Op::ExtendEden(pb::ExtendEden {
-                file: file.0,
-                cookie,
-                ..pb::ExtendEden::default()
-            })),
+        let extend = |&(file, cookie): &(InodeId, u64)| {
+            write_op::Op::ExtendEden(pb::ExtendEden { file: file.0, cookie, certify: None, span: None })
         };
         let results = match self.shard_write(shard, files.iter().map(extend).collect()).await {
             Ok(results) => results,
@@ -165,9 +160,7 @@ impl Shared {
     }
 
     pub(crate) async fn abandon(self: &Arc<Self>, (shard, files): Batch) {
-        let abandon = |(file, cookie): (InodeId, u64)| pb::WriteOp {
-            op: Some(write_op::Op::AbandonEden(pb::AbandonEden { file: file.0, cookie })),
-        };
+        let abandon = |(InodeId(file), cookie)| write_op::Op::AbandonEden(pb::AbandonEden { file, cookie });
         if let Err(error) = self.shard_write(shard, files.into_iter().map(abandon).collect()).await {
             tracing::debug!(%error, "unfinished files not discarded; they will expire");
         }

@@ -347,7 +347,7 @@ impl Directory {
         let what = self.what(&name);
         let (size, crc) = (contents.len() as u64, crc32fast::hash(&contents));
         let op = put_small(self.inode, name, contents, options, more.with_name);
-        let result = self.client.write_one(self.inode, op).await?;
+        let result = self.client.shared.write_one(self.inode, op).await?;
         let published = published(result, size, crc, &what)?;
         let given = self.client.give_afterwards(published.inode, more.afterwards).await;
         given.map(|()| published).map_err(|error| error.on(what))

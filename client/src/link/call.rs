@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::access::Needs;
-use eggs_proto::limits::{MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
+use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
@@ -44,11 +44,11 @@ type Ids = (SessionId, u64);
 const READ: Ids = (SessionId(0), 0);
 
 /// Whether an operation that was refused may succeed later.
-fn worth_again(op: &pb::WriteOp, result: &pb::WriteResult, patience: &Patience) -> bool {
+fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Patience) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
-            let repairs = matches!(op.op, Some(write_op::Op::PlaceReplacements(_)));
+            let repairs = matches!(op, write_op::Op::PlaceReplacements(_));
             !repairs && patience.elapsed() < NO_SPACE_PATIENCE
         }
         Some(ShardError::UnsupportedVersion) => patience.elapsed() < UPGRADE_PATIENCE,
@@ -104,7 +104,7 @@ impl Shared {
     pub fn shard_write<'a>(
         self: &'a Arc<Self>,
         shard: ShardId,
-        ops: Vec<pb::WriteOp>,
+        ops: Vec<write_op::Op>,
     ) -> BoxFuture<'a, Result<Vec<pb::WriteResult>>> {
         Box::pin(async move {
             let (patience, mut backoff) = (self.patience(), Backoff::default());
@@ -127,14 +127,38 @@ impl Shared {
         })
     }
 
+    /// Runs one operation on the shard of an inode.
+    pub async fn write_one(self: &Arc<Self>, at: InodeId, op: write_op::Op) -> Result<pb::WriteResult> {
+        self.shard_write(at.shard(), vec![op]).await?.pop().ok_or_else(|| ClientError::other_reply("write"))
+    }
+
+    /// Runs an operation for each item, many in one request. If a request fails, that is the answer for each of its items.
+    pub async fn write_each<I, T>(
+        self: &Arc<Self>,
+        shard: ShardId,
+        items: &[I],
+        op: impl Fn(&I) -> write_op::Op,
+        answer: impl Fn(&I, pb::WriteResult) -> Result<T>,
+    ) -> Vec<Result<T>> {
+        let mut answers = Vec::with_capacity(items.len());
+        for batch in items.chunks(BATCH_OPS_MAX) {
+            match self.shard_write(shard, batch.iter().map(&op).collect()).await {
+                Ok(all) => answers.extend(batch.iter().zip(all).map(|(item, result)| answer(item, result))),
+                Err(error) => answers.extend(batch.iter().map(|_| Err(error.clone()))),
+            }
+        }
+        answers
+    }
+
     /// As [`Shared::shard_write`], but a refusal is the answer.
     pub async fn shard_write_once(
         self: &Arc<Self>,
         shard: ShardId,
-        ops: Vec<pb::WriteOp>,
+        ops: Vec<write_op::Op>,
         patience: Patience,
     ) -> Result<Vec<pb::WriteResult>> {
         let count = ops.len();
+        let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
         let op = shard_request::Op::Write(pb::Write { ops });
         match self.in_lane(|ids| self.shard_call(shard, op, ids, patience)).await? {
             Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
@@ -410,9 +434,8 @@ mod tests {
             result: Some(write_result::Result::Error(error.bare())),
             time: 0,
         };
-        let writes = pb::WriteOp { op: Some(write_op::Op::StartEden(pb::StartEden::default())) };
-        let repairs =
-            pb::WriteOp { op: Some(write_op::Op::PlaceReplacements(pb::PlaceReplacements::default())) };
+        let writes = write_op::Op::StartEden(pb::StartEden::default());
+        let repairs = write_op::Op::PlaceReplacements(pb::PlaceReplacements::default());
         assert!(worth_again(&writes, &refused(ShardError::NoBlockServices), &patience));
         assert!(!worth_again(&repairs, &refused(ShardError::NoBlockServices), &patience));
         assert!(worth_again(&repairs, &refused(ShardError::Busy), &patience));

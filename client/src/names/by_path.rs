@@ -78,9 +78,9 @@ pub(crate) fn optional(inode: u64) -> Option<InodeId> {
 
 /// # Paths, attributes and policies
 impl Client {
-    pub(crate) async fn write_one(&self, at: InodeId, op: write_op::Op) -> Result<pb::WriteResult> {
-        let results = self.shared.shard_write(at.shard(), vec![pb::WriteOp { op: Some(op) }]).await?;
-        results.into_iter().next().ok_or_else(|| ClientError::other_reply("write"))
+    /// Runs an operation on an inode, which a refusal names.
+    pub(crate) async fn change(&self, inode: InodeId, op: write_op::Op) -> Result<()> {
+        done(self.shared.write_one(inode, op).await?, &format_args!("inode {inode}"))
     }
 
     /// The inode that a path leads to now. A link at the end is not followed.
@@ -287,7 +287,7 @@ impl Client {
         let walked = self.walk(&Start::root(), parent, want, &what).await?;
         check_directory(walked.inode, &what)?;
         let op = pb::Unlink { directory: walked.inode.0, name, expected: 0 };
-        done(self.write_one(walked.inode, write_op::Op::Unlink(op)).await?, &what)
+        done(self.shared.write_one(walked.inode, write_op::Op::Unlink(op)).await?, &what)
     }
 
     /// The target of a symbolic link.
@@ -391,8 +391,7 @@ impl Client {
             with_xattrs: with,
             without_xattrs: without,
         };
-        let result = self.write_one(inode, write_op::Op::SetAttributes(op)).await?;
-        done(result, &format_args!("inode {inode}"))
+        self.change(inode, write_op::Op::SetAttributes(op)).await
     }
 
     /// The policies of a directory: its own, and those that apply there.
@@ -427,9 +426,6 @@ impl Client {
         value: Option<Policies>,
     ) -> Result<()> {
         let op = pb::SetPolicy { directory: directory.0, kind: kind as i32, value };
-        done(
-            self.write_one(directory, write_op::Op::SetPolicy(op)).await?,
-            &format_args!("inode {directory}"),
-        )
+        self.change(directory, write_op::Op::SetPolicy(op)).await
     }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_client_core::layout::Rules;
-use eggs_proto::limits::{BATCH_OPS_MAX, PATH_BYTES_MAX};
+use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::pb::write_op;
 use eggs_proto::{CrossdirError, Device, InodeId, ServiceError, SpecialFile, Time, pb, policy};
 use futures_util::future::BoxFuture;
 
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{
-    DIRECTORY_MODE, attributes_or, check_directory, check_name, done, file_attributes, link_reply,
+    DIRECTORY_MODE, attributes_or, check_directory, check_name, done, done_at, file_attributes, link_reply,
 };
 use crate::names::listing::Listing;
 use crate::names::more_attributes::More;
@@ -191,7 +191,7 @@ impl Directory {
             replace: options.replace.to_wire(),
             ..pb::PutSmall::default()
         };
-        let result = self.client.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
+        let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
         made(result, &what)
     }
 
@@ -217,7 +217,7 @@ impl Directory {
         if !self.client.shared.map().has_level_past {
             self.client.wait_for_upgrade("make an empty file instead", &what).await?;
         }
-        let result = self.client.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
+        let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
         made(result, &what)
     }
 
@@ -282,34 +282,20 @@ impl Directory {
     pub async fn remove_file(&self, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = self.what(name.as_ref());
         let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
-        let op = pb::Unlink { directory: self.inode.0, name, expected: 0 };
-        let result = self.client.write_one(self.inode, write_op::Op::Unlink(op)).await?;
-        let died_at = Time(result.time);
-        done(result, &what).map(|()| died_at)
+        done_at(self.client.shared.write_one(self.inode, self.unlinking(name, InodeId::NULL)).await?, &what)
     }
 
     /// Removes many files and links, many in one request. The results are in the order of the names.
     pub fn unlink_many(&self, names: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<()>>> {
         Box::pin(async move {
-            let op = |name: &Bytes| pb::WriteOp {
-                op: Some(write_op::Op::Unlink(pb::Unlink {
-                    directory: self.inode.0,
-                    name: name.clone(),
-                    expected: 0,
-                })),
-            };
-            let mut answers = Vec::with_capacity(names.len());
-            for batch in names.chunks(BATCH_OPS_MAX) {
-                let ops = batch.iter().map(op).collect();
-                match self.client.shared.shard_write(self.inode.shard(), ops).await {
-                    Ok(results) => {
-                        let named = results.into_iter().zip(batch);
-                        answers.extend(named.map(|(result, name)| done(result, &self.what(name))));
-                    }
-                    Err(error) => answers.extend(batch.iter().map(|_| Err(error.clone()))),
-                }
-            }
-            answers
+            let op = |name: &Bytes| self.unlinking(name.clone(), InodeId::NULL);
+            let answer = |name: &Bytes, result| done(result, &self.what(name));
+            self.client.shared.write_each(self.inode.shard(), &names, op, answer).await
         })
+    }
+
+    /// The operation that removes a name if it leads to `expected`, or whatever it leads to if that is null.
+    pub(crate) fn unlinking(&self, name: Bytes, expected: InodeId) -> write_op::Op {
+        write_op::Op::Unlink(pb::Unlink { directory: self.inode.0, name, expected: expected.0 })
     }
 }

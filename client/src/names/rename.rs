@@ -147,7 +147,7 @@ impl Client {
                     let (target, other_target) = expected.map_or((0, 0), |(one, other)| (one.0, other.0));
                     let op =
                         pb::Exchange { directory: first.directory.0, name, other_name, target, other_target };
-                    let result = self.write_one(first.directory, write_op::Op::Exchange(op)).await?;
+                    let result = self.shared.write_one(first.directory, write_op::Op::Exchange(op)).await?;
                     return link_reply(result, &what).map(drop);
                 }
                 let op = pb::ExchangeAcross {
@@ -186,7 +186,7 @@ impl Client {
         words: RenameWords<'_>,
     ) -> Result<Moved> {
         let op = pb::Rename { directory: directory.0, old_name, new_name, replace: replace.to_wire() };
-        moved(self.write_one(directory, write_op::Op::Rename(op)).await?, words)
+        moved(self.shared.write_one(directory, write_op::Op::Rename(op)).await?, words)
     }
 }
 

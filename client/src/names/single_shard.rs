@@ -32,8 +32,7 @@ impl Shared {
     ) -> Result<Option<pb::WriteResult>> {
         let (patience, mut backoff) = (self.patience(), Backoff::default());
         loop {
-            let ops = vec![pb::WriteOp { op: Some(op.clone()) }];
-            let results = self.shard_write_once(shard, ops, patience).await;
+            let results = self.shard_write_once(shard, vec![op.clone()], patience).await;
             let asked =
                 results.and_then(|mut all| all.pop().ok_or_else(|| ClientError::other_reply("write")));
             match next(&asked, patience.elapsed()) {
@@ -136,14 +135,10 @@ impl Directory {
                 let removed = directory.unlink_many(files).await;
                 return (removed, self.rmdir(name).await.map(drop));
             }
-            let unlink = |name: &Bytes| {
-                let directory = directory.inode.0;
-                write_op::Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0 })
-            };
+            let unlink = |name: &Bytes| directory.unlinking(name.clone(), InodeId::NULL);
             let (parent, target) = (self.inode.0, directory.inode.0);
             let rmdir = pb::LocalRmdir { parent, name: Bytes::copy_from_slice(name), target };
-            let ops = files.iter().map(unlink).chain([write_op::Op::LocalRmdir(rmdir)]);
-            let ops = ops.map(|op| pb::WriteOp { op: Some(op) }).collect();
+            let ops = files.iter().map(unlink).chain([write_op::Op::LocalRmdir(rmdir)]).collect();
             let shared = &self.client.shared;
             let written = shared.shard_write_once(self.inode.shard(), ops, shared.patience()).await;
             let mut results = match written {

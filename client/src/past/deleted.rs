@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
@@ -157,7 +156,7 @@ impl Client {
         let what = String::from_utf8_lossy(name.as_ref()).into_owned();
         let new_name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
         let undeleted = if death.directory == directory && !death.target.is_directory() {
-            let result = self.write_one(directory, death.undelete(&new_name)).await?;
+            let result = self.shared.write_one(directory, death.undelete(&new_name)).await?;
             link_reply(result, &what).map(|(reply, _)| Time(reply.created_at))
         } else {
             let op = pb::UndeleteInode {
@@ -255,7 +254,7 @@ impl Client {
     async fn purge_checked(&self, death: &Death, removal: Option<pb::Removal>) -> Result<()> {
         let what = String::from_utf8_lossy(&death.name).into_owned();
         if death.is_local() {
-            return done(self.write_one(death.directory, death.purge(removal.as_ref())).await?, &what);
+            return done(self.shared.write_one(death.directory, death.purge(removal.as_ref())).await?, &what);
         }
         let op = pb::PurgeInode {
             directory: death.directory.0,
@@ -273,20 +272,8 @@ impl Client {
         deaths: &[Death],
         op: impl Fn(&Death) -> write_op::Op,
     ) -> Vec<Result<()>> {
-        let mut answers = Vec::with_capacity(deaths.len());
-        for batch in deaths.chunks(BATCH_OPS_MAX) {
-            let ops = batch.iter().map(|death| pb::WriteOp { op: Some(op(death)) }).collect();
-            match self.shared.shard_write(directory.shard(), ops).await {
-                Ok(results) => {
-                    let named = results.into_iter().zip(batch);
-                    answers.extend(
-                        named.map(|(result, death)| done(result, &String::from_utf8_lossy(&death.name))),
-                    );
-                }
-                Err(error) => answers.extend(batch.iter().map(|_| Err(error.clone()))),
-            }
-        }
-        answers
+        let answer = |death: &Death, result| done(result, &String::from_utf8_lossy(&death.name));
+        self.shared.write_each(directory.shard(), deaths, op, answer).await
     }
 
     /// Records when the removal of a directory and all that is in it begins, for [`Client::removal_began`].

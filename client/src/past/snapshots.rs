@@ -12,7 +12,6 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::by_path::done;
 use crate::types::KeptPast;
 use crate::upkeep::{Keepers, Upkeep};
 
@@ -196,10 +195,7 @@ impl Client {
         }
         let unset = unset.iter().map(|&word| word as u32).collect();
         let op = pb::SetRetention { directory: directory.0, set: Some(set), unset, now };
-        done(
-            self.write_one(directory, write_op::Op::SetRetention(op)).await?,
-            &format_args!("inode {directory}"),
-        )
+        self.change(directory, write_op::Op::SetRetention(op)).await
     }
 
     /// Until all hosts are upgraded, the policy is stored in its old form and has no effect.
@@ -233,8 +229,7 @@ impl Client {
     /// do this by themselves.
     pub async fn hold_files(&self, files: &[InodeId]) -> Result<()> {
         for &file in files {
-            let op = write_op::Op::HoldFiles(pb::HoldFiles { files: vec![file.0] });
-            done(self.write_one(file, op).await?, &format_args!("inode {file}"))?;
+            self.change(file, write_op::Op::HoldFiles(pb::HoldFiles { files: vec![file.0] })).await?;
         }
         Ok(())
     }

@@ -14,7 +14,6 @@ use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
-use crate::names::by_path::done;
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Requests for places that are under way at the same time. The directories of snapshots may be on all shards.
@@ -191,7 +190,7 @@ impl Upkeep {
         let directory = InodeId(op.directory);
         let visited = next.map(|next| pb::Visited { directory: directory.0, next: next.0, over: Vec::new() });
         let ops = [Some(write_op::Op::Collect(op)), visited.map(write_op::Op::Visited)];
-        let ops = ops.into_iter().flatten().map(|op| pb::WriteOp { op: Some(op) }).collect();
+        let ops = ops.into_iter().flatten().collect();
         let results = self.client.shared.shard_write(directory.shard(), ops).await?;
         match results.into_iter().next().and_then(|result| result.result) {
             Some(write_result::Result::Collect(reply)) => Ok(reply),
@@ -219,9 +218,7 @@ impl Upkeep {
     }
 
     async fn tell_visited(&self, op: pb::Visited) -> Result<()> {
-        let directory = InodeId(op.directory);
-        let result = self.client.write_one(directory, write_op::Op::Visited(op)).await?;
-        done(result, &format_args!("inode {directory}"))
+        self.client.change(InodeId(op.directory), write_op::Op::Visited(op)).await
     }
 }
 

@@ -177,7 +177,6 @@ impl Upkeep {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
-        let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
         self.client.shared.shard_write(shard, ops).await
     }
 }

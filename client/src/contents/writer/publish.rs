@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::pb::write_op;
-use eggs_proto::{InodeId, Time, pb};
+use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
 use super::{FileWriter, published, put_small};
@@ -94,7 +94,7 @@ impl FileWriter {
             (put.replace, put.expected) = (Replace::File.to_wire(), expected.0);
         }
         let may_be_put = std::mem::replace(&mut self.may_be_put, true);
-        let result = self.directory.client.write_one(directory, op).await?;
+        let result = self.directory.client.shared.write_one(directory, op).await?;
         let published = match published(result, size, crc, &self.what) {
             // The request before this one may have been accepted, and its answer was lost.
             Err(error) if may_be_put && error.refusal() == Some(Refusal::Changed) => {
@@ -137,7 +137,7 @@ impl Directory {
         if let write_op::Op::PutSmall(put) = &mut op {
             put.placeholder = true;
         }
-        published(self.client.write_one(self.inode, op).await?, 0, crc32fast::hash(&[]), &what)
+        published(self.client.shared.write_one(self.inode, op).await?, 0, crc32fast::hash(&[]), &what)
     }
 
     /// As [`Directory::unlink`], if the name leads to `expected`.
@@ -147,7 +147,6 @@ impl Directory {
     pub async fn unlink_expected(&self, name: impl AsRef<[u8]>, expected: InodeId) -> Result<()> {
         let what = self.what(name.as_ref());
         let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
-        let op = pb::Unlink { directory: self.inode.0, name, expected: expected.0 };
-        done(self.client.write_one(self.inode, write_op::Op::Unlink(op)).await?, &what)
+        done(self.client.shared.write_one(self.inode, self.unlinking(name, expected)).await?, &what)
     }
 }
