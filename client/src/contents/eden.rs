@@ -125,7 +125,7 @@ pub(crate) struct EdenFile {
     /// The path, for people.
     what: Arc<str>,
     attributes: NewAttributes,
-    more: More,
+    pub more: More,
     /// Size and CRC of the spans placed.
     sum: Crc,
     avoid: BTreeSet<u64>,
@@ -176,15 +176,6 @@ impl EdenFile {
 
     pub fn give(&mut self, more: MoreAttributes) {
         self.more = self.client.more(more, self.has_begun());
-    }
-
-    pub fn more(&self) -> &More {
-        &self.more
-    }
-
-    /// For a file that gets its name in another way.
-    pub fn take_more(&mut self) -> More {
-        std::mem::take(&mut self.more)
     }
 
     /// The number of bytes that were placed.

@@ -31,7 +31,7 @@ use crate::contents::eden::{Prepared, Spare};
 use crate::contents::local_file::blocking;
 use crate::contents::span_writer::{SpanWriter, eden_reply};
 use crate::contents::unpublished::Unpublished;
-use crate::contents::writer::{FileWriter, published, put_small};
+use crate::contents::writer::{FileWriter, published};
 use crate::error::{ClientError, Result};
 use crate::names::by_path::{check_name, file_attributes};
 use crate::names::more_attributes::More;
@@ -135,13 +135,11 @@ impl Directory {
     /// Files that live in the metadata: one request makes, fills and names them.
     async fn put_inline_batch(&self, files: Vec<Numbered>, more: &[More]) -> Answers {
         let op = |(n, file): &Numbered| {
-            let (name, contents, more) = (file.name.clone(), file.contents.clone(), &more[*n].with_name);
-            put_small(self.inode, name, contents, &options_of(file), more.clone())
+            let put = self.put_small(file.name.clone(), file.contents.clone(), &options_of(file));
+            write_op::Op::PutSmall(pb::PutSmall { more: more[*n].with_name.clone(), ..put })
         };
-        let answer = |(_, file): &Numbered, result| {
-            let (size, crc) = (file.contents.len() as u64, crc32fast::hash(&file.contents));
-            published(result, size, crc, &self.what(&file.name))
-        };
+        let answer =
+            |(_, file): &Numbered, result| published(result, Crc::of(&file.contents), &self.what(&file.name));
         let answers = self.client.shared.write_each(self.inode.shard(), &files, op, answer).await;
         files.iter().map(|(n, _)| *n).zip(answers).collect()
     }
@@ -206,7 +204,7 @@ impl Directory {
             Err(error) => answers.extend(written.iter().map(|(placed, _)| (placed.n, Err(error.clone())))),
             Ok(results) => {
                 for ((placed, _), result) in written.into_iter().zip(results) {
-                    let linked = published(result, placed.sum.length, placed.sum.value, &placed.what);
+                    let linked = published(result, placed.sum, &placed.what);
                     if let (Ok(_), Some(unpublished)) = (&linked, &mut unpublished) {
                         unpublished.published(placed.file);
                     }

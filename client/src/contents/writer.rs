@@ -9,6 +9,7 @@ use std::io::{Seek, SeekFrom};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use eggs_client_core::crc::Crc;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -51,8 +52,7 @@ pub struct FileWriter {
 
 impl FileWriter {
     pub(crate) fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
-        let what = directory.what(name);
-        let name = Bytes::copy_from_slice(check_name(name, &what)?);
+        let (name, what) = directory.checked(name)?;
         Ok(FileWriter { name, ..FileWriter::nameless(directory, what, options) })
     }
 
@@ -209,7 +209,7 @@ impl FileWriter {
             self.check()?;
             let inline = self.directory.rules.inline_bytes_max() as usize;
             if !self.eden.has_begun() && self.buffer.len() <= inline {
-                let (contents, more) = (std::mem::take(&mut self.buffer).freeze(), self.eden.take_more());
+                let (contents, more) = (std::mem::take(&mut self.buffer).freeze(), self.eden.more);
                 return self.directory.put_inline(self.name, contents, &self.options, more).await;
             }
             if !self.buffer.is_empty() {
@@ -344,42 +344,17 @@ impl Directory {
         options: &CreateOptions,
         more: More,
     ) -> Result<Published> {
-        let what = self.what(&name);
-        let (size, crc) = (contents.len() as u64, crc32fast::hash(&contents));
-        let op = put_small(self.inode, name, contents, options, more.with_name);
-        let result = self.client.shared.write_one(self.inode, op).await?;
-        let published = published(result, size, crc, &what)?;
+        let (what, sum) = (self.what(&name), Crc::of(&contents));
+        let op = pb::PutSmall { more: more.with_name, ..self.put_small(name, contents, options) };
+        let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
+        let published = published(result, sum, &what)?;
         let given = self.client.give_afterwards(published.inode, more.afterwards).await;
         given.map(|()| published).map_err(|error| error.on(what))
     }
 }
 
-pub(crate) fn put_small(
-    directory: InodeId,
-    name: Bytes,
-    bytes: Bytes,
-    options: &CreateOptions,
-    more: Option<pb::MoreAttributes>,
-) -> write_op::Op {
-    write_op::Op::PutSmall(pb::PutSmall {
-        directory: directory.0,
-        name,
-        bytes,
-        symlink: false,
-        attributes: Some(file_attributes(options)),
-        replace: options.replace.to_wire(),
-        more,
-        ..pb::PutSmall::default()
-    })
-}
-
-pub(crate) fn published(result: pb::WriteResult, size: u64, crc: u32, what: &str) -> Result<Published> {
+pub(crate) fn published(result: pb::WriteResult, sum: Crc, what: &str) -> Result<Published> {
     let (reply, _) = link_reply(result, &what)?;
-    Ok(Published {
-        inode: InodeId(reply.inode),
-        size,
-        crc,
-        created_at: Time(reply.created_at),
-        replaced: optional(reply.replaced),
-    })
+    let (inode, created_at) = (InodeId(reply.inode), Time(reply.created_at));
+    Ok(Published { inode, size: sum.length, crc: sum.value, created_at, replaced: optional(reply.replaced) })
 }

@@ -89,6 +89,18 @@ impl Directory {
         }
     }
 
+    /// A valid name, and its path for messages.
+    pub(crate) fn checked(&self, name: &[u8]) -> Result<(Bytes, String)> {
+        let what = self.what(name);
+        Ok((Bytes::copy_from_slice(check_name(name, &what)?), what))
+    }
+
+    /// The operation that makes a file with inline contents and gives it a name here.
+    pub(crate) fn put_small(&self, name: Bytes, bytes: Bytes, options: &CreateOptions) -> pb::PutSmall {
+        let (attributes, replace) = (Some(file_attributes(options)), options.replace.to_wire());
+        pb::PutSmall { directory: self.inode.0, name, bytes, attributes, replace, ..pb::PutSmall::default() }
+    }
+
     pub fn inode(&self) -> InodeId {
         self.inode
     }
@@ -134,8 +146,7 @@ impl Directory {
         more: MoreAttributes,
     ) -> BoxFuture<'a, Result<Made>> {
         Box::pin(async move {
-            let what = self.what(name);
-            let name = Bytes::copy_from_slice(check_name(name, &what)?);
+            let (name, what) = self.checked(name)?;
             let attributes = Some(attributes_or(attributes.as_ref(), DIRECTORY_MODE));
             let More { mut with_name, mut afterwards } = self.client.more(more, false);
             let placing = self.client.placing(self.inode).await?;
@@ -181,16 +192,10 @@ impl Directory {
         target: impl AsRef<[u8]>,
         options: &CreateOptions,
     ) -> Result<Made> {
-        let what = self.what(name.as_ref());
-        let op = pb::PutSmall {
-            directory: self.inode.0,
-            name: Bytes::copy_from_slice(check_name(name.as_ref(), &what)?),
-            bytes: Bytes::copy_from_slice(target.as_ref()),
-            symlink: true,
-            attributes: Some(attributes_or(options.attributes.as_ref(), LINK_MODE)),
-            replace: options.replace.to_wire(),
-            ..pb::PutSmall::default()
-        };
+        let (name, what) = self.checked(name.as_ref())?;
+        let file = self.put_small(name, Bytes::copy_from_slice(target.as_ref()), options);
+        let attributes = Some(attributes_or(options.attributes.as_ref(), LINK_MODE));
+        let op = pb::PutSmall { symlink: true, attributes, ..file };
         let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
         made(result, &what)
     }
@@ -204,16 +209,9 @@ impl Directory {
         device: Device,
         options: &CreateOptions,
     ) -> Result<Made> {
-        let what = self.what(name.as_ref());
-        let op = pb::PutSmall {
-            directory: self.inode.0,
-            name: Bytes::copy_from_slice(check_name(name.as_ref(), &what)?),
-            attributes: Some(file_attributes(options)),
-            replace: options.replace.to_wire(),
-            special_file: special as u32,
-            device: device.0,
-            ..pb::PutSmall::default()
-        };
+        let (name, what) = self.checked(name.as_ref())?;
+        let file = self.put_small(name, Bytes::new(), options);
+        let op = pb::PutSmall { special_file: special as u32, device: device.0, ..file };
         if !self.client.shared.map().has_level_past {
             self.client.wait_for_upgrade("make an empty file instead", &what).await?;
         }
@@ -243,9 +241,8 @@ impl Directory {
         to: impl AsRef<[u8]>,
         replace: Replace,
     ) -> Result<Moved> {
-        let (from_text, to_text) = (self.what(from.as_ref()), directory.what(to.as_ref()));
-        let old = Bytes::copy_from_slice(check_name(from.as_ref(), &from_text)?);
-        let new = Bytes::copy_from_slice(check_name(to.as_ref(), &to_text)?);
+        let (old, from_text) = self.checked(from.as_ref())?;
+        let (new, to_text) = directory.checked(to.as_ref())?;
         let words = RenameWords { from: &from_text, to: &to_text };
         if self.inode == directory.inode {
             return self.client.rename_within(self.inode, old, new, replace, words).await;
@@ -280,8 +277,7 @@ impl Directory {
     /// As [`Directory::unlink`]. Returns the instant at which the name died and the directory changed.
     #[doc(hidden)]
     pub async fn remove_file(&self, name: impl AsRef<[u8]>) -> Result<Time> {
-        let what = self.what(name.as_ref());
-        let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
+        let (name, what) = self.checked(name.as_ref())?;
         done_at(self.client.shared.write_one(self.inode, self.unlinking(name, InodeId::NULL)).await?, &what)
     }
 

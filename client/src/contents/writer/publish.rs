@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client_core::crc::Crc;
 use eggs_proto::pb::write_op;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
-use super::{FileWriter, published, put_small};
+use super::{FileWriter, published};
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{check_name, done};
 use crate::types::{CreateOptions, Death, Published, Replace};
@@ -85,26 +86,22 @@ impl FileWriter {
 
     /// Makes a small file with one request.
     async fn put(&mut self, expected: InodeId) -> Result<Published> {
-        let (size, crc) = (self.buffer.len() as u64, crc32fast::hash(&self.buffer));
-        let (contents, more) = (Bytes::copy_from_slice(&self.buffer), self.eden.more());
-        let (with_name, afterwards) = (more.with_name.clone(), more.afterwards.clone());
-        let directory = self.directory.inode;
-        let mut op = put_small(directory, self.name.clone(), contents, &self.options, with_name);
-        if let write_op::Op::PutSmall(put) = &mut op {
-            (put.replace, put.expected) = (Replace::File.to_wire(), expected.0);
-        }
+        let (sum, contents) = (Crc::of(&self.buffer), Bytes::copy_from_slice(&self.buffer));
+        let file = self.directory.put_small(self.name.clone(), contents, &self.options);
+        let (more, replace) = (self.eden.more.with_name.clone(), Replace::File.to_wire());
+        let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected: expected.0, ..file });
         let may_be_put = std::mem::replace(&mut self.may_be_put, true);
-        let result = self.directory.client.shared.write_one(directory, op).await?;
-        let published = match published(result, size, crc, &self.what) {
+        let result = self.directory.client.shared.write_one(self.directory.inode, op).await?;
+        let published = match published(result, sum, &self.what) {
             // The request before this one may have been accepted, and its answer was lost.
             Err(error) if may_be_put && error.refusal() == Some(Refusal::Changed) => {
-                self.find_put(size, crc, expected).await?.ok_or(error)
+                self.find_put(sum.length, sum.value, expected).await?.ok_or(error)
             }
             published => published,
         };
         self.may_be_put = false;
         let published = published?;
-        self.directory.client.give_afterwards(published.inode, afterwards).await?;
+        self.directory.client.give_afterwards(published.inode, self.eden.more.afterwards.clone()).await?;
         Ok(published)
     }
 
@@ -131,13 +128,10 @@ impl Directory {
         name: impl AsRef<[u8]>,
         options: &CreateOptions,
     ) -> Result<Published> {
-        let what = self.what(name.as_ref());
-        let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
-        let mut op = put_small(self.inode, name, Bytes::new(), options, None);
-        if let write_op::Op::PutSmall(put) = &mut op {
-            put.placeholder = true;
-        }
-        published(self.client.shared.write_one(self.inode, op).await?, 0, crc32fast::hash(&[]), &what)
+        let (name, what) = self.checked(name.as_ref())?;
+        let file = self.put_small(name, Bytes::new(), options);
+        let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, ..file });
+        published(self.client.shared.write_one(self.inode, op).await?, Crc::of(&[]), &what)
     }
 
     /// As [`Directory::unlink`], if the name leads to `expected`.
@@ -145,8 +139,7 @@ impl Directory {
     /// # Errors
     /// `Changed`: it leads to something else.
     pub async fn unlink_expected(&self, name: impl AsRef<[u8]>, expected: InodeId) -> Result<()> {
-        let what = self.what(name.as_ref());
-        let name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
+        let (name, what) = self.checked(name.as_ref())?;
         done(self.client.shared.write_one(self.inode, self.unlinking(name, expected)).await?, &what)
     }
 }
