@@ -222,7 +222,7 @@ impl EdenFile {
                 let (shared, what) = (self.client.shared.clone(), self.what.clone());
                 let writer = SpanWriter { shared, file, cookie, what };
                 Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                    let written = writer.clone().run(machine, encoded, Vec::new()).await?;
+                    let written = writer.run(machine, encoded, Vec::new()).await?;
                     let certify = pb::CertifySpan { offset, proofs: written.proofs.clone() };
                     Ok((written, AbortOnDropHandle::new(tokio::spawn(writer.certify_later(certify)))))
                 })))

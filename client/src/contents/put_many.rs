@@ -10,10 +10,10 @@
 //! Memory: [`BATCHES_IN_FLIGHT`] batches of [`BATCH_BYTES_MAX`], each with its copies coded and on the wire.
 
 use futures_util::future::BoxFuture;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use eggs_client_core::crc::Crc;
 use eggs_client_core::encode::Encoded;
 use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
@@ -29,6 +29,7 @@ use crate::Directory;
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{Prepared, Spare};
 use crate::contents::local_file::blocking;
+use crate::contents::reader::join;
 use crate::contents::span_writer::{SpanWriter, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{FileWriter, published};
@@ -56,9 +57,9 @@ type Answers = Vec<(usize, Result<Published>)>;
 /// A file whose span has been placed.
 struct Placed {
     n: usize,
-    file: InodeId,
-    cookie: u64,
-    what: Arc<str>,
+    /// Without its contents.
+    file: SmallFile,
+    writer: SpanWriter,
     sum: Crc,
     /// None for a span without blocks.
     blocks: Option<(WriteSpan, Encoded)>,
@@ -147,16 +148,11 @@ impl Directory {
     /// Files of one span: placed in one request, written, published in one request.
     async fn put_batch(&self, files: Vec<Numbered>, more: &[More], avoid: &Mutex<BTreeSet<u64>>) -> Answers {
         let rules = self.rules.clone();
-        let prepare = move || {
-            let prepared = files.into_iter().map(|(n, file)| {
-                let SmallFile { name, contents, attributes, replace } = file;
-                let span = contents.try_into_mut().unwrap_or_else(|bytes| BytesMut::from(&bytes[..]));
-                let options = CreateOptions { attributes, replace, size_hint: None };
-                (n, name, options, Prepared::new(span, &rules, &mut Spare::default()))
-            });
-            prepared.collect::<Vec<_>>()
+        let prepare = move |(n, mut file): Numbered| {
+            let span = std::mem::take(&mut file.contents).into();
+            ((n, file), Prepared::new(span, &rules, &mut Spare::default()))
         };
-        let prepared = match blocking(prepare).await {
+        let prepared = match blocking(move || files.into_iter().map(prepare).collect()).await {
             Ok(prepared) => prepared,
             // Without threads there is no going on.
             Err(error) => {
@@ -165,112 +161,87 @@ impl Directory {
             }
         };
         let mut answers = Answers::new();
-        let mut starting = Vec::new();
-        let mut links = BTreeMap::new();
-        for (n, name, options, prepared) in prepared {
-            let what: Arc<str> = self.what(&name).into();
-            match check_name(&name, &what).and(prepared) {
-                Ok(prepared) => {
-                    links.insert(n, (name, options.replace));
-                    starting.push((n, what, options, prepared));
-                }
-                Err(error) => answers.push((n, Err(error))),
-            }
-        }
-        let mut unpublished = None;
-        let placed = self.place(starting, more, avoid, &mut unpublished, &mut answers).await;
-        let written = self.write_blocks(placed, avoid, &mut answers).await;
-        let mut ops = Vec::with_capacity(written.len());
-        for (placed, proofs) in &written {
-            let Some((name, replace)) = links.remove(&placed.n) else { continue };
-            let certify = (!proofs.is_empty()).then(|| pb::CertifySpan { offset: 0, proofs: proofs.clone() });
-            let op = write_op::Op::LinkEden(pb::LinkEden {
-                file: placed.file.0,
-                cookie: placed.cookie,
-                certify,
-                directory: self.inode.0,
-                name,
-                replace: replace.to_wire(),
-                size: placed.sum.length,
-                crc: placed.sum.value,
-                expected: 0,
-            });
-            ops.push(op);
-        }
-        if ops.is_empty() {
+        let Some((placed, mut unpublished)) = self.place(prepared, more, avoid, &mut answers).await else {
             return answers;
-        }
-        match self.client.shared.shard_write(self.inode.shard(), ops).await {
-            Err(error) => answers.extend(written.iter().map(|(placed, _)| (placed.n, Err(error.clone())))),
-            Ok(results) => {
-                for ((placed, _), result) in written.into_iter().zip(results) {
-                    let linked = published(result, placed.sum, &placed.what);
-                    if let (Ok(_), Some(unpublished)) = (&linked, &mut unpublished) {
-                        unpublished.published(placed.file);
-                    }
-                    answers.push((placed.n, linked));
-                }
+        };
+        let written = self.write_blocks(placed, avoid, &mut answers).await;
+        let link = |(Placed { file, writer, sum, .. }, proofs): &(Placed, Vec<Bytes>)| {
+            write_op::Op::LinkEden(pb::LinkEden {
+                file: writer.file.0,
+                cookie: writer.cookie,
+                certify: (!proofs.is_empty()).then(|| pb::CertifySpan { offset: 0, proofs: proofs.clone() }),
+                directory: self.inode.0,
+                name: file.name.clone(),
+                replace: file.replace.to_wire(),
+                size: sum.length,
+                crc: sum.value,
+                expected: 0,
+            })
+        };
+        let answer = |(placed, _): &(Placed, _), result| published(result, placed.sum, &placed.writer.what);
+        let linked = self.client.shared.write_each(self.inode.shard(), &written, link, answer).await;
+        for ((placed, _), linked) in written.into_iter().zip(linked) {
+            if linked.is_ok() {
+                unpublished.published(placed.writer.file);
             }
+            answers.push((placed.n, linked));
         }
         answers
     }
 
+    /// Begins the files, and adds the errors of those that it leaves out to `answers`. `None`: no file has begun.
     async fn place(
         &self,
-        starting: Vec<(usize, Arc<str>, CreateOptions, Prepared)>,
+        files: Vec<(Numbered, Result<Prepared>)>,
         more: &[More],
         avoid: &Mutex<BTreeSet<u64>>,
-        unpublished: &mut Option<Unpublished>,
         answers: &mut Answers,
-    ) -> Vec<Placed> {
-        if starting.is_empty() {
-            return Vec::new();
-        }
-        let avoid = avoid.lock().clone();
+    ) -> Option<(Vec<Placed>, Unpublished)> {
+        let (shared, avoid) = (&self.client.shared, avoid.lock().clone());
         let (mut ops, mut asked) = (Vec::new(), Vec::new());
-        for (n, what, options, prepared) in starting {
-            let (span, blocks) = prepared.describe(0, &self.client.shared, &avoid);
-            let op = write_op::Op::StartEden(pb::StartEden {
-                directory: self.inode.0,
-                attributes: Some(file_attributes(&options)),
-                note: what.to_string(),
-                span: Some(span),
-                more: more[n].with_name.clone(),
-            });
-            ops.push(op);
-            asked.push((n, what, prepared, blocks));
-        }
-        let results = match Unpublished::begin(&self.client.shared, self.inode.shard(), ops).await {
-            Ok((results, begun)) => {
-                *unpublished = Some(begun);
-                results
+        for ((n, file), prepared) in files {
+            let what: Arc<str> = self.what(&file.name).into();
+            match check_name(&file.name, &what).and(prepared) {
+                Ok(prepared) => {
+                    let (span, blocks) = prepared.describe(0, shared, &avoid);
+                    ops.push(write_op::Op::StartEden(pb::StartEden {
+                        directory: self.inode.0,
+                        attributes: Some(file_attributes(&options_of(&file))),
+                        note: what.to_string(),
+                        span: Some(span),
+                        more: more[n].with_name.clone(),
+                    }));
+                    asked.push((n, file, what, prepared, blocks));
+                }
+                Err(error) => answers.push((n, Err(error))),
             }
+        }
+        if ops.is_empty() {
+            return None;
+        }
+        let (results, unpublished) = match Unpublished::begin(shared, self.inode.shard(), ops).await {
+            Ok(begun) => begun,
             Err(error) => {
                 answers.extend(asked.into_iter().map(|(n, ..)| (n, Err(error.clone()))));
-                return Vec::new();
+                return None;
             }
         };
         let mut placed = Vec::with_capacity(asked.len());
-        for ((n, what, prepared, blocks), result) in asked.into_iter().zip(results) {
+        for ((n, file, what, prepared, blocks), result) in asked.into_iter().zip(results) {
             let sum = prepared.sum();
             let begun = eden_reply(result, &what).and_then(|reply| {
-                let blocks = match (prepared.into_encoded(), blocks) {
-                    (Some(encoded), Some(blocks)) => {
-                        let machine =
-                            WriteSpan::new(&blocks, &reply.blocks).map_err(ClientError::protocol)?;
-                        Some((machine, encoded))
-                    }
-                    _ => None,
-                };
-                let (file, cookie) = (InodeId(reply.file), reply.cookie);
-                Ok(Placed { n, file, cookie, what, sum, blocks })
+                let machine = blocks.map(|blocks| WriteSpan::new(&blocks, &reply.blocks));
+                let blocks = machine.transpose().map_err(ClientError::protocol)?.zip(prepared.into_encoded());
+                let (shared, cookie) = (shared.clone(), reply.cookie);
+                let writer = SpanWriter { shared, file: InodeId(reply.file), cookie, what };
+                Ok(Placed { n, file, writer, sum, blocks })
             });
             match begun {
                 Ok(begun) => placed.push(begun),
                 Err(error) => answers.push((n, Err(error))),
             }
         }
-        placed
+        Some((placed, unpublished))
     }
 
     /// Writes all blocks of all files; the proofs of those that are durable.
@@ -291,7 +262,7 @@ impl Directory {
                     block: block.block.0,
                     crc: block.crc,
                     certificate: block.certificate.clone(),
-                    data: in_one_piece(encoded.slices(block.index)),
+                    data: join(encoded.slices(block.index)),
                 });
                 blocks.push((at, block));
             }
@@ -325,13 +296,7 @@ impl Directory {
                     None => None,
                 };
                 let Some((machine, encoded)) = placed.blocks.take() else { return (placed, Ok(Vec::new())) };
-                let writer = SpanWriter {
-                    shared: self.client.shared.clone(),
-                    file: placed.file,
-                    cookie: placed.cookie,
-                    what: placed.what.clone(),
-                };
-                let written = writer.run(machine, encoded, again).await.map(|written| {
+                let written = placed.writer.run(machine, encoded, again).await.map(|written| {
                     let mut avoid = avoid.lock();
                     avoid.extend(written.avoid);
                     if avoid.len() > AVOID_MAX {
@@ -351,17 +316,6 @@ impl Directory {
             }
         }
         written
-    }
-}
-
-fn in_one_piece(mut pieces: Vec<Bytes>) -> Bytes {
-    match (pieces.len(), pieces.pop()) {
-        (1, Some(piece)) => piece,
-        (_, last) => {
-            let mut whole = BytesMut::new();
-            pieces.iter().chain(&last).for_each(|piece| whole.extend_from_slice(piece));
-            whole.freeze()
-        }
     }
 }
 

@@ -21,7 +21,6 @@ const REPLACE_TRIES: usize = 4;
 /// The next request of a writer certifies its last span, unless it pauses for this long.
 const PAUSE: Duration = Duration::from_secs(1);
 
-#[derive(Clone)]
 pub(crate) struct SpanWriter {
     pub shared: Arc<Shared>,
     pub file: InodeId,
@@ -39,7 +38,7 @@ pub(crate) struct Written {
 impl SpanWriter {
     /// `unsent`: blocks that the machine has asked for already.
     pub async fn run(
-        self,
+        &self,
         mut machine: WriteSpan,
         encoded: Encoded,
         mut unsent: Vec<WriteBlock>,
