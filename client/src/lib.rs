@@ -1,6 +1,7 @@
 #![doc = include_str!("tour.md")]
 
 // The manual lists the methods of `Client` in the order of these groups.
+mod batches;
 mod builder;
 mod error;
 mod link;

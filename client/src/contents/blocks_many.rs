@@ -19,6 +19,7 @@ use futures_util::{StreamExt, stream};
 use tonic::{Code, Response, Status};
 use tracing::debug_span;
 
+use crate::batches::{Cut, cut_up, in_order};
 use crate::contents::blocks::{client, fetch_failure, silent};
 use crate::error::block_error_words;
 use crate::link::connection::Shared;
@@ -38,12 +39,6 @@ const CHECKS_MAX: usize = 64;
 
 const _: () = assert!(REQUEST_BYTES_MAX + REQUEST_BLOCKS_MAX * 128 <= MESSAGE_BYTES_MAX);
 
-/// What a request is cut by.
-struct Cut {
-    bytes_max: usize,
-    blocks_max: usize,
-}
-
 /// Why a block was not written together with others.
 pub enum NotWritten {
     /// The service had too much to do, for as long as a writer waits for that.
@@ -60,7 +55,7 @@ enum Written {
     None(pb::Error),
 }
 
-const BY_BYTES: Cut = Cut { bytes_max: REQUEST_BYTES_MAX, blocks_max: REQUEST_BLOCKS_MAX };
+const BY_BYTES: Cut = Cut { bytes_max: REQUEST_BYTES_MAX, items_max: REQUEST_BLOCKS_MAX };
 
 impl Shared {
     /// Writes whole blocks. Returns the proof of each.
@@ -207,7 +202,7 @@ impl Shared {
                 }
                 Ok(results)
             };
-            let cut = Cut { bytes_max: usize::MAX, blocks_max: CHECKS_MAX };
+            let cut = Cut { bytes_max: usize::MAX, items_max: CHECKS_MAX };
             let results = self.spread(Kind::BlockCheck, blocks, about, &cut, check).await;
             let verdict = |result: Result<pb::CheckedBlock, String>| match result
                 .map_err(FetchFailure::Unreachable)?
@@ -252,11 +247,11 @@ impl Shared {
         F: Future<Output = Result<Vec<R>, String>>,
     {
         let map = self.map();
-        let mut answers: Vec<Option<Result<R, String>>> = items.iter().map(|_| None).collect();
+        let mut answers = Vec::with_capacity(items.len());
         let mut hosts = BTreeMap::<Arc<str>, (Peer, Vec<(usize, I)>)>::new();
         for (n, item) in items.into_iter().enumerate() {
             match map.service(BlockServiceId(about(&item).0)) {
-                None => answers[n] = Some(Err("not in the cluster map".to_owned())),
+                None => answers.push((n, Err("not in the cluster map".to_owned()))),
                 Some(peer) => {
                     let host = hosts.entry(peer.address.clone());
                     host.or_insert_with(|| (peer.clone(), Vec::new())).1.push((n, item));
@@ -266,7 +261,7 @@ impl Shared {
         let requests = hosts.into_values().flat_map(|(peer, mut items)| {
             // A request that touches few disks costs few syncs.
             items.sort_by_key(|(_, item)| about(item).0);
-            let requests = cut_up(items, cut, |item| about(item).1);
+            let requests = cut_up(items, cut, |(_, item)| about(item).1);
             requests.into_iter().map(move |items| (peer.clone(), items))
         });
         let asks: Vec<_> = requests
@@ -285,42 +280,18 @@ impl Shared {
         while let Some((places, answer)) = asks.next().await {
             match answer {
                 Ok(results) if results.len() == places.len() => {
-                    for (n, result) in places.into_iter().zip(results) {
-                        answers[n] = Some(Ok(result));
-                    }
+                    answers.extend(places.into_iter().zip(results.into_iter().map(Ok)));
                 }
-                Ok(_) => {
-                    places.iter().for_each(|&n| answers[n] = Some(Err("wrong number of results".into())));
-                }
+                Ok(_) => answers.extend(places.iter().map(|&n| (n, Err("wrong number of results".into())))),
                 Err(why) => {
                     self.renew_soon(seen);
                     tracing::debug!(blocks = places.len(), %why, "no answer to a request of many blocks");
-                    places.iter().for_each(|&n| answers[n] = Some(Err(why.clone())));
+                    answers.extend(places.iter().map(|&n| (n, Err(why.clone()))));
                 }
             }
         }
-        let missing = || Err("not asked".to_owned());
-        answers.into_iter().map(|answer| answer.unwrap_or_else(missing)).collect()
+        in_order(answers)
     }
-}
-
-fn cut_up<I>(items: Vec<(usize, I)>, cut: &Cut, bytes_of: impl Fn(&I) -> usize) -> Vec<Vec<(usize, I)>> {
-    let mut requests: Vec<Vec<(usize, I)>> = Vec::new();
-    let mut bytes = 0_usize;
-    for item in items {
-        let size = bytes_of(&item.1);
-        match requests.last_mut() {
-            Some(last) if last.len() < cut.blocks_max && bytes.saturating_add(size) <= cut.bytes_max => {
-                bytes = bytes.saturating_add(size);
-                last.push(item);
-            }
-            _ => {
-                bytes = size;
-                requests.push(vec![item]);
-            }
-        }
-    }
-    requests
 }
 
 async fn within<R>(
@@ -348,22 +319,5 @@ fn proof_of(result: pb::ProvenBlock) -> Result<Bytes, String> {
         Some(proven_block::Result::Proof(proof)) => Ok(proof),
         Some(proven_block::Result::Error(error)) => Err(block_error_words(&error)),
         None => Err("empty reply".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_are_cut_by_bytes_and_by_number() {
-        let cut = Cut { bytes_max: 10, blocks_max: 3 };
-        let sizes = |sizes: &[usize]| {
-            let items = sizes.iter().copied().enumerate().collect();
-            cut_up(items, &cut, |&size| size).iter().map(Vec::len).collect::<Vec<_>>()
-        };
-        assert_eq!(sizes(&[4, 4, 4, 1, 1, 1, 1]), [2, 3, 2]);
-        assert_eq!(sizes(&[11, 11]), [1, 1], "what is too long alone goes alone");
-        assert!(sizes(&[]).is_empty());
     }
 }

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::Directory;
+use crate::batches::{Cut, cut_up};
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{Prepared, Spare};
 use crate::contents::local_file::blocking;
@@ -325,21 +326,7 @@ fn options_of(file: &SmallFile) -> CreateOptions {
 
 /// Cut so that no request is too long.
 fn batches(files: Vec<Numbered>, more: &[More]) -> Vec<Vec<Numbered>> {
-    let mut batches: Vec<Vec<Numbered>> = Vec::new();
-    let mut bytes = 0;
-    for file in files {
-        let attributes = more[file.0].with_name.as_ref().map_or(0, Message::encoded_len);
-        let size = file.1.contents.len() + file.1.name.len() + attributes;
-        match batches.last_mut() {
-            Some(batch) if batch.len() < BATCH_OPS_MAX && bytes + size <= BATCH_BYTES_MAX => {
-                bytes += size;
-                batch.push(file);
-            }
-            _ => {
-                bytes = size;
-                batches.push(vec![file]);
-            }
-        }
-    }
-    batches
+    cut_up(files, &Cut { bytes_max: BATCH_BYTES_MAX, items_max: BATCH_OPS_MAX }, |(n, file)| {
+        file.contents.len() + file.name.len() + more[*n].with_name.as_ref().map_or(0, Message::encoded_len)
+    })
 }

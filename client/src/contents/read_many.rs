@@ -16,6 +16,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::batches::in_order;
 use crate::contents::put_many::SMALL_FILE_BYTES_MAX;
 use crate::contents::reader::join;
 use crate::error::{ClientError, Result};
@@ -84,17 +85,9 @@ impl Client {
         }
         let asks = shards.into_iter().map(|(shard, places)| async move {
             let inodes: Vec<u64> = places.iter().map(|&n| files[n].0).collect();
-            (places, self.open_of_shard(shard, inodes).await)
+            Vec::from_iter(places.into_iter().zip(self.open_of_shard(shard, inodes).await))
         });
-        let mut asks = stream::iter(asks.collect::<Vec<_>>()).buffer_unordered(SHARDS_IN_FLIGHT);
-        let mut answers: Vec<Option<Result<FileReader>>> = files.iter().map(|_| None).collect();
-        while let Some((places, opened)) = asks.next().await {
-            for (n, opened) in places.into_iter().zip(opened) {
-                answers[n] = Some(opened);
-            }
-        }
-        let missing = || Err(ClientError::protocol("no answer"));
-        answers.into_iter().map(|answer| answer.unwrap_or_else(missing)).collect()
+        in_order(stream::iter(asks.collect::<Vec<_>>()).buffer_unordered(SHARDS_IN_FLIGHT).concat().await)
     }
 
     async fn open_of_shard(&self, shard: ShardId, inodes: Vec<u64>) -> Vec<Result<FileReader>> {
