@@ -8,7 +8,6 @@
 //! at most [`OPEN_AT_ONCE`] times 16 KiB.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_client_core::read::{Damage, Fetch, ReadSpan, ReadStep};
@@ -127,9 +126,7 @@ impl Client {
 
     /// The contents of files of one window.
     async fn read_window(&self, files: Vec<Result<FileReader>>) -> Vec<Result<ReadFile>> {
-        let mut batch = Batch::new(self, &files);
-        batch.fetch(self).await;
-        let contents = batch.contents(self, &files);
+        let contents = self.fetch_together(&files).await;
         let reads = files.into_iter().zip(contents).map(|(file, contents)| async move {
             let file = file?;
             if contents.is_some() || file.size() > SMALL_FILE_BYTES_MAX {
@@ -139,6 +136,44 @@ impl Client {
             Ok(ReadFile { file, contents: Some(contents) })
         });
         stream::iter(reads.collect::<Vec<_>>()).buffered(SINGLE_IN_FLIGHT).collect().await
+    }
+
+    /// Makes one round of fetches for all small files. Returns the contents of those that are whole and right after it.
+    async fn fetch_together(&self, files: &[Result<FileReader>]) -> Vec<Option<Bytes>> {
+        // Each file that is read here has a range of `spans`.
+        let (mut spans, mut fetches, mut ranges) = (Vec::new(), Vec::new(), Vec::new());
+        let begin = |file: &Result<FileReader>| {
+            let file = file.as_ref().ok().filter(|file| file.size() <= SMALL_FILE_BYTES_MAX)?;
+            let first = spans.len();
+            for span in file.known_spans()? {
+                let whole = 0..span.size;
+                let machine = ReadSpan::new(span, whole, self.shared.standing(), self.shared.turn());
+                let mut span = BatchedSpan { file: file.inode(), machine, bytes: None };
+                while let Some(Fetch { id, service, block, offset, length, .. }) = span.poll(self) {
+                    fetches.push((spans.len(), id));
+                    ranges.push(pb::BlockRange { block_service: service.0, block: block.0, offset, length });
+                }
+                spans.push(span);
+            }
+            Some((first..spans.len(), file.metadata().crc.unwrap_or_default()))
+        };
+        let files: Vec<_> = files.iter().map(begin).collect();
+        for ((n, id), fetched) in fetches.into_iter().zip(self.shared.fetch_many(ranges).await) {
+            match fetched {
+                Ok(bytes) => spans[n].machine.fetched(id, vec![bytes]),
+                Err(failure) => spans[n].machine.failed(id, failure),
+            }
+        }
+        for span in &mut spans {
+            // Further fetches are left to the ordinary way.
+            while span.poll(self).is_some() {}
+        }
+        let contents = files.into_iter().map(|file| {
+            let (range, crc) = file?;
+            let pieces: Option<Vec<_>> = spans[range].iter_mut().map(|span| span.bytes.take()).collect();
+            Some(join(pieces?.concat())).filter(|contents| crc32fast::hash(contents) == crc)
+        });
+        contents.collect()
     }
 }
 
@@ -150,96 +185,27 @@ impl View {
     }
 }
 
-/// The spans of the files of one window on their way in.
-struct Batch {
-    /// Of each file its spans in order; none when it is not read here.
-    files: Vec<Option<Vec<SpanReader>>>,
-    fetches: Vec<(usize, usize, Fetch)>,
-}
-
-struct SpanReader {
+/// A span that is fetched together with others.
+struct BatchedSpan {
+    file: InodeId,
     machine: ReadSpan,
     bytes: Option<Vec<Bytes>>,
 }
 
-impl Batch {
-    fn new(client: &Client, files: &[Result<FileReader>]) -> Batch {
-        let mut batch = Batch { files: Vec::with_capacity(files.len()), fetches: Vec::new() };
-        let shared = &client.shared;
-        for (n, file) in files.iter().enumerate() {
-            let spans = match file {
-                Ok(file) if file.size() <= SMALL_FILE_BYTES_MAX => file.known_spans(),
-                _ => None,
-            };
-            let readings = spans.map(|spans| {
-                let readings = spans.into_iter().map(|span| {
-                    let whole = 0..span.size;
-                    let machine = ReadSpan::new(Arc::clone(&span), whole, shared.standing(), shared.turn());
-                    SpanReader { machine, bytes: None }
-                });
-                readings.collect::<Vec<_>>()
-            });
-            batch.files.push(readings);
-            batch.poll(client, files, n);
-        }
-        batch
-    }
-
-    /// Takes what a file's spans want next.
-    fn poll(&mut self, client: &Client, files: &[Result<FileReader>], n: usize) {
-        let Some(spans) = &mut self.files[n] else { return };
-        for (at, reading) in spans.iter_mut().enumerate() {
-            while let Some(step) = reading.machine.poll() {
-                match step {
-                    ReadStep::Fetch(fetch) => self.fetches.push((n, at, fetch)),
-                    ReadStep::Done(bytes) => reading.bytes = Some(bytes),
-                    // The blocks may be elsewhere by now: the ordinary way finds out.
-                    ReadStep::Report(bad) if bad.damage == Damage::Missing => {}
-                    ReadStep::Report(bad) => {
-                        if let Ok(file) = &files[n] {
-                            client.shared.report(file.inode(), &bad);
-                        }
-                    }
-                    // The ordinary way finds out more.
-                    ReadStep::Lost(_) => {}
-                }
+impl BatchedSpan {
+    /// The next fetch that it wants.
+    fn poll(&mut self, client: &Client) -> Option<Fetch> {
+        loop {
+            match self.machine.poll()? {
+                ReadStep::Fetch(fetch) => return Some(fetch),
+                ReadStep::Done(bytes) => self.bytes = Some(bytes),
+                // The blocks may be elsewhere by now: the ordinary way finds out.
+                ReadStep::Report(bad) if bad.damage == Damage::Missing => {}
+                ReadStep::Report(bad) => client.shared.report(self.file, &bad),
+                // The ordinary way finds out more.
+                ReadStep::Lost(_) => {}
             }
         }
-    }
-
-    async fn fetch(&mut self, client: &Client) {
-        if self.fetches.is_empty() {
-            return;
-        }
-        let fetches = std::mem::take(&mut self.fetches);
-        let ranges = fetches.iter().map(|(_, _, fetch)| pb::BlockRange {
-            block_service: fetch.service.0,
-            block: fetch.block.0,
-            offset: fetch.offset,
-            length: fetch.length,
-        });
-        let fetched = client.shared.fetch_many(ranges.collect()).await;
-        for ((n, at, fetch), fetched) in fetches.into_iter().zip(fetched) {
-            let Some(reading) = self.files[n].as_mut().and_then(|spans| spans.get_mut(at)) else { continue };
-            match fetched {
-                Ok(bytes) => reading.machine.fetched(fetch.id, vec![bytes]),
-                Err(failure) => reading.machine.failed(fetch.id, failure),
-            }
-        }
-        self.fetches.clear();
-    }
-
-    /// Of the files that are whole and right.
-    fn contents(mut self, client: &Client, files: &[Result<FileReader>]) -> Vec<Option<Bytes>> {
-        (0..files.len()).for_each(|n| self.poll(client, files, n));
-        let whole = |(file, spans): (&Result<FileReader>, Option<Vec<SpanReader>>)| {
-            let (file, spans) = (file.as_ref().ok()?, spans?);
-            let pieces: Vec<Vec<Bytes>> = spans.into_iter().map(|span| span.bytes).collect::<Option<_>>()?;
-            let contents = join(pieces.concat());
-            let crc = file.metadata().crc.unwrap_or_default();
-            (crc32fast::hash(&contents) == crc).then_some(contents)
-        };
-        files.iter().zip(self.files).map(whole).collect()
     }
 }
 
