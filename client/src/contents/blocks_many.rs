@@ -47,14 +47,6 @@ pub enum NotWritten {
     Failed(String),
 }
 
-/// What a host did with a request to write.
-enum Written {
-    /// An answer for each block.
-    Some(Vec<pb::ProvenBlock>),
-    /// It has too much to do.
-    None(pb::Error),
-}
-
 const BY_BYTES: Cut = Cut { bytes_max: REQUEST_BYTES_MAX, items_max: REQUEST_BLOCKS_MAX };
 
 impl Shared {
@@ -101,7 +93,7 @@ impl Shared {
                     left.iter().for_each(failed);
                     return Ok(results);
                 }
-                Ok(Written::Some(answers)) => {
+                Ok(answers) => {
                     for (&n, answer) in left.iter().zip(answers) {
                         if matches!(answer.result, Some(proven_block::Result::Proof(_))) {
                             self.counters.block_bytes_written.add(blocks[n].data.len() as u64);
@@ -109,10 +101,6 @@ impl Shared {
                         results[n] = answer;
                     }
                     left.retain(|&n| matches!(&results[n].result, Some(proven_block::Result::Error(error)) if is_busy(error)));
-                }
-                Ok(Written::None(busy)) => {
-                    let refused = Some(proven_block::Result::Error(busy));
-                    left.iter().for_each(|&n| results[n].result.clone_from(&refused));
                 }
             }
             let pause = backoff.pause(entropy());
@@ -126,24 +114,31 @@ impl Shared {
         }
     }
 
-    async fn write_to_once(&self, peer: &Peer, blocks: Vec<pb::WholeBlock>) -> Result<Written, String> {
+    /// If the host has too much to do, that is the answer for each block.
+    async fn write_to_once(
+        &self,
+        peer: &Peer,
+        blocks: Vec<pb::WholeBlock>,
+    ) -> Result<Vec<pb::ProvenBlock>, String> {
         let (patience, asked) = (self.options.block_timeout, blocks.len());
+        let all_busy =
+            |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };
         let mut client = client(peer.bulk.clone());
         let reply = match tokio::time::timeout(patience, client.write_many(request)).await {
             Err(_) => return Err(silent(patience)),
             Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
                 let (code, message) = (BlockError::Busy.code(), reason(&status));
-                return Ok(Written::None(pb::Error { code, message, ..pb::Error::default() }));
+                return Ok(all_busy(pb::Error { code, message, ..pb::Error::default() }));
             }
             Ok(Err(status)) => return Err(reason(&status)),
             Ok(Ok(reply)) => reply.into_inner(),
         };
         match reply.error {
-            Some(error) if is_busy(&error) => Ok(Written::None(error)),
+            Some(error) if is_busy(&error) => Ok(all_busy(error)),
             Some(error) => Err(block_error_words(&error)),
             None if reply.results.len() != asked => Err("wrong number of results".to_owned()),
-            None => Ok(Written::Some(reply.results)),
+            None => Ok(reply.results),
         }
     }
 
@@ -204,14 +199,9 @@ impl Shared {
             };
             let cut = Cut { bytes_max: usize::MAX, items_max: CHECKS_MAX };
             let results = self.spread(Kind::BlockCheck, blocks, about, &cut, check).await;
-            let verdict = |result: Result<pb::CheckedBlock, String>| match result
-                .map_err(FetchFailure::Unreachable)?
-                .error
-            {
-                None => Ok(()),
-                Some(error) => Err(fetch_failure(&error)),
-            };
-            results.into_iter().map(verdict).collect()
+            let verdict =
+                |checked: pb::CheckedBlock| checked.error.as_ref().map(fetch_failure).map_or(Ok(()), Err);
+            results.into_iter().map(|result| verdict(result.map_err(FetchFailure::Unreachable)?)).collect()
         })
     }
 
