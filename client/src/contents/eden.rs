@@ -150,12 +150,8 @@ pub(crate) struct InProgress {
 /// A task that certifies a span if its writer pauses.
 type CertifyLater = AbortOnDropHandle<()>;
 
-#[derive(Debug)]
-struct InFlight {
-    offset: u64,
-    /// None for a span without blocks: nothing to wait for.
-    writing: Option<AbortOnDropHandle<Result<(Written, CertifyLater)>>>,
-}
+/// The offset of a span, and the task that writes its blocks.
+type InFlight = (u64, AbortOnDropHandle<Result<(Written, CertifyLater)>>);
 
 impl EdenFile {
     pub fn new(directory: &Directory, what: Arc<str>, attributes: NewAttributes) -> EdenFile {
@@ -230,7 +226,7 @@ impl EdenFile {
             _ => None,
         };
         self.sum = sum;
-        self.in_flight = Some(InFlight { offset, writing });
+        self.in_flight = writing.map(|writing| (offset, writing));
     }
 
     async fn begin(&mut self, first: Option<pb::NewSpan>) -> Result<pb::EdenReply> {
@@ -320,8 +316,7 @@ impl EdenFile {
 
     /// Waits for the span in flight; what is needed to certify it.
     async fn settle(&mut self, spare: &mut Spare) -> Result<Option<pb::CertifySpan>> {
-        let Some(InFlight { offset, writing }) = self.in_flight.take() else { return Ok(None) };
-        let Some(writing) = writing else { return Ok(None) };
+        let Some((offset, writing)) = self.in_flight.take() else { return Ok(None) };
         let (written, _) = writing.await.map_err(|error| ClientError::WriteFailed {
             path: self.what.to_string(),
             what: error.to_string(),

@@ -92,18 +92,12 @@ pub(crate) struct SpanReader {
 }
 
 struct Attempt {
-    end: AttemptEnd,
+    /// The bytes, or which blocks are lacking, in words.
+    read: Result<Vec<Bytes>, String>,
+    /// The block services that did not answer.
+    away: Vec<BlockServiceId>,
     /// Blocks that are not where the span says.
     missing: Vec<BadBlock>,
-}
-
-enum AttemptEnd {
-    Read(Vec<Bytes>),
-    /// `away`: the block services that did not answer.
-    Lost {
-        missing: String,
-        away: Vec<BlockServiceId>,
-    },
 }
 
 enum Event {
@@ -149,8 +143,8 @@ impl SpanReader {
             loop {
                 let seen = shared.map_time();
                 let attempt = self.read_once(span, &wanted).await?;
-                let (missing, away) = match attempt.end {
-                    AttemptEnd::Read(pieces) => {
+                let (missing, away) = match attempt.read {
+                    Ok(pieces) => {
                         // The report runs in the background, since no caller needs its result. One report is enough.
                         let new = |bad: &BadBlock| !shared.is_reported(bad.service.0, bad.block.0);
                         if attempt.missing.iter().any(new) {
@@ -161,10 +155,8 @@ impl SpanReader {
                         }
                         return Ok(Some(pieces));
                     }
-                    AttemptEnd::Lost { .. } if self.find_out(span, &attempt.missing).await? => {
-                        return Ok(None);
-                    }
-                    AttemptEnd::Lost { missing, away } => (missing, away),
+                    Err(_) if self.find_out(span, &attempt.missing).await? => return Ok(None),
+                    Err(missing) => (missing, attempt.away),
                 };
                 if away.is_empty() {
                     let (file, path, offset) = (self.file, self.what.to_string(), span.offset);
@@ -236,11 +228,9 @@ impl SpanReader {
                 }
                 Some(ReadStep::Done(bytes)) => {
                     shared.counters.reconstructions.add(machine.has_reconstructed().into());
-                    return Ok(Attempt { end: AttemptEnd::Read(bytes), missing });
+                    return Ok(Attempt { read: Ok(bytes), away, missing });
                 }
-                Some(ReadStep::Lost(words)) => {
-                    return Ok(Attempt { end: AttemptEnd::Lost { missing: words, away }, missing });
-                }
+                Some(ReadStep::Lost(words)) => return Ok(Attempt { read: Err(words), away, missing }),
                 None => match events.next().await {
                     Some(Event::Fetched(Fetch { id, service, .. }, fetched)) => {
                         told.ended(id, &fetched);
@@ -332,18 +322,10 @@ impl Told<'_> {
         let Some(listener) = self.listener else { return };
         let mut fetches = listener.fetches.lock();
         if fetches.len() < FETCHES_TOLD_MAX {
-            fetches.push(FetchTold {
-                span: self.span,
-                index: fetch.index,
-                service: fetch.service,
-                block: fetch.block,
-                offset: fetch.offset,
-                length: fetch.length,
-                started: started.duration_since(listener.began),
-                took: started.elapsed(),
-                late,
-                end,
-            });
+            let Fetch { index, service, block, offset, length, .. } = fetch;
+            let (span, took, started) =
+                (self.span, started.elapsed(), started.duration_since(listener.began));
+            fetches.push(FetchTold { span, index, service, block, offset, length, started, took, late, end });
         }
     }
 }

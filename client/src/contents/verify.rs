@@ -144,18 +144,14 @@ impl Client {
                         verified.block_bytes += (stripes.len() * cell) as u64;
                         Some(VecDeque::from(found))
                     }
-                    Some(Err(failure)) => {
-                        given_up[n] = !matches!(failure, FetchFailure::Damaged(Damage::Corrupt));
-                        if let FetchFailure::Damaged(damage) = failure {
-                            verified.damaged(span, n, &blocks[n], damage, &mut damaged);
-                        } else {
-                            verified.note(
-                                Some(span),
-                                Some((n, &blocks[n])),
-                                "unreachable",
-                                words_of(&failure),
-                            );
-                        }
+                    Some(Err(FetchFailure::Damaged(damage))) => {
+                        given_up[n] = damage != Damage::Corrupt;
+                        verified.damaged(span, n, &blocks[n], damage, &mut damaged);
+                        None
+                    }
+                    Some(Err(FetchFailure::Refused(why) | FetchFailure::Unreachable(why))) => {
+                        given_up[n] = true;
+                        verified.note(Some(span), Some((n, &blocks[n])), "unreachable", why);
                         None
                     }
                 };
@@ -200,14 +196,6 @@ impl Client {
             }
         }
         self.shared.fetch_block(fetch).await
-    }
-}
-
-fn words_of(failure: &FetchFailure) -> String {
-    match failure {
-        FetchFailure::Damaged(Damage::Missing) => "missing".to_owned(),
-        FetchFailure::Damaged(Damage::Corrupt) => "corrupt".to_owned(),
-        FetchFailure::Refused(why) | FetchFailure::Unreachable(why) => why.clone(),
     }
 }
 
