@@ -190,12 +190,8 @@ impl Shared {
             Damage::Missing => pb::BadBlockKind::BadBlockMissing,
             Damage::Corrupt => pb::BadBlockKind::BadBlockCorrupt,
         };
-        let block = pb::BadBlock {
-            block_service: bad.service.0,
-            block: bad.block.0,
-            file: file.0,
-            kind: kind as i32,
-        };
+        let block =
+            pb::BadBlock { block_service: service.0, block: block.0, file: file.0, kind: kind.into() };
         let op = registry_request::Op::ReportBlocks(pb::ReportBlocks { blocks: vec![block] });
         let shared = self.clone();
         self.tasks.spawn(async move {
@@ -208,12 +204,13 @@ impl Shared {
     /// What is known about services before they are asked for blocks.
     pub fn standing(self: &Arc<Self>) -> impl Fn(BlockServiceId) -> Standing {
         let (map, shared) = (self.map(), self.clone());
-        move |service| match map.readable(service) {
-            false => Standing::Avoided,
-            true if shared.options.hedge && (shared.is_slow(service) || shared.is_silent(service)) => {
-                Standing::Slow
+        move |service| {
+            let is_slow = || shared.latencies.lock().is_slow(service, shared.elapsed());
+            match map.readable(service) {
+                false => Standing::Avoided,
+                true if shared.options.hedge && (is_slow() || shared.is_silent(service)) => Standing::Slow,
+                true => Standing::Good,
             }
-            true => Standing::Good,
         }
     }
 }

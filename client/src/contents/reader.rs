@@ -190,7 +190,7 @@ impl FileReader {
         let reading = SpanReader::new(client, metadata.inode, what);
         // What is there now is kept for an hour after it is deleted.
         let held = Mutex::new(Some(Instant::now()));
-        let open = Open { reading, metadata, spans: Mutex::new(spans), ahead: Ahead::new(), held };
+        let open = Open { reading, metadata, spans: Mutex::new(spans), ahead: Ahead::default(), held };
         Ok(FileReader { open: Arc::new(open) })
     }
 
@@ -294,7 +294,7 @@ impl FileReader {
         output: &mut (dyn AsyncWrite + Unpin + Send),
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<u64> {
-        let local = |error| ClientError::local(format_args!("output of {}", self.open.reading.what), error);
+        let local = |error| self.on_output(error);
         let mut stream = self.stream(0);
         let mut written = 0;
         while let Some(bytes) = stream.next().await? {
@@ -324,7 +324,7 @@ impl Open {
             reading: self.reading.clone(),
             metadata: self.metadata.clone(),
             spans: Mutex::new(self.spans.lock().clone()),
-            ahead: Ahead::new(),
+            ahead: Ahead::default(),
             held: Mutex::new(*self.held.lock()),
         }
     }

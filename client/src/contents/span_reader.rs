@@ -246,7 +246,7 @@ impl SpanReader {
                     }
                     Some(Event::Late(id)) if machine.waits_for(id) => {
                         if let Some(service) = told.late(id) {
-                            shared.fetch_late(service);
+                            shared.latencies.lock().late(service, shared.elapsed());
                         }
                         shared.counters.hedges.add(1);
                         machine.late(id);
@@ -273,11 +273,11 @@ impl SpanReader {
 
     /// Says when a fetch is late: at once when there is budget for a hedge, else when it has taken far too long.
     async fn hedge(&self, fetch: Fetch) -> Event {
-        let shared = &self.client.shared;
-        let after = shared.hedge_after(fetch.service, fetch.length);
+        let (latencies, most) = (&self.client.shared.latencies, self.client.shared.options.hedge_after_max);
+        let after = latencies.lock().hedge_after(fetch.service, fetch.length, most);
         sleep(after).await;
-        if !shared.pay_hedge() {
-            sleep(shared.options.hedge_after_max.saturating_sub(after)).await;
+        if !latencies.lock().pay() {
+            sleep(most.saturating_sub(after)).await;
         }
         Event::Late(fetch.id)
     }

@@ -221,9 +221,7 @@ impl FileWriter {
 
     /// Gives the file up. Dropping the writer does so too, in the background.
     pub fn abandon(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.eden.abandon().await;
-        })
+        Box::pin(self.eden.abandon())
     }
 
     /// Writes what a file of this host has from [`FileWriter::written`] on. This is the fastest way, because the bytes are read

@@ -65,7 +65,7 @@ pub(crate) struct Shared {
     /// Block services that a read has waited for in vain, and that have not answered since, and when that was.
     given_up: Mutex<BTreeMap<BlockServiceId, Instant>>,
     /// How fast block services are.
-    latencies: Mutex<Latencies>,
+    pub latencies: Mutex<Latencies>,
     /// Which of their hosts do not answer, by address.
     pub silences: Mutex<Silences<Arc<str>>>,
     /// Files that are being written, and the task that keeps them from expiring.
@@ -95,7 +95,7 @@ impl Shared {
             is_closed: AtomicBool::new(false),
             passes: login.map(Passes::new),
             peers: Mutex::default(),
-            map: RwLock::new(Arc::new(Map::empty())),
+            map: RwLock::new(Arc::new(Map::new(&pb::ClusterMapReply::default(), |_| None))),
             asker: Asker::new(leaders),
             routes: tokio::sync::Mutex::default(),
             lanes: Mutex::default(),
@@ -176,25 +176,6 @@ impl Shared {
     pub fn were_waited_for(&self, services: &[BlockServiceId]) -> bool {
         let given_up = self.given_up.lock();
         services.iter().all(|service| given_up.get(service).is_some_and(|at| at.elapsed() < GIVEN_UP_FOR))
-    }
-
-    /// A fetch was late, and others are asked too.
-    pub fn fetch_late(&self, service: BlockServiceId) {
-        self.latencies.lock().late(service, self.elapsed());
-    }
-
-    pub fn is_slow(&self, service: BlockServiceId) -> bool {
-        self.latencies.lock().is_slow(service, self.elapsed())
-    }
-
-    /// How long a fetch of this many bytes may take before it is late.
-    pub fn hedge_after(&self, service: BlockServiceId, bytes: u32) -> Duration {
-        self.latencies.lock().hedge_after(service, bytes, self.options.hedge_after_max)
-    }
-
-    /// Takes the cost of a hedge from the budget. Returns false if there is not enough.
-    pub fn pay_hedge(&self) -> bool {
-        self.latencies.lock().pay()
     }
 
     pub fn peer(&self, address: &str) -> Result<Peer> {

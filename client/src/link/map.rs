@@ -24,17 +24,6 @@ pub(crate) struct Map {
 }
 
 impl Map {
-    /// A map in which nothing is known yet.
-    pub fn empty() -> Map {
-        Map {
-            hosts: BTreeMap::new(),
-            services: BTreeMap::new(),
-            has_level_past: false,
-            has_level_placeholders: false,
-            fetched: Instant::now(),
-        }
-    }
-
     /// `peer` returns the connection to an address. Invalid addresses count as absent.
     pub fn new(reply: &pb::ClusterMapReply, peer: impl Fn(&str) -> Option<Peer>) -> Map {
         let mut hosts = BTreeMap::<Arc<str>, String>::new();

@@ -113,7 +113,7 @@ impl Client {
         if walked.attributes.is_none() {
             return Err(ClientError::not_found(what));
         }
-        Directory::new(self, walked.inode, walked.policies, text)
+        self.directory_with(walked.inode, walked.policies, text)
     }
 
     /// The directory with this inode. Its policies are gathered from its parents.

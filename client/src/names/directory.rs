@@ -52,28 +52,14 @@ impl Client {
     ) -> Result<Directory> {
         let path = path.into();
         check_directory(directory, &path)?;
-        Directory::new(self, directory, policies, path)
+        let rules = Arc::new(Rules::new(&policies).map_err(ClientError::protocol)?);
+        let policies = Arc::new(policy::inherit(policies, &policy::defaults()));
+        Ok(Directory { client: self.clone(), inode: directory, policies, rules, text: path.into() })
     }
 }
 
 /// # Names
 impl Directory {
-    pub(crate) fn new(
-        client: &Client,
-        inode: InodeId,
-        policies: Policies,
-        text: String,
-    ) -> Result<Directory> {
-        let rules = Rules::new(&policies).map_err(ClientError::protocol)?;
-        Ok(Directory {
-            client: client.clone(),
-            inode,
-            policies: Arc::new(policy::inherit(policies, &policy::defaults())),
-            rules: Arc::new(rules),
-            text: text.into(),
-        })
-    }
-
     pub(crate) fn start(&self) -> Start {
         Start { inode: self.inode, policies: (*self.policies).clone() }
     }
@@ -136,7 +122,7 @@ impl Directory {
             return Err(ClientError::not_found(what));
         }
         let policies = policy::inherit(metadata.policies.unwrap_or_default(), &self.policies);
-        Directory::new(&self.client, directory, policies, what)
+        self.client.directory_with(directory, policies, what)
     }
 
     pub(crate) fn new_directory<'a>(

@@ -2,37 +2,42 @@
 //!
 //! The coordinator can do all of it, too. [`eggs_client_core::single_shard`] says when it is asked after the shard (CL-16).
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use eggs_client_core::single_shard::{Next, next, refusal};
 use eggs_proto::balance::SPREAD;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::xattrs::find;
-use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 use futures_util::future::BoxFuture;
 
 use crate::error::{ClientError, Result};
-use crate::link::connection::Shared;
 use crate::names::by_path::{check_name, done};
 use crate::names::locked::Moves;
 use crate::names::walk::Want;
 use crate::types::Made;
 use crate::{Client, Directory};
 
-impl Shared {
-    /// Has a shard run an operation alone. `None`: it has not happened and will not, and the coordinator can do it.
-    async fn write_alone(
-        self: &Arc<Self>,
-        shard: ShardId,
+impl Client {
+    /// Whether one shard can change both directories without the coordinator.
+    pub(crate) fn are_together(&self, one: InodeId, other: InodeId) -> bool {
+        one.shard() == other.shard() && self.shared.map().has_level_past
+    }
+
+    /// Has the shard of both directories run an operation alone. `None`: it has not happened and will not, and the coordinator can do it.
+    pub(crate) async fn alone(
+        &self,
+        (one, other): (InodeId, InodeId),
         op: write_op::Op,
     ) -> Result<Option<pb::WriteResult>> {
-        let (patience, mut backoff) = (self.patience(), Backoff::default());
+        if !self.are_together(one, other) {
+            return Ok(None);
+        }
+        let (patience, mut backoff) = (self.shared.patience(), Backoff::default());
         loop {
-            let results = self.shard_write_once(shard, vec![op.clone()], patience).await;
+            let results = self.shared.shard_write_once(one.shard(), vec![op.clone()], patience).await;
             let asked =
                 results.and_then(|mut all| all.pop().ok_or_else(|| ClientError::other_reply("write")));
             match next(&asked, patience.elapsed()) {
@@ -43,25 +48,6 @@ impl Shared {
                 Next::Return => return asked.map(Some),
             }
         }
-    }
-}
-
-impl Client {
-    /// Whether one shard can change both directories without the coordinator.
-    pub(crate) fn are_together(&self, one: InodeId, other: InodeId) -> bool {
-        one.shard() == other.shard() && self.shared.map().has_level_past
-    }
-
-    /// Has the shard of both directories run an operation alone. `None`: ask the coordinator.
-    pub(crate) async fn alone(
-        &self,
-        (one, other): (InodeId, InodeId),
-        op: write_op::Op,
-    ) -> Result<Option<pb::WriteResult>> {
-        if !self.are_together(one, other) {
-            return Ok(None);
-        }
-        self.shared.write_alone(one.shard(), op).await
     }
 
     /// Where new directories go that are made in this one.

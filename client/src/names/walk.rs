@@ -51,7 +51,7 @@ impl Want {
 type Way<'a> = (&'a Start, Path, Want, &'a str);
 
 /// Where a walk ended.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Walked {
     pub inode: InodeId,
     /// The directory of the last edge; null if there was none.
@@ -199,17 +199,7 @@ impl Client {
         what: &str,
         mut first: Option<Box<pb::WalkReply>>,
     ) -> Result<(Walked, usize)> {
-        let mut walked = Walked {
-            inode: start.inode,
-            directory: InodeId::NULL,
-            created_at: Time::ZERO,
-            attributes: None,
-            spans: Vec::new(),
-            all_spans: false,
-            policies: start.policies.clone(),
-            rest: Vec::new(),
-            names: Vec::new(),
-        };
+        let mut walked = Walked { inode: start.inode, policies: start.policies.clone(), ..Walked::default() };
         let mut consumed = 0;
         let mut moves = Moves::new(self, want.at);
         // Each round gets further or ends: a name at least, what became of a move, or the attributes where the names end.

@@ -16,7 +16,7 @@ use crate::error::Result;
 /// Longer reads gain nothing: they are parallel in themselves.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Ahead {
     /// A read that finds it locked fetches its bytes itself.
     sequence: Mutex<Sequence>,
@@ -31,10 +31,6 @@ struct Sequence {
 }
 
 impl Ahead {
-    pub fn new() -> Ahead {
-        Ahead { sequence: Mutex::default() }
-    }
-
     /// The bytes of a read that continues a sequence. `None` if the read must fetch them itself.
     pub async fn serve(&self, open: &Arc<Open>, offset: u64, length: usize) -> Option<Bytes> {
         let size = open.metadata.size;

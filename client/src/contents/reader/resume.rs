@@ -111,7 +111,7 @@ impl FileReader {
         Ok(sum.length)
     }
 
-    fn on_output(&self, error: std::io::Error) -> ClientError {
+    pub(super) fn on_output(&self, error: std::io::Error) -> ClientError {
         ClientError::local(format_args!("output of {}", self.open.reading.what), error)
     }
 }
