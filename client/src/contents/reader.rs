@@ -17,7 +17,7 @@ use eggs_client_core::crc::Crc;
 use eggs_client_core::span::{StoredSpan, check_page};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, ShardError, Time, pb};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -257,12 +257,7 @@ impl FileReader {
         }
         let reads = futures_util::stream::iter(parts)
             .map(|(span, range)| async move { self.open.read(&span, range).await });
-        let mut reads = reads.buffered(SPANS_IN_FLIGHT);
-        let mut pieces = Vec::new();
-        while let Some(read) = reads.next().await {
-            pieces.extend(read?);
-        }
-        Ok(join(pieces))
+        Ok(join(reads.buffered(SPANS_IN_FLIGHT).try_concat().await?))
     }
 
     /// The whole file; `Invalid` if it is longer than `limit`.

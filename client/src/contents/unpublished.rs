@@ -109,8 +109,7 @@ impl Client {
     /// process may continue ([`crate::FileWriter::leave`]) stay.
     pub async fn give_up(&self) {
         let batches = self.shared.keeper.lock().end();
-        let giving_up = stream::iter(batches).map(|batch| self.shared.abandon(batch));
-        giving_up.buffer_unordered(SHARDS_IN_FLIGHT).collect::<()>().await;
+        stream::iter(batches).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| self.shared.abandon(batch)).await;
     }
 }
 
@@ -171,11 +170,7 @@ impl Shared {
 async fn keep(shared: Weak<Shared>) {
     while let Some(client) = shared.upgrade() {
         let due = client.keeper.lock().due(client.elapsed());
-        stream::iter(due)
-            .map(|batch| client.push_out(batch))
-            .buffer_unordered(SHARDS_IN_FLIGHT)
-            .collect::<()>()
-            .await;
+        stream::iter(due).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| client.push_out(batch)).await;
         let now = client.elapsed();
         // What begins after this is not due before.
         let next = client.keeper.lock().next().unwrap_or(now + KEEP_AFTER);

@@ -11,7 +11,7 @@ use eggs_client_core::ancestry::{Ancestry, End};
 use eggs_client_core::edges::{Edges, Share};
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_wire_core::ask::shortened;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 use super::{DIRECTORIES_IN_FLIGHT, Suspicion, is_of_one, is_unreadable};
@@ -102,13 +102,8 @@ impl Client {
     ) -> Result<Survey<'a>> {
         let (report, edges) = (FsckReport::default(), Edges::new(share));
         let survey = Mutex::new(Survey { report, edges, suspicions: Vec::new(), left_out: 0, progress });
-        let mut shards = stream::iter(ShardId::all())
-            .map(|shard| self.survey_shard(shard, lost, &survey))
-            .buffer_unordered(SHARDS_IN_FLIGHT);
-        while let Some(surveyed) = shards.next().await {
-            surveyed?;
-        }
-        drop(shards);
+        let shards = stream::iter(ShardId::all()).map(|shard| self.survey_shard(shard, lost, &survey));
+        shards.buffer_unordered(SHARDS_IN_FLIGHT).try_collect::<()>().await?;
         Ok(survey.into_inner())
     }
 
@@ -161,13 +156,8 @@ impl Client {
             }
             ends.push((directory, ways.end(directory)));
         }
-        let mut lists = stream::iter(ends)
-            .map(|(directory, end)| self.survey_names(directory, end, survey))
-            .buffer_unordered(DIRECTORIES_IN_FLIGHT);
-        while let Some(listed) = lists.next().await {
-            listed?;
-        }
-        Ok(())
+        let lists = stream::iter(ends).map(|(directory, end)| self.survey_names(directory, end, survey));
+        lists.buffer_unordered(DIRECTORIES_IN_FLIGHT).try_collect().await
     }
 
     /// Goes up from all of the directories at once, until it is known where their ways end.
@@ -232,14 +222,8 @@ impl Client {
         for directory in &directories {
             shards.entry(directory.shard()).or_default().push(directory.0);
         }
-        let mut asks = stream::iter(shards)
-            .map(|(shard, directories)| self.owners_of_shard(shard, directories))
-            .buffer_unordered(SHARDS_IN_FLIGHT);
-        let mut owners = Vec::with_capacity(directories.len());
-        while let Some(answer) = asks.next().await {
-            owners.append(&mut answer?);
-        }
-        Ok(owners)
+        let asks = stream::iter(shards).map(|(shard, directories)| self.owners_of_shard(shard, directories));
+        asks.buffer_unordered(SHARDS_IN_FLIGHT).try_concat().await
     }
 
     async fn owners_of_shard(&self, shard: ShardId, directories: Vec<u64>) -> Result<Vec<Owned>> {
