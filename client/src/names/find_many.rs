@@ -45,16 +45,9 @@ impl View {
                 Err(error) => answers[n] = Some(Err(error)),
             }
         }
-        let listings = directories.into_values().filter(|names| names.len() >= LIST_FROM).map(|mut names| {
-            let parent = Path::parse(paths[names[0].1].as_ref()).ok().and_then(Path::split);
-            async move {
-                names.sort_unstable();
-                match parent {
-                    Some((parent, _)) => self.find_in(parent, names).await,
-                    None => Vec::new(),
-                }
-            }
-        });
+        directories.retain(|_, names| names.len() >= LIST_FROM);
+        let listings =
+            directories.into_iter().map(|(parent, names)| self.find_in(Path { names: parent }, names));
         let mut listings = stream::iter(listings.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT);
         while let Some(found) = listings.next().await {
             found.into_iter().for_each(|(n, inode)| answers[n] = Some(Ok(inode)));
@@ -75,8 +68,9 @@ impl View {
         Ok(self.find(Path::parse(path)?, want).await?.0.inode)
     }
 
-    /// What of the names, which are sorted, is in a directory's listing, as far as it is worth reading.
-    async fn find_in(&self, directory: Path, names: Names) -> Vec<(usize, InodeId)> {
+    /// What of the names is in a directory's listing, as far as it is worth reading.
+    async fn find_in(&self, directory: Path, mut names: Names) -> Vec<(usize, InodeId)> {
+        names.sort_unstable();
         let mut found = Vec::new();
         let want = Want { follow: true, ..Want::default() };
         let Ok((directory, _)) = self.find(directory, want).await else { return found };
