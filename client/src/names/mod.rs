@@ -4,6 +4,7 @@ pub(crate) mod by_path;
 pub(crate) mod directory;
 pub(crate) mod file_time;
 pub(crate) mod find_many;
+pub(crate) mod levels;
 pub(crate) mod listing;
 pub(crate) mod locked;
 pub(crate) mod more_attributes;

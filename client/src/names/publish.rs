@@ -25,6 +25,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::names::levels::{DIRECTORIES_AT_ONCE, walk_levels};
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::types::{
@@ -34,8 +35,6 @@ use crate::types::{
 const REPLACES: &[u8] = b"eggs.replaces";
 /// Other programs may change the names between the look-up and the exchange.
 const TRIES: usize = 10;
-/// Directories of the old tree that are worked on at the same time.
-const DIRECTORIES_AT_ONCE: usize = 16;
 
 /// What [`Client::publish`] has done.
 #[derive(Debug, Clone)]
@@ -160,7 +159,7 @@ impl Client {
                         // The exchange refuses a tree that is in the other one, and then no policy may have changed.
                         let (one, other) = (&paths.0.names, &paths.1.names);
                         if !one.starts_with(other) && !other.starts_with(one) {
-                            if levels.is_empty() {
+                            if levels.is_empty() && not_read.is_none() {
                                 not_read = self.read_levels(old, false, &mut levels).await.err();
                             }
                             let carried = self.carry_policies(&levels, new.inode, &paths.1).await;
@@ -314,20 +313,12 @@ impl Client {
     /// Adds the directories of a tree by their depth. After an error, `levels` has those that were read before it. With `empty`,
     /// everything else in them is removed.
     async fn read_levels(&self, top: &Resolved, empty: bool, levels: &mut Vec<Vec<Old>>) -> Result<()> {
-        let mut waiting = Vec::from_iter(top.inode.is_directory().then(|| Old::top(top)));
-        while !waiting.is_empty() {
-            let entered = stream::iter(std::mem::take(&mut waiting)).map(|old| self.enter_old(old, empty));
-            let mut level = Vec::new();
-            let read = entered.buffer_unordered(DIRECTORIES_AT_ONCE).try_for_each(|(old, below)| {
-                level.push(old);
-                waiting.extend(below);
-                std::future::ready(Ok(()))
-            });
-            let read = read.await;
-            levels.push(level);
-            read?;
-        }
-        Ok(())
+        let top = Vec::from_iter(top.inode.is_directory().then(|| Old::top(top)));
+        let add = |depth: usize, old| {
+            levels.resize_with(depth + 1, Vec::new);
+            levels[depth].push(old);
+        };
+        walk_levels(top, usize::MAX, |old| self.enter_old(old, empty), add).await
     }
 
     /// Returns the directory with its policies, and the directories in it.

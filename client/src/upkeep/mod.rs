@@ -9,6 +9,7 @@ mod trial;
 
 use crate::Client;
 
+pub use crate::names::levels::walk_levels;
 pub use collecting::DeadEntries;
 pub use keepers::Keepers;
 pub use repair::BlockVerdict;

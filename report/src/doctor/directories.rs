@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use eggs_client::upkeep::walk_levels;
 use eggs_client::{Client, ListOptions};
 use eggs_proto::pb::{BlockServiceInfo, Policies};
 use eggs_proto::{InodeId, InodeType, policy};
 use eggs_shuckle_core::Kind;
 use eggs_trees::path::escape;
 use eggs_trees::policy::shortages;
-use futures_util::StreamExt as _;
-use tokio::time::Instant;
 
 use super::finding::{Finding, named, problem};
 
@@ -25,7 +24,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const DIRECTORIES_MAX: usize = 1000;
 /// Names that are read of each.
 const NAMES_MAX: u32 = 1000;
-const AT_ONCE: usize = 16;
 
 #[derive(Debug, Clone)]
 pub struct PolicyDirectory {
@@ -56,24 +54,14 @@ impl PolicyDirectory {
 
 /// The directories below `/` that have policies of their own on how files are stored. `root`: the policies of `/`.
 pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
-    let end = Instant::now() + SEARCH_MAX;
-    let (mut level, mut left, mut found) = (vec![PolicyDirectory::root(root)], DIRECTORIES_MAX, Vec::new());
-    while !level.is_empty() && Instant::now() < end {
-        level.truncate(left);
-        left -= level.len();
-        let asked = level.into_iter().map(|place| directories_in(client, place));
-        let answers = futures_util::stream::iter(asked).buffer_unordered(AT_ONCE);
-        let mut answers = std::pin::pin!(answers.take_until(tokio::time::sleep_until(end)));
-        let mut next = Vec::new();
-        while let Some(places) = answers.next().await {
-            found.extend(places.iter().filter(|place| place.has_own).cloned());
-            // More would be cut off.
-            if next.len() < left {
-                next.extend(places);
-            }
-        }
-        level = next;
-    }
+    let enter = |place| async move {
+        let below = directories_in(client, place).await;
+        Ok((Vec::from_iter(below.iter().filter(|place| place.has_own).cloned()), below))
+    };
+    let (top, mut found) = (vec![PolicyDirectory::root(root)], Vec::new());
+    let walk = walk_levels(top, DIRECTORIES_MAX, enter, |_, with_own| found.extend(with_own));
+    // What is found until then is the result.
+    let _ = tokio::time::timeout(SEARCH_MAX, walk).await;
     found
 }
 

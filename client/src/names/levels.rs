@@ -1,0 +1,31 @@
+//! Walks a tree breadth first, for work that needs directories in the order of their depth. The walker of `eggs-trees` goes depth first.
+
+use futures_util::{StreamExt, stream};
+
+use crate::error::Result;
+
+/// Directories that are worked on at the same time.
+pub(crate) const DIRECTORIES_AT_ONCE: usize = 16;
+
+/// Enters the first `most` directories, or those before an error. `enter` returns what it has found in one, and the directories in it.
+/// `found` gets the former, with the depth.
+pub async fn walk_levels<D, T, F: Future<Output = Result<(T, Vec<D>)>>>(
+    mut level: Vec<D>,
+    mut most: usize,
+    enter: impl Fn(D) -> F,
+    mut found: impl FnMut(usize, T),
+) -> Result<()> {
+    let mut depth = 0;
+    while !level.is_empty() {
+        most = most.saturating_sub(level.len());
+        let entered = stream::iter(std::mem::take(&mut level)).map(&enter);
+        let mut entered = entered.buffer_unordered(DIRECTORIES_AT_ONCE);
+        while let Some((result, below)) = entered.next().await.transpose()? {
+            found(depth, result);
+            level.extend(below);
+            level.truncate(most);
+        }
+        depth += 1;
+    }
+    Ok(())
+}
