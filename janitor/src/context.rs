@@ -183,6 +183,14 @@ impl Context {
         }
     }
 
+    /// Blocks that readers and scrub have reported. Empty if the registry does not answer.
+    pub async fn reports(&self) -> Vec<pb::BadBlock> {
+        self.bad_blocks(Vec::new()).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "what was reported is not known");
+            Vec::new()
+        })
+    }
+
     /// Makes a heartbeat. A janitor that is neither chosen nor has a share has nothing to report.
     pub fn heartbeat(&self, host: &str, address: &str) -> Op {
         let (works, share) = (self.works(), self.share());

@@ -1,6 +1,6 @@
 //! Repairs one span: places copies of blocks, reads or rebuilds the blocks, writes them, and swaps them in (JA-3).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -258,15 +258,6 @@ fn record(bytes: u64, read: Duration, all: Duration) {
     metrics::counter!("eggs_janitor_repaired_bytes_total").increment(bytes);
     metrics::histogram!("eggs_janitor_read_seconds").record(read.as_secs_f64());
     metrics::histogram!("eggs_janitor_repair_seconds").record(all.as_secs_f64());
-}
-
-/// Counts the blocks of each block service.
-pub(crate) fn by_service(blocks: &[(BlockServiceId, BlockId)]) -> BTreeMap<BlockServiceId, u64> {
-    let mut counts = BTreeMap::new();
-    for (service, _) in blocks {
-        *counts.entry(*service).or_default() += 1;
-    }
-    counts
 }
 
 #[cfg(test)]

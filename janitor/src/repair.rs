@@ -129,7 +129,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
             continue;
         }
         no_room.look(&disks);
-        let round = Round::new(context, share, disks, tallies.clone(), fresh, no_room);
+        let round = Round::new(context, share, disks, tallies, fresh, no_room);
         let before = finished(&context.map.get());
         let (nothing_on, found) = round.go(&services).await;
         empty.retain(|id, _| !services.contains(id));
@@ -138,10 +138,10 @@ pub(crate) async fn run(context: &Arc<Context>) {
             tracing::warn!(%error, "not everything that needs repair could be found");
         }
         *context.found_empty.lock() = empty.keys().copied().collect();
-        let (done, failed) = round.counts();
-        tallies = round.take_tallies();
+        let progress = std::mem::take(&mut *round.progress.lock());
+        let Progress { done, failed, lost: mut lost_now, .. } = progress;
+        tallies = progress.tallies;
         no_room = std::mem::take(&mut *round.no_room.lock());
-        let mut lost_now = std::mem::take(&mut round.progress.lock().lost);
         if found.is_err() || round.is_overtaken() {
             lost_now.extend(&lost);
         }
@@ -307,15 +307,12 @@ impl Round {
             let mut search = Search::new(self.share);
             let found = |key, span: &Span| self.found(key, span, service);
             let waiting = find::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
-            if waiting > 0 {
+            if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
+                    0 => "what is being placed there still is waited for".to_owned(),
                     1 => "1 file is being written there".to_owned(),
                     files => format!("{files} files are being written there"),
                 };
-                self.update(service, |_| {});
-                self.progress.lock().waiting.insert(service, state);
-            } else if search.is_empty() && self.fresh.contains(&service) {
-                let state = "what is being placed there still is waited for".to_owned();
                 self.update(service, |_| {});
                 self.progress.lock().waiting.insert(service, state);
             } else if search.is_empty() {
@@ -329,13 +326,7 @@ impl Round {
     }
 
     async fn find_reported(&self) -> Result<(), ClientError> {
-        let mut reports = match self.context.bad_blocks(Vec::new()).await {
-            Ok(reports) => reports,
-            Err(error) => {
-                tracing::debug!(%error, "what was reported is not known");
-                return Ok(());
-            }
-        };
+        let mut reports = self.context.reports().await;
         reports.retain(|report| self.share.has(InodeId(report.file)));
         if reports.is_empty() {
             return Ok(());
@@ -428,9 +419,9 @@ impl Round {
                 if fixed.lost {
                     self.progress.lock().lost.insert(key, !parts.is_empty());
                 }
-                let replaced = fix::by_service(&fixed.replaced);
                 for (service, found) in parts {
-                    let bytes = replaced.get(&service).copied().unwrap_or(0) * fixed.block_bytes;
+                    let blocks = fixed.replaced.iter().filter(|(from, _)| *from == service).count();
+                    let bytes = blocks as u64 * fixed.block_bytes;
                     self.update(service, |tally| {
                         tally.bytes_left = tally.bytes_left.saturating_sub(bytes);
                         tally.bytes_done += bytes;
@@ -522,15 +513,6 @@ impl Round {
                 board.say(Repair, service.0, self.context.now(), state);
             }
         }
-    }
-
-    fn counts(&self) -> (u64, u64) {
-        let progress = self.progress.lock();
-        (progress.done, progress.failed)
-    }
-
-    fn take_tallies(&self) -> BTreeMap<BlockServiceId, Tally> {
-        std::mem::take(&mut self.progress.lock().tallies)
     }
 }
 

@@ -135,10 +135,7 @@ fn tell(context: &Context, tally: Tally, span_bytes: u64, trouble: Option<&Clien
 
 /// Blocks that readers and scrub have reported. If they are bad, they are repaired first.
 async fn reported(context: &Context) -> Bad {
-    let reports = context.bad_blocks(Vec::new()).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "what was reported is not known");
-        Vec::new()
-    });
+    let reports = context.reports().await;
     reports.iter().map(|report| (BlockServiceId(report.block_service), BlockId(report.block))).collect()
 }
 
