@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_client::upkeep::BlockVerdict;
-use eggs_client::{ClientError, Refusal, Span};
+use eggs_client::{ClientError, Span};
 use eggs_janitor_core::share::Search;
 use eggs_janitor_core::{Disk, Disks, Presence, SpanKey};
 use eggs_proto::limits::EDEN_DEADLINE;
@@ -145,18 +145,19 @@ async fn is_waited_for(
     if unchanged < IN_PROGRESS {
         return Ok(true);
     }
-    let is_written = match &last.blocks {
-        None => Some(false),
-        Some(blocks) => {
-            let expect = blocks.blocks.iter().map(|block| expected(&last, block)).collect();
-            is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize)
-        }
-    };
+    let is_written = check_written(context, &last).await;
     if is_written == Some(true) {
         found(&last);
         return Ok(false);
     }
     Ok(is_written.is_none() || unchanged < WRITTEN_WITHIN)
+}
+
+/// Asks the disks whether a span [`is_written`].
+async fn check_written(context: &Context, span: &Span) -> Option<bool> {
+    let Some(blocks) = &span.blocks else { return Some(false) };
+    let expect = blocks.blocks.iter().map(|block| expected(span, block)).collect();
+    is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize)
 }
 
 /// Whether enough blocks of a span exist to rebuild the others. `None` if disks that do not answer may have them.
@@ -170,15 +171,13 @@ fn is_written(verdicts: &[BlockVerdict], data: usize) -> Option<bool> {
 /// The spans of a file. Leaves out the last span of a file in writing until enough of its blocks are written.
 pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Vec<Span>, ClientError> {
     let mut spans = match context.client.spans(file).await {
-        Err(error) if error.refusal() == Some(Refusal::NotFound) => {
-            present(context.upkeep.spans_in_writing(file).await)?
-        }
+        Err(error) if error.is_not_found() => present(context.upkeep.spans_in_writing(file).await)?,
         published => return published,
     };
-    if let Some(last @ Span { blocks: Some(blocks), .. }) = spans.last() {
-        let expect = blocks.blocks.iter().map(|block| expected(last, block)).collect();
-        let is_written = is_written(&context.upkeep.check_blocks(expect).await, blocks.data as usize);
-        spans.pop_if(|_| is_written != Some(true));
+    if let Some(last @ Span { blocks: Some(_), .. }) = spans.last()
+        && check_written(context, last).await != Some(true)
+    {
+        spans.pop();
     }
     Ok(spans)
 }
@@ -186,7 +185,7 @@ pub(crate) async fn written_spans(context: &Context, file: InodeId) -> Result<Ve
 /// A file that was purged meanwhile has no spans.
 pub(crate) fn present(spans: Result<Vec<Span>, ClientError>) -> Result<Vec<Span>, ClientError> {
     match spans {
-        Err(error) if error.refusal() == Some(Refusal::NotFound) => Ok(Vec::new()),
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
         spans => spans,
     }
 }
@@ -275,13 +274,8 @@ fn block_of<'a>(span: &'a Span, report: &pb::BadBlock) -> Option<&'a pb::Block> 
 
 /// What should be found at the place of a block.
 pub(crate) fn expected(span: &Span, block: &pb::Block) -> pb::ExpectedBlock {
-    let size = block_bytes(span);
+    let size = span.blocks.as_ref().map_or(0, |blocks| blocks.stripes.saturating_mul(blocks.cell_size));
     pb::ExpectedBlock { block_service: block.block_service, block: block.block, size, crc: block.crc }
-}
-
-/// The size of each of its blocks.
-pub(crate) fn block_bytes(span: &Span) -> u32 {
-    span.blocks.as_ref().map_or(0, |blocks| blocks.stripes.saturating_mul(blocks.cell_size))
 }
 
 /// The disks that should be emptied and are not empty. Those that cannot be read come first.
