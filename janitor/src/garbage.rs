@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use eggs_client::ClientError;
 use eggs_daemon::registry::RegistryCallError;
 use eggs_janitor_core::{Disks, Presence};
@@ -114,7 +115,7 @@ async fn disks_of(context: &Context, blocks: &[pb::GarbageBlock]) -> Result<Disk
 struct Sorted {
     /// Blocks on disks that are gone need not be erased.
     gone: Vec<pb::ErasedBlock>,
-    ask: Vec<(pb::GarbageBlock, pb::ErasedBlock)>,
+    ask: Vec<pb::GarbageBlock>,
     /// The number of blocks on read-only disks. Those on disks that are away wait, too.
     read_only: u64,
 }
@@ -123,20 +124,14 @@ impl Sorted {
     fn of(blocks: Vec<pb::GarbageBlock>, disks: &Disks) -> Sorted {
         let mut sorted = Sorted::default();
         for block in blocks {
-            let done = pb::ErasedBlock {
-                file: block.file,
-                block_service: block.block_service,
-                block: block.block,
-                proof: bytes::Bytes::new(),
-            };
             let service = BlockServiceId(block.block_service);
             match disks.presence(service) {
-                Presence::Gone => sorted.gone.push(done),
+                Presence::Gone => sorted.gone.push(erased(&block, Bytes::new())),
                 Presence::Away => {}
                 Presence::Here if disks.get(service).is_some_and(|disk| disk.read_only) => {
                     sorted.read_only += 1;
                 }
-                Presence::Here => sorted.ask.push((block, done)),
+                Presence::Here => sorted.ask.push(block),
             }
         }
         sorted
@@ -145,22 +140,26 @@ impl Sorted {
 
 /// Erases the blocks on disks that answer.
 async fn erase(context: &Context, sorted: Sorted) -> Vec<pb::ErasedBlock> {
-    let Sorted { gone: mut erased, ask: asked, .. } = sorted;
-    let requests = asked.iter().map(|(block, _)| pb::EraseBlock {
+    let Sorted { mut gone, ask: asked, .. } = sorted;
+    let requests = asked.iter().map(|block| pb::EraseBlock {
         block_service: block.block_service,
         block: block.block,
         certificate: block.certificate.clone(),
     });
     let proofs = context.upkeep.erase_blocks(requests.collect()).await;
-    for ((_, done), proof) in asked.into_iter().zip(proofs) {
+    for (block, proof) in asked.into_iter().zip(proofs) {
         match proof {
-            Ok(proof) => erased.push(pb::ErasedBlock { proof, ..done }),
+            Ok(proof) => gone.push(erased(&block, proof)),
             Err(why) => {
-                tracing::debug!(block_service = %BlockServiceId(done.block_service), why, "block not erased yet");
+                tracing::debug!(block_service = %BlockServiceId(block.block_service), why, "block not erased yet");
             }
         }
     }
-    erased
+    gone
+}
+
+fn erased(block: &pb::GarbageBlock, proof: Bytes) -> pb::ErasedBlock {
+    pb::ErasedBlock { file: block.file, block_service: block.block_service, block: block.block, proof }
 }
 
 #[cfg(test)]
@@ -186,9 +185,8 @@ mod tests {
         let block = |block_service| pb::GarbageBlock { block_service, ..pb::GarbageBlock::default() };
         let disks: Disks = disks.into_iter().collect();
         let sorted = Sorted::of([0, 1, 2, 2, 3, 4, 5].map(block).to_vec(), &disks);
-        let services =
-            |blocks: &[pb::ErasedBlock]| blocks.iter().map(|b| b.block_service).collect::<Vec<_>>();
-        let asked: Vec<_> = sorted.ask.iter().map(|(_, done)| done.clone()).collect();
-        assert_eq!((services(&asked), services(&sorted.gone), sorted.read_only), (vec![1], vec![0, 4, 5], 2));
+        let asked = Vec::from_iter(sorted.ask.iter().map(|block| block.block_service));
+        let gone = Vec::from_iter(sorted.gone.iter().map(|block| block.block_service));
+        assert_eq!((asked, gone, sorted.read_only), (vec![1], vec![0, 4, 5], 2));
     }
 }
