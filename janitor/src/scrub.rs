@@ -16,12 +16,11 @@ use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskScrub as Scrub;
 
 use crate::context::{Context, PAGE};
-use crate::find::expected;
+use crate::find::{FILES_IN_FLIGHT, expected};
 
 /// Blocks and bytes in one request, so that a host answers it in time.
 const BATCH_BLOCKS: usize = 64;
 const BATCH_BYTES: u64 = 64 << 20;
-const FILES_IN_FLIGHT: usize = 16;
 /// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors that list each shard.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(3600);

@@ -110,7 +110,7 @@ impl Visit {
     /// Takes the next entry. Returns the entries that could be judged now.
     pub fn entry(&mut self, entry: Entry) -> Vec<(Entry, Verdict)> {
         let is_next_name = self.waiting.back().is_some_and(|last| last.name != entry.name);
-        let mut judged = if is_next_name { self.end_of_name() } else { Vec::new() };
+        let mut judged = if is_next_name { self.end() } else { Vec::new() };
         self.waiting.push_back(slim(entry));
         if self.waiting.len() > self.versions_max
             && let Some(oldest) = self.waiting.pop_front()
@@ -120,12 +120,8 @@ impl Visit {
         judged
     }
 
-    /// Ends the look, and returns the last entries.
+    /// Ends the look, or a name in it, and returns the last entries.
     pub fn end(&mut self) -> Vec<(Entry, Verdict)> {
-        self.end_of_name()
-    }
-
-    fn end_of_name(&mut self) -> Vec<(Entry, Verdict)> {
         let mut judged = Vec::with_capacity(self.waiting.len());
         while let Some(oldest) = self.waiting.pop_front() {
             judged.push(self.judge(oldest, u32::try_from(self.waiting.len()).unwrap_or(u32::MAX)));

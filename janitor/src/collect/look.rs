@@ -70,10 +70,7 @@ impl<'a> Look<'a> {
                 Err(error) => return Err(error),
             }
         }
-        let pinned = {
-            let mut all = context.pinned.lock();
-            all.set(self.directory, self.visit.pinned)
-        };
+        let pinned = context.pinned.lock().set(self.directory, self.visit.pinned);
         context.board.update(Collect, 0, context.now(), |task| {
             task.state.clear();
             (task.files_pinned, task.bytes_pinned) = (pinned.entries, pinned.bytes);
@@ -141,10 +138,10 @@ impl<'a> Look<'a> {
     ) -> Result<(), ClientError> {
         // An older name of an inode has died earlier, and must be removed first (GC-2).
         due.sort_by_key(|entry| entry.died_at);
-        let fates = stream::iter(due).map(|entry| self.fate_of(entry));
+        let fates = stream::iter(due).map(|entry| async { (self.check(&entry).await, entry) });
         let fates: Vec<_> = fates.buffered(effort.steps()).collect().await;
         let (mut local, mut ended, mut result) = (Vec::new(), Vec::new(), Ok(()));
-        for (entry, fate) in fates {
+        for (fate, entry) in fates {
             match fate {
                 Ok(Fate::Local) => local.push(entry),
                 Ok(fate) => ended.push((entry, fate)),
@@ -181,11 +178,6 @@ impl<'a> Look<'a> {
         let deaths = step.iter().map(death).collect();
         let op = pb::Collect { directory: self.directory.0, removal: Some(self.order.clone()), deaths };
         self.round.context.upkeep.collect(op, self.planned).await
-    }
-
-    async fn fate_of(&self, entry: pb::Entry) -> (pb::Entry, Result<Fate, ClientError>) {
-        let fate = self.check(&entry).await;
-        (entry, fate)
     }
 
     /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most entries need no request.
