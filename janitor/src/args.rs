@@ -84,15 +84,16 @@ pub struct Settings {
     pub no_rebalance: bool,
 }
 
+/// Parses the settings alone. An empty command line gives the defaults.
+#[derive(Parser)]
+struct Only {
+    #[command(flatten)]
+    settings: Settings,
+}
+
 impl Default for Settings {
     fn default() -> Settings {
-        /// Parses an empty command line, for the defaults.
-        #[derive(Parser)]
-        struct Nothing {
-            #[command(flatten)]
-            settings: Settings,
-        }
-        Nothing::parse_from(["janitor"]).settings
+        Only::parse_from(["janitor"]).settings
     }
 }
 
@@ -143,12 +144,6 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-
-    #[derive(Debug, Parser)]
-    struct Only {
-        #[command(flatten)]
-        settings: Settings,
-    }
 
     #[test]
     fn the_arguments_hold_together() {

@@ -287,8 +287,6 @@ pub(crate) fn to_empty(disks: &Disks, empty: &BTreeSet<BlockServiceId>) -> Vec<B
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use eggs_proto::flags::{DECOMMISSIONED, STALE};
 
     use super::*;
@@ -322,19 +320,9 @@ mod tests {
 
     #[test]
     fn reports_of_disks_that_are_away_wait_for_them() {
-        let disk = |flags| Disk {
-            storage_class: 2,
-            failure_domain: "a".to_owned(),
-            host: String::new(),
-            flags,
-            capacity_bytes: 0,
-            available_bytes: 0,
-            read_only: false,
-        };
-        let disks: Disks = [(1, 0), (2, STALE), (3, STALE | DECOMMISSIONED)]
-            .map(|(id, flags)| (BlockServiceId(id), disk(flags)))
-            .into_iter()
-            .collect();
+        let disk = |flags| Disk::of(&pb::BlockServiceInfo { flags, ..Default::default() });
+        let disks: Disks =
+            (1..).map(BlockServiceId).zip([0, STALE, STALE | DECOMMISSIONED].map(disk)).collect();
         let report = |service| pb::BadBlock { block_service: service, block: 7, file: 9, kind: 1 };
         let mut forget = Vec::new();
         let files = to_look_at(&disks, [1, 2, 3, 4].map(report).to_vec(), &mut forget);

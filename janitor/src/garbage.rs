@@ -171,15 +171,8 @@ mod tests {
 
     #[test]
     fn a_read_only_disk_is_not_asked_to_erase() {
-        let disk = |flags, read_only| Disk {
-            storage_class: 2,
-            failure_domain: "a".to_owned(),
-            host: String::new(),
-            flags,
-            capacity_bytes: 0,
-            available_bytes: 0,
-            read_only,
-        };
+        let disk =
+            |flags, read_only| Disk::of(&pb::BlockServiceInfo { flags, read_only, ..Default::default() });
         let disks = [(1, 0, false), (2, 0, true), (3, STALE, false), (4, LOST | DECOMMISSIONED, true)];
         let disks = disks.map(|(id, flags, read_only)| (BlockServiceId(id), disk(flags, read_only)));
         let block = |block_service| pb::GarbageBlock { block_service, ..pb::GarbageBlock::default() };

@@ -147,6 +147,24 @@ pub(crate) mod tests {
         }
     }
 
+    /// Disks 1 …
+    pub(crate) fn numbered(disks: impl IntoIterator<Item = Disk>) -> Disks {
+        (1..).map(BlockServiceId).zip(disks).collect()
+    }
+
+    /// Disks 1 … with these flags, in one domain.
+    pub(crate) fn disks(flags: &[u32]) -> Disks {
+        numbered(flags.iter().map(|&flags| disk("a", flags)))
+    }
+
+    /// Copies of one byte on these disks; block 100 + index.
+    pub(crate) fn span(on: &[u64]) -> pb::Span {
+        let block = |(block, &block_service)| pb::Block { block_service, block, ..pb::Block::default() };
+        let (parity, blocks) = (on.len() as u32 - 1, (100..).zip(on).map(block).collect());
+        let blocks = pb::Blocks { data: 1, parity, stripes: 1, cell_size: 1, blocks };
+        pb::Span { storage_class: 2, blocks: Some(blocks), ..pb::Span::default() }
+    }
+
     #[test]
     fn a_disk_that_is_away_is_gone_only_when_somebody_gave_it_up() {
         use flags::{DECOMMISSIONED, LOST, NO_READ, NO_WRITE, STALE};
@@ -173,9 +191,6 @@ pub(crate) mod tests {
     #[test]
     fn another_disk_that_is_lost_overtakes_a_look() {
         use flags::{DECOMMISSIONED, LOST, STALE};
-        let disks = |flags: &[u32]| -> Disks {
-            (1u64..).zip(flags).map(|(id, &flags)| (BlockServiceId(id), disk("a", flags))).collect()
-        };
         let before = disks(&[DECOMMISSIONED | LOST, DECOMMISSIONED, 0]);
         for (now, overtaken) in [
             ([DECOMMISSIONED | LOST, DECOMMISSIONED, 0], false),

@@ -126,26 +126,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::disks::tests::disk;
+    use crate::disks::tests::{disks, span as copies};
 
     fn span(data: u32, parity: u32) -> pb::Span {
-        let block = |index: u32| pb::Block {
-            block_service: u64::from(index) + 1,
-            block: u64::from(index) + 100,
-            ..pb::Block::default()
-        };
-        let blocks = pb::Blocks {
-            data,
-            parity,
-            stripes: 2,
-            cell_size: 4096,
-            blocks: (0..data + parity).map(block).collect(),
-        };
-        pb::Span { storage_class: 2, blocks: Some(blocks), ..pb::Span::default() }
-    }
-
-    fn disks(flags: &[u32]) -> Disks {
-        (1u64..).zip(flags).map(|(id, &flags)| (BlockServiceId(id), disk("a", flags))).collect()
+        let span = copies(&Vec::from_iter(1..=u64::from(data + parity)));
+        let blocks = pb::Blocks { data, parity, stripes: 2, cell_size: 4096, ..span.blocks.unwrap() };
+        pb::Span { blocks: Some(blocks), ..span }
     }
 
     #[test]

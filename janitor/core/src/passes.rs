@@ -138,15 +138,11 @@ mod tests {
     use eggs_proto::flags::{NO_WRITE, STALE};
 
     use super::*;
-    use crate::disks::tests::disk;
+    use crate::disks::tests::{disk, numbered};
 
     /// Hosts with three disks each, and these flags.
     fn hosts(flags: &[u32]) -> Disks {
-        let disks = flags
-            .iter()
-            .enumerate()
-            .flat_map(|(host, &flags)| [0; 3].map(|_| disk(&host.to_string(), flags)));
-        (1..).map(BlockServiceId).zip(disks).collect()
+        numbered((0..).zip(flags).flat_map(|(host, &flags)| vec![disk(&format!("{host}"), flags); 3]))
     }
 
     /// Spans of RS(4,2), by their blocks in each domain.

@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
     use crate::disks::Disk;
-    use crate::disks::tests::disk;
+    use crate::disks::tests::{disk, numbered};
 
     fn key(file: u64) -> SpanKey {
         SpanKey { file: InodeId(file), offset: 0 }
@@ -191,20 +191,19 @@ mod tests {
 
     #[test]
     fn that_there_was_no_room_is_forgotten_when_other_disks_take_blocks() {
-        let disks = |disks: Vec<Disk>| -> Disks { (1u64..).map(BlockServiceId).zip(disks).collect() };
         let (mut no_room, disk) = (NoRoom::new(2), |flags| disk("a", flags));
-        no_room.look(&disks(vec![disk(0), disk(NO_WRITE)]));
+        no_room.look(&numbered([disk(0), disk(NO_WRITE)]));
         assert_eq!([1, 1, 2, 3].map(|file| no_room.insert(key(file))), [true, false, true, false]);
         assert_eq!([1, 2, 3].map(|file| no_room.contains(key(file))), [true, true, false], "bounded");
         let fuller = Disk { available_bytes: 1, ..disk(0) };
-        no_room.look(&disks(vec![fuller, disk(LOST)]));
+        no_room.look(&numbered([fuller, disk(LOST)]));
         assert!(no_room.contains(key(1)), "the same one takes blocks");
         no_room.remove(key(1));
         assert!(!no_room.contains(key(1)) && no_room.contains(key(2)));
-        no_room.look(&disks(vec![disk(0), disk(0)]));
+        no_room.look(&numbered([disk(0), disk(0)]));
         assert!(!no_room.contains(key(2)));
         assert!(no_room.insert(key(2)));
-        no_room.look(&disks(vec![disk(0), Disk { read_only: true, ..disk(0) }]));
+        no_room.look(&numbered([disk(0), Disk { read_only: true, ..disk(0) }]));
         assert!(!no_room.contains(key(2)), "who left may be back in another place");
     }
 

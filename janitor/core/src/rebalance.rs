@@ -241,16 +241,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::disks::tests::disk;
+    use crate::disks::tests::{disk, numbered, span};
 
     fn disks(filled: &[(u64, u32)]) -> Disks {
-        let all = (1u64..).zip(filled);
-        all.map(|(id, &(filled, flags))| {
+        numbered(filled.iter().map(|&(filled, flags)| {
             let available_bytes = 1_000_000 - filled * 1000;
-            let disk = Disk { capacity_bytes: 1_000_000, available_bytes, ..disk("a", flags) };
-            (BlockServiceId(id), disk)
-        })
-        .collect()
+            Disk { capacity_bytes: 1_000_000, available_bytes, ..disk("a", flags) }
+        }))
     }
 
     #[test]
@@ -285,14 +282,10 @@ mod tests {
 
     #[test]
     fn what_moves_comes_no_closer_to_the_rest_of_its_span() {
-        let all = [(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c")];
-        let disks: Disks = all.iter().map(|&(id, domain)| (BlockServiceId(id), disk(domain, 0))).collect();
+        let disks = numbered(["a", "a", "b", "b", "c"].map(|domain| disk(domain, 0)));
         let can = |holding: &[u64], from: u64, to: &[u64]| {
-            let block = |&block_service: &u64| pb::Block { block_service, ..pb::Block::default() };
-            let blocks = pb::Blocks { blocks: holding.iter().map(block).collect(), ..pb::Blocks::default() };
-            let span = pb::Span { blocks: Some(blocks), ..pb::Span::default() };
             let to: Vec<BlockServiceId> = to.iter().copied().map(BlockServiceId).collect();
-            can_move(&span, &disks, BlockServiceId(from), &to)
+            can_move(&span(holding), &disks, BlockServiceId(from), &to)
         };
         assert!(!can(&[1, 3], 3, &[2]), "the other block is in that domain");
         assert!(can(&[1, 3], 3, &[2, 5]) && can(&[1, 3], 3, &[4]));

@@ -42,22 +42,10 @@ mod tests {
     use eggs_proto::flags::{DECOMMISSIONED, LOST, NO_READ, STALE};
 
     use super::*;
-    use crate::disks::tests::disk;
+    use crate::disks::tests::{disks, span};
 
     fn ids<const N: usize>(ids: [u64; N]) -> BTreeSet<BlockServiceId> {
         ids.map(BlockServiceId).into()
-    }
-
-    /// Disks 1 …
-    fn disks(flags: &[u32]) -> Disks {
-        (1u64..).zip(flags).map(|(id, &flags)| (BlockServiceId(id), disk("a", flags))).collect()
-    }
-
-    /// One copy more than `parity`, on these disks.
-    fn span(parity: u32, on: &[u64]) -> pb::Span {
-        let blocks = on.iter().map(|&block_service| pb::Block { block_service, ..pb::Block::default() });
-        let blocks = pb::Blocks { data: 1, parity, stripes: 1, cell_size: 1, blocks: blocks.collect() };
-        pb::Span { blocks: Some(blocks), ..pb::Span::default() }
     }
 
     #[test]
@@ -72,10 +60,10 @@ mod tests {
         let (disks, missing) = (disks(&[0, LOST, LOST, 0, LOST]), ids([2, 3, 5]));
         let left =
             |spans: &[pb::Span]| [2, 3, 5].map(|at| none_left(spans, BlockServiceId(at), &disks, &missing));
-        assert_eq!(left(&[span(2, &[1, 2, 4])]), [None; 3], "it can lose one more");
-        assert_eq!(left(&[span(2, &[1, 3, 5])]), [None, Some(0), None]);
-        assert_eq!(left(&[span(1, &[5, 1]), span(2, &[2, 3, 5])]), [Some(-1), None, None]);
-        assert_eq!(left(&[span(0, &[1]), span(2, &[1, 2, 4])]), [None; 3], "nobody wanted more copies");
+        assert_eq!(left(&[span(&[1, 2, 4])]), [None; 3], "it can lose one more");
+        assert_eq!(left(&[span(&[1, 3, 5])]), [None, Some(0), None]);
+        assert_eq!(left(&[span(&[5, 1]), span(&[2, 3, 5])]), [Some(-1), None, None]);
+        assert_eq!(left(&[span(&[1]), span(&[1, 2, 4])]), [None; 3], "nobody wanted more copies");
         assert_eq!(left(&[pb::Span::default()]), [None; 3]);
     }
 }

@@ -177,27 +177,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::disks::tests::disk;
+    use crate::disks::tests::{disk, numbered, span};
 
     /// Disks 1 … in these domains.
     fn disks(domains: &[(&str, u32)]) -> Disks {
-        (1u64..)
-            .zip(domains)
-            .map(|(id, (domain, flags))| (BlockServiceId(id), disk(domain, *flags)))
-            .collect()
-    }
-
-    /// Blocks of one byte on these disks; block 100 + index.
-    fn span(on: &[u64]) -> pb::Span {
-        let block = |(block, &block_service)| pb::Block { block_service, block, ..pb::Block::default() };
-        let blocks = pb::Blocks {
-            data: 1,
-            parity: u32::try_from(on.len()).unwrap() - 1,
-            stripes: 1,
-            cell_size: 1,
-            blocks: (100u64..).zip(on).map(block).collect(),
-        };
-        pb::Span { storage_class: 2, blocks: Some(blocks), ..pb::Span::default() }
+        numbered(domains.iter().map(|(domain, flags)| disk(domain, *flags)))
     }
 
     fn steps(span: &pb::Span, disks: &Disks) -> Option<(u32, Vec<u64>)> {
@@ -209,10 +193,7 @@ mod tests {
     #[test]
     fn blocks_too_near_each_other_are_seen() {
         let disks = disks(&[("a", 0), ("b", 0), ("b", 0)]);
-        let shared = |on: &[u64]| {
-            let shared = shared(span(on).blocks.as_ref().unwrap(), |id| domain_of(&disks, id))?;
-            Some((shared.0, shared.1))
-        };
+        let shared = |on: &[u64]| shared(span(on).blocks.as_ref().unwrap(), |id| domain_of(&disks, id));
         assert_eq!(shared(&[1, 2]), None);
         assert_eq!(shared(&[1, 9, 8]), None, "where nobody knows");
         assert_eq!(shared(&[1, 2, 3]), Some((SharedPart::FailureDomain("b"), vec![1, 2])));
@@ -245,7 +226,7 @@ mod tests {
             let mut new = disk("b", 0);
             change(&mut new);
             let all = [disk("a", 0), disk("a", 0), new];
-            steps(&span(&[1, 2]), &(1u64..).map(BlockServiceId).zip(all).collect())
+            steps(&span(&[1, 2]), &numbered(all))
         };
         assert!(new(&|_| ()).is_some());
         assert_eq!(new(&|disk| disk.flags = NO_WRITE), None);
@@ -257,7 +238,7 @@ mod tests {
             let all = [990, 990, new].map(|filled| Disk { available_bytes: 1000 - filled, ..disk("a", 0) });
             let mut all = all.to_vec();
             all[2].failure_domain = "b".to_owned();
-            steps(&span(&[1, 2]), &(1u64..).map(BlockServiceId).zip(all).collect())
+            steps(&span(&[1, 2]), &numbered(all))
         };
         assert!(full(990).is_some() && full(991).is_none(), "no fuller than where it is");
     }
@@ -268,7 +249,7 @@ mod tests {
         span.blocks.as_mut().unwrap().cell_size = 10;
         for available_bytes in 40..70 {
             let all = [disk("a", 0), disk("a", 0), Disk { available_bytes, ..disk("b", 0) }];
-            let disks = (1u64..).map(BlockServiceId).zip(all).collect();
+            let disks = numbered(all);
             let is_movable = is_movable(&shape(&span, &disks), &disks);
             assert_eq!(steps(&span, &disks).is_some(), is_movable, "{available_bytes}");
         }
