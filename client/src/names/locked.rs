@@ -83,7 +83,7 @@ impl Client {
     pub(crate) async fn await_move(&self, transaction: u64, what: &str) -> Result<()> {
         let (patience, mut backoff) = (self.shared.patience(), Backoff::default());
         while let pb::MoveOutcome::MoveMade | pb::MoveOutcome::MoveExchanged =
-            self.shared.resolve_move(transaction).await?.outcome()
+            self.shared.crossdir_read(pb::ResolveMove { transaction }).await?.outcome()
         {
             if !patience.sleep(backoff.pause(entropy())).await {
                 return Err(ClientError::refused(Refusal::Busy, "a move is not finished", what));
