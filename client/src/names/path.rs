@@ -27,17 +27,17 @@ impl Path {
         Ok(path)
     }
 
-    /// Continues from here along a relative path.
-    pub fn extend(&mut self, text: &[u8]) {
+    /// Continues from here along a relative path. Returns how many levels that leads above the beginning of this path.
+    pub fn extend(&mut self, text: &[u8]) -> usize {
+        let mut above = 0;
         for name in text.split(|&byte| byte == b'/') {
             match name {
                 b"" | b"." => {}
-                b".." => {
-                    self.names.pop();
-                }
+                b".." => above += usize::from(self.names.pop().is_none()),
                 name => self.names.push(Bytes::copy_from_slice(name)),
             }
         }
+        above
     }
 
     /// The path of the parent directory, and the last name; `None` for the root.

@@ -1,6 +1,7 @@
 //! Finds the inode that a path leads to, with one request per host on the way. Symbolic links are followed
 //! here.
 
+use std::borrow::Cow;
 use std::iter;
 use std::time::Instant;
 
@@ -156,11 +157,11 @@ impl Client {
         first: Option<Box<pb::WalkReply>>,
     ) -> BoxFuture<'a, Result<Walked>> {
         Box::pin(async move {
-            let (mut path, mut first) = (path, first);
+            let (mut start, mut path, mut first) = (Cow::Borrowed(start), path, first);
             // Names at its end that are not of a link's target.
             let mut own = path.names.len();
             for _ in 0..=LINKS_MAX {
-                let (walked, consumed) = self.walk_to_link(start, &path, want, what, first.take()).await?;
+                let (walked, consumed) = self.walk_to_link(&start, &path, want, what, first.take()).await?;
                 let at_end = consumed == path.names.len();
                 let rest = path.names.split_off(consumed);
                 if !walked.inode.is_symlink() || (at_end && !want.follow) {
@@ -173,21 +174,26 @@ impl Client {
                 own = rest.len();
                 let target = self.link_target(walked.inode, walked.spans, walked.all_spans).await?;
                 if target.first() == Some(&b'/') {
-                    if start.inode != InodeId::ROOT {
-                        // An absolute target leaves the directory the walk began in.
-                        let mut path = Path::parse(&target)?;
-                        path.names.extend(rest);
-                        return Box::pin(self.walk(&Start::root(), path, want, what)).await;
-                    }
+                    start = Cow::Owned(Start::root());
                     path.names.clear();
                 } else {
                     path.names.pop();
                 }
-                path.extend(&target);
+                for _ in 0..path.extend(&target) {
+                    if start.inode != InodeId::ROOT {
+                        start = Cow::Owned(self.parent_start(start.inode, what).await?);
+                    }
+                }
                 path.names.extend(rest);
             }
             Err(ClientError::refused(Refusal::TooDeep, "too many levels of symbolic links", what))
         })
+    }
+
+    /// The directory in which `directory` is now.
+    async fn parent_start(&self, directory: InodeId, what: &str) -> Result<Start> {
+        let parent = self.stat_inode(directory).await?.parent.filter(|parent| !parent.is_null());
+        Ok(self.directory_inode(parent.ok_or_else(|| ClientError::not_found(what))?).await?.start())
     }
 
     /// Walks until the end or the first link; says how many names were consumed.

@@ -640,3 +640,26 @@ async fn readers_in_order_are_read_ahead_for_and_get_the_right_bytes() {
     }
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_leads_to_the_same_file_from_its_directory_as_by_its_path() {
+    let world = World::start().await;
+    let client = &world.client;
+    client.mkdir_all("/a/b").await.unwrap();
+    for path in ["/x", "/a/x", "/a/b/x"] {
+        client.put_bytes(path, path.into(), &CreateOptions::default()).await.unwrap();
+    }
+    let directory = client.directory("/a/b").await.unwrap();
+    let links =
+        [("x", "/a/b/x"), ("../x", "/a/x"), ("../b/1", "/a/x"), ("../../../x", "/x"), ("/a/b/1", "/a/x")];
+    for (name, (target, file)) in links.into_iter().enumerate() {
+        client.make(format!("/a/b/{name}")).symlink(target).await.unwrap();
+        let by_path = client.open(format!("/a/b/{name}")).await.unwrap();
+        for reader in [by_path, directory.open(name.to_string()).await.unwrap()] {
+            assert_eq!(reader.read_at(0, 100).await.unwrap(), file, "{target}");
+        }
+    }
+    client.make("/a/b/loop").symlink("../b/loop").await.unwrap();
+    assert_eq!(kind(directory.open("loop").await), Refusal::TooDeep);
+    world.stop().await;
+}
