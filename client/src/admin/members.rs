@@ -50,7 +50,7 @@ impl Client {
         let started = Instant::now();
         loop {
             let left = timeout.saturating_sub(started.elapsed());
-            match self.shared.fetch_map(left.clamp(LOOKED_EVERY, self.shared.options.timeout)).await {
+            match self.shared.fetch_map(left.max(LOOKED_EVERY).min(self.shared.options.timeout)).await {
                 Ok(map) => {
                     self.shared.learn(&map);
                     if let Some(found) = judge(&map) {

@@ -663,3 +663,17 @@ async fn a_link_leads_to_the_same_file_from_its_directory_as_by_its_path() {
     assert_eq!(kind(directory.open("loop").await), Refusal::TooDeep);
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_with_a_short_timeout_can_wait_for_the_map() {
+    let world = World::start().await;
+    let (address, started) = (world.cluster.address(), Instant::now());
+    let hasty = loop {
+        match Client::builder().address(address).timeout(Duration::from_millis(150)).connect().await {
+            Ok(client) => break client,
+            Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
+        }
+    };
+    assert_eq!(hasty.wait_for(PATIENCE, |map| Some(map.stores.len())).await.unwrap(), Some(3));
+    world.stop().await;
+}
