@@ -83,10 +83,12 @@ pub struct Names {
     instants: Instants,
     /// By thread: opens that the kernel tries once more ([`open`]).
     refused: BTreeMap<u32, Refused>,
-    /// By thread: look-ups that an open may follow ([`expected`]).
+    /// By thread: look-ups that an open may follow ([`lookup_open`]).
     look_ups: BTreeMap<u32, LookUp>,
-    /// Outputs of this step, beside what becomes of the request.
-    more: Vec<Output>,
+    /// The time of this step.
+    now: Duration,
+    /// The outputs of this step so far.
+    outputs: Vec<Output>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -122,120 +124,110 @@ impl Names {
             instants: Instants::default(),
             refused: BTreeMap::new(),
             look_ups: BTreeMap::new(),
-            more: Vec::new(),
+            now,
+            outputs: Vec::new(),
         }
     }
 
     /// Takes in what has happened. `now` is the time since any beginning.
     pub fn step(&mut self, event: Event, now: Duration) -> Vec<Output> {
+        self.now = now;
         match event {
             Event::Asked { id, request } => {
-                let next = match self.check_before(&request, now) {
+                let next = match self.check_before(&request) {
                     Some(call) => Ok(Next::Ask(call)),
-                    None => self.begin(&request, now),
+                    None => self.begin(&request),
                 };
-                self.go_on(id, request, next, now)
+                self.go_on(id, request, next);
             }
             Event::Answered { id, question, answer } => {
                 let next = match question.call {
-                    Call::Mounted | Call::CheckPath { .. } => self.have_checked(&question, answer, now),
-                    Call::MakeEggs { .. } => self.have_made_eggs(&question, answer, now),
-                    _ => self.check_after(&question, answer, now),
+                    Call::Mounted | Call::CheckPath { .. } => self.have_checked(&question, answer),
+                    Call::MakeEggs { .. } => self.have_made_eggs(&question, answer),
+                    _ => self.check_after(&question, answer),
                 };
-                self.go_on(id, question.request, next, now)
+                self.go_on(id, question.request, next);
             }
-            Event::Forgotten { node, count } => {
-                self.nodes.forget(node, count);
-                Vec::new()
-            }
-            Event::Undelivered(reply) => {
-                self.take_back(reply);
-                std::mem::take(&mut self.more)
-            }
+            Event::Forgotten { node, count } => self.nodes.forget(node, count),
+            Event::Undelivered(reply) => self.take_back(reply),
             Event::Written { node, first, found, is_named, must_reread } => {
                 self.written((node, first), found, is_named, must_reread);
-                std::mem::take(&mut self.more)
             }
-            Event::Released { node } => {
-                self.close_node(node);
-                std::mem::take(&mut self.more)
-            }
+            Event::Released { node } => self.close_node(node),
             Event::Unmounted => {
                 let open: Vec<HandleId> = self.opened.keys().copied().collect();
                 open.into_iter().for_each(|handle| self.let_go(handle));
-                std::mem::take(&mut self.more)
             }
         }
+        std::mem::take(&mut self.outputs)
     }
 
-    fn go_on(&mut self, id: RequestId, request: Request, next: Decision, now: Duration) -> Vec<Output> {
-        let mut outputs = std::mem::take(&mut self.more);
+    fn go_on(&mut self, id: RequestId, request: Request, next: Decision) {
         let ask = |call, held| {
-            let question = Question { request, call, asked: self.changes, asked_at: now, held };
+            let question = Question { request, call, asked: self.changes, asked_at: self.now, held };
             Output::Ask { id, question: Box::new(question) }
         };
-        outputs.push(match next {
+        self.outputs.push(match next {
             Ok(Next::Reply(reply)) => Output::Reply { id, reply: Ok(reply) },
             Ok(Next::Ask(call)) => ask(call, None),
             Ok(Next::Hold(call, held)) => ask(call, Some(held)),
             Err(errno) => Output::Reply { id, reply: Err(errno) },
         });
-        outputs
     }
 
-    fn begin(&mut self, request: &Request, now: Duration) -> Decision {
+    fn begin(&mut self, request: &Request) -> Decision {
         if let Some(step) = self.make_eggs(request) {
             return step;
         }
         match request {
-            Request::Lookup { parent, name, thread } => self.lookup(*parent, name, *thread, now),
-            Request::Attributes { node } => self.attributes(*node, now),
-            Request::SetAttributes { node, changes } => self.set_attributes(*node, *changes, now),
+            Request::Lookup { parent, name, thread } => self.lookup(*parent, name, *thread),
+            Request::Attributes { node } => self.attributes(*node),
+            Request::SetAttributes { node, changes } => self.set_attributes(*node, *changes),
             Request::ReadLink { node } => self.read_link(*node),
             Request::Make { parent, name, what, mode, owner } => {
                 self.make(*parent, name, what.clone(), *mode, *owner)
             }
             Request::Remove { parent, name, is_directory } => self.remove(*parent, name, *is_directory),
             Request::Rename { from, to, how } => self.rename(from, to, *how),
-            Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request, now),
+            Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request),
             Request::SetXattr { node, name, value, when } => self.set_xattr(*node, name, value, *when),
             Request::RemoveXattr { node, name } => self.remove_xattr(*node, name),
-            Request::Open { node, how } => self.open(*node, *how, now),
+            Request::Open { node, how } => self.open(*node, *how),
             Request::Create { parent, name, mode, owner, .. } => {
                 self.make(*parent, name, New::File, *mode, *owner)
             }
             Request::Truncate { node, .. } => self.truncate(*node),
-            Request::OpenDirectory { node } => self.open_directory(*node, now),
-            Request::List { handle, wanted } => self.list(*handle, *wanted, now),
+            Request::OpenDirectory { node } => self.open_directory(*node),
+            Request::List { handle, wanted } => self.list(*handle, *wanted),
             Request::Close { handle } => {
-                self.have_read_past(*handle, now);
+                self.have_read_past(*handle);
                 self.close(*handle)
             }
         }
     }
 
-    fn answered(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Decision {
+    fn answered(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
         match &question.request {
-            Request::Lookup { .. } => self.looked_up(question, answer, now),
-            Request::Attributes { node } => self.have_attributes(*node, question, answer, now),
-            Request::SetAttributes { node, .. } => self.have_set_attributes(*node, question, answer, now),
+            Request::Lookup { .. } => self.looked_up(question, answer),
+            Request::Attributes { node } => self.have_attributes(*node, question, answer),
+            Request::SetAttributes { node, .. } => self.have_set_attributes(*node, question, answer),
             Request::ReadLink { .. } => match answer? {
                 Answer::Target(target) => Ok(Next::Reply(Reply::Data(target))),
                 _ => Err(Errno::IO),
             },
-            Request::Make { parent, .. } => self.have_made(*parent, question, answer, now),
+            Request::Make { parent, .. } => self.have_made(*parent, question, answer),
             Request::Remove { parent, .. } => self.have_removed(*parent, question, answer),
             Request::Rename { from, to, .. } => self.have_renamed((from.0, to.0), question, answer),
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => {
-                self.have_xattrs(*node, question, answer, now)
+                self.have_xattrs(*node, question, answer)
             }
             Request::SetXattr { node, .. } | Request::RemoveXattr { node, .. } => {
                 self.have_changed_xattrs(*node, answer)
             }
-            Request::Open { node, how } => self.have_opened(*node, *how, question, answer, now),
-            Request::Create { parent, how, .. } => self.have_created(*parent, *how, question, answer, now),
-            Request::Truncate { node, .. } => self.have_truncated(*node, question, answer, now),
-            Request::List { handle, wanted } => self.have_listed(*handle, *wanted, question, answer, now),
+            Request::Open { node, how } => self.have_opened(*node, *how, question, answer),
+            Request::Create { parent, how, .. } => self.have_created(*parent, *how, question, answer),
+            Request::Truncate { node, .. } => self.have_truncated(*node, question, answer),
+            Request::List { handle, wanted } => self.have_listed(*handle, *wanted, question, answer),
             // These are answered at once.
             Request::OpenDirectory { .. } | Request::Close { .. } => Err(Errno::IO),
         }

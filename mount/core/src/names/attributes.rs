@@ -12,11 +12,11 @@ use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Question, Reply};
 
 impl Names {
-    pub(super) fn attributes(&mut self, id: NodeId, now: Duration) -> Decision {
+    pub(super) fn attributes(&mut self, id: NodeId) -> Decision {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let is_known_here = is_special(node.inode()) || node.written.is_some();
         // The kernel asks again for what it was told a moment ago: for the time of birth, and after each read.
-        let known_for = node.known_until.saturating_sub(now);
+        let known_for = node.known_until.saturating_sub(self.now);
         if !is_known_here && known_for.is_zero() {
             return Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }));
         }
@@ -31,7 +31,6 @@ impl Names {
         id: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Result<bool, Errno> {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
@@ -46,7 +45,7 @@ impl Names {
             Err(errno) => return Err(errno),
         };
         let view = self.nodes.get(id).ok_or(Errno::STALE)?.view;
-        let until = now + self.believed(view);
+        let until = self.now + self.believed(view);
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         Ok(node.inode() == found.attributes.inode && node.learn(found, question.asked, until))
     }
@@ -56,15 +55,14 @@ impl Names {
         id: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
-        let is_new = self.learn(id, question, answer, now)?;
+        let is_new = self.learn(id, question, answer)?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let believed = if is_new { self.believed(node.view) } else { Duration::ZERO };
         Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
-    pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes, now: Duration) -> Decision {
+    pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes) -> Decision {
         let inode = self.to_change(id)?;
         // As on a FAT file system: what is shown as the owner of everything cannot be changed.
         let is_other = |shown: Option<u32>, given: Option<u32>| {
@@ -84,7 +82,7 @@ impl Names {
             ..changes
         };
         if changes == Changes::default() {
-            return self.attributes(id, now);
+            return self.attributes(id);
         }
         Ok(Next::Ask(Call::SetAttributes { inode, changes }))
     }
@@ -94,10 +92,9 @@ impl Names {
         id: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
         let Call::SetAttributes { inode, changes } = &question.call else {
-            return self.have_attributes(id, question, answer, now);
+            return self.have_attributes(id, question, answer);
         };
         // Another host has replaced its placeholder. The kernel looks the path up again.
         let done_at =

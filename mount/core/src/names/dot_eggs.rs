@@ -5,8 +5,6 @@
 //! for names that the cluster does not have, so a real `.eggs` works as any directory, and has the three names as well. The kernel
 //! cannot say that a look-up is for mkdir(2), so `.eggs` always exists. It becomes a real directory with the first change in it.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
@@ -34,33 +32,26 @@ impl Names {
         directory: InodeId,
         name: &Bytes,
         thread: u32,
-        now: Duration,
     ) -> Option<Decision> {
         match directory {
-            EGGS => Some(self.in_eggs(name, now).ok_or(Errno::NOENT)),
-            TIMES => Some(self.lookup_past(Call::Root { time: name.clone() }, thread, now)),
-            SNAPSHOTS => Some(self.lookup_past(Call::Snapshot { name: name.clone() }, thread, now)),
+            EGGS => Some(self.in_eggs(name).ok_or(Errno::NOENT)),
+            TIMES => Some(self.lookup_past(Call::Root { time: name.clone() }, thread)),
+            SNAPSHOTS => Some(self.lookup_past(Call::Snapshot { name: name.clone() }, thread)),
             _ => None,
         }
     }
 
     /// What stands in for a name that the cluster does not have.
-    pub(super) fn stand_in(
-        &mut self,
-        view: View,
-        place: &NameInDir,
-        asked: u64,
-        now: Duration,
-    ) -> Option<Next> {
+    pub(super) fn stand_in(&mut self, view: View, place: &NameInDir, asked: u64) -> Option<Next> {
         let eggs = self.eggs_place();
         if view != self.settings.view {
             return None;
         }
         if *place == eggs {
-            return Some(self.eggs(asked, now));
+            return Some(self.eggs(asked));
         }
         let real = self.nodes.get(self.nodes.at(view, &eggs)?)?.inode();
-        if place.directory == real { self.in_eggs(&place.name, now) } else { None }
+        if place.directory == real { self.in_eggs(&place.name) } else { None }
     }
 
     fn eggs_place(&self) -> NameInDir {
@@ -68,19 +59,19 @@ impl Names {
     }
 
     /// `.eggs` while there is no real one. It has the permissions of the root, in which it would be made.
-    pub(super) fn eggs(&mut self, asked: u64, now: Duration) -> Next {
+    pub(super) fn eggs(&mut self, asked: u64) -> Next {
         let found = self.special(EGGS, self.nodes.root().attributes.mode);
-        Next::Reply(Reply::Entry(self.entry((self.settings.view, self.eggs_place()), found, asked, now)))
+        Next::Reply(Reply::Entry(self.entry((self.settings.view, self.eggs_place()), found, asked)))
     }
 
-    fn in_eggs(&mut self, name: &[u8], now: Duration) -> Option<Next> {
+    fn in_eggs(&mut self, name: &[u8]) -> Option<Next> {
         let (view, found) = match name {
             b"at" => (self.settings.view, self.special(TIMES, 0o555)),
             b"snapshots" => (self.settings.view, self.special(SNAPSHOTS, 0o555)),
             b"dead" => (View::Dead, self.nodes.root()),
             _ => return None,
         };
-        Some(Next::Reply(Reply::Entry(self.entry((view, top(&[name])), found, self.changes, now))))
+        Some(Next::Reply(Reply::Entry(self.entry((view, top(&[name])), found, self.changes))))
     }
 
     fn special(&self, inode: InodeId, mode: u32) -> InodeInfo {
@@ -109,12 +100,7 @@ impl Names {
     }
 
     /// The node of `.eggs` stands for the real directory from now on, and the request begins again.
-    pub(super) fn have_made_eggs(
-        &mut self,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-        now: Duration,
-    ) -> Decision {
+    pub(super) fn have_made_eggs(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
         // Another program was faster, or the root is gone. The kernel looks the path up again.
         let is_outdated = |errno| errno == Errno::EXIST || errno == Errno::NOENT;
         let answer = answer.map_err(|errno| if is_outdated(errno) { Errno::STALE } else { errno })?;
@@ -126,7 +112,7 @@ impl Names {
         self.nodes.outdate(NodeId::ROOT);
         let id = self.changed_eggs(&question.request).ok_or(Errno::STALE)?;
         self.nodes.set_inode(id, inode);
-        self.begin(&question.request, now)
+        self.begin(&question.request)
     }
 
     /// The place of a name that is to be made, removed or renamed.

@@ -122,15 +122,15 @@ impl Listing {
 }
 
 impl Names {
-    pub(super) fn open_directory(&mut self, id: NodeId, now: Duration) -> Decision {
+    pub(super) fn open_directory(&mut self, id: NodeId) -> Decision {
         let (_, directory) = self.directory(id)?;
         let handle = self.next_handle();
-        self.listings.insert(handle, Listing::new(id, directory, now));
+        self.listings.insert(handle, Listing::new(id, directory, self.now));
         self.nodes.open(id);
         Ok(Next::Reply(Reply::Opened(Opened { handle, keep_pages: false, flushes: false })))
     }
 
-    pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted, now: Duration) -> Decision {
+    pub(super) fn list(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let (view, directory) = self.directory(self.listings.get(&handle).ok_or(Errno::BADF)?.node)?;
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if wanted.offset == 0 {
@@ -148,23 +148,17 @@ impl Names {
             listing.load_special(BTreeMap::new());
         }
         let number = wanted.offset.max(FIRST);
-        if now < listing.known_until {
-            return self.list_from(handle, number, wanted, now);
+        if self.now < listing.known_until {
+            return self.list_from(handle, number, wanted);
         }
         let (after, first) = listing.before(number);
         Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
     }
 
     /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`: now, in the cluster.
-    pub(super) fn list_as_opened(
-        &self,
-        handle: HandleId,
-        call: &Call,
-        time: Time,
-        now: Duration,
-    ) -> Decision {
+    pub(super) fn list_as_opened(&self, handle: HandleId, call: &Call, time: Time) -> Decision {
         let Call::List { directory, after, first, plus, .. } = call.clone() else { return Err(Errno::IO) };
-        let ago = now.saturating_sub(self.listings.get(&handle).ok_or(Errno::BADF)?.opened_at);
+        let ago = self.now.saturating_sub(self.listings.get(&handle).ok_or(Errno::BADF)?.opened_at);
         if ago > AS_OPENED_FOR {
             return Err(Errno::STALE);
         }
@@ -173,14 +167,14 @@ impl Names {
     }
 
     /// Replies with entries from a number on, or asks for them.
-    fn list_from(&mut self, handle: HandleId, number: u64, wanted: Wanted, now: Duration) -> Decision {
+    fn list_from(&mut self, handle: HandleId, number: u64, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         let (view, directory) = self.directory(listing.node)?;
         let (after, first) = match listing.find(number, wanted.plus) {
             None => listing.before(number),
             Some(at) => {
                 let (end, ended) = (listing.first + listing.page.entries.len() as u64, listing.page.ended);
-                let names = self.names_from(handle, at, wanted, now);
+                let names = self.names_from(handle, at, wanted);
                 if ended || !names.is_empty() {
                     return Ok(Next::Reply(Reply::Names(names)));
                 }
@@ -197,11 +191,10 @@ impl Names {
         wanted: Wanted,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         if self.directory(listing.node)?.1 != listing.directory {
-            return self.list(handle, wanted, now);
+            return self.list(handle, wanted);
         }
         // The C library takes ENOENT for the end of the directory.
         let answer = answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })?;
@@ -209,19 +202,19 @@ impl Names {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
             (Call::Snapshots, Answer::Snapshots(snapshots)) => {
                 self.listings.get_mut(&handle).ok_or(Errno::BADF)?.load_special(snapshots);
-                return self.list_from(handle, wanted.offset.max(FIRST), wanted, now);
+                return self.list_from(handle, wanted.offset.max(FIRST), wanted);
             }
             _ => return Err(Errno::IO),
         };
-        let known_until = now + self.believed(*view);
+        let known_until = self.now + self.believed(*view);
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         listing.load(*first, page, *plus);
         (listing.known_until, listing.asked) = (known_until, question.asked);
-        self.list_from(handle, wanted.offset.max(*first), wanted, now)
+        self.list_from(handle, wanted.offset.max(*first), wanted)
     }
 
     /// As many entries as there is room for: `.` and `..` if they are wanted, and those of the page from `at` on.
-    fn names_from(&mut self, handle: HandleId, at: usize, wanted: Wanted, now: Duration) -> Vec<Named> {
+    fn names_from(&mut self, handle: HandleId, at: usize, wanted: Wanted) -> Vec<Named> {
         let mut names = Vec::new();
         let Some(listing) = self.listings.get_mut(&handle) else { return names };
         // Taken out, since entries change the nodes.
@@ -252,8 +245,8 @@ impl Names {
             }
             let past = self.listings.get(&handle).and_then(|listing| listing.snapshots.get(&listed.name));
             names.push(match past.filter(|_| wanted.plus).cloned() {
-                Some(past) => self.named_snapshot(listed, past, offset, now),
-                None => self.named(node, listed, offset, wanted.plus, (asked, now)),
+                Some(past) => self.named_snapshot(listed, past, offset),
+                None => self.named(node, listed, offset, wanted.plus, asked),
             });
         }
         if let Some(listing) = self.listings.get_mut(&handle) {
@@ -271,26 +264,19 @@ impl Names {
         if number == 0 { directory } else { parent().unwrap_or(NodeId::ROOT) }
     }
 
-    fn named_snapshot(&mut self, listed: &Listed, past: Past, offset: u64, now: Duration) -> Named {
-        let entry = self.past_root(top(&[b"snapshots", &listed.name]), past, now);
+    fn named_snapshot(&mut self, listed: &Listed, past: Past, offset: u64) -> Named {
+        let entry = self.past_root(top(&[b"snapshots", &listed.name]), past);
         let (name, node, kind) = (listed.name.clone(), entry.shown.node, InodeType::Directory);
         Named { name, node, kind, special_file: None, offset, entry: Some(entry) }
     }
 
-    fn named(
-        &mut self,
-        directory: NodeId,
-        listed: &Listed,
-        offset: u64,
-        plus: bool,
-        (asked, now): (u64, Duration),
-    ) -> Named {
+    fn named(&mut self, directory: NodeId, listed: &Listed, offset: u64, plus: bool, asked: u64) -> Named {
         let (name, special_file) = (listed.name.clone(), listed.inode.special_file());
         let (view, inode) = self.directory(directory).unwrap_or((View::Now, InodeId::NULL));
         if let (true, Some(found)) = (plus, listed.found.clone()) {
             let kind = found.attributes.kind;
             let place = (view, NameInDir { directory: inode, name: name.clone() });
-            let entry = self.entry(place, found, asked, now);
+            let entry = self.entry(place, found, asked);
             return Named { name, node: entry.shown.node, kind, special_file, offset, entry: Some(entry) };
         }
         let identity = listed.found.as_ref().map_or(0, |found| found.attributes.identity);

@@ -12,17 +12,17 @@ use crate::numbers::NodeId;
 use crate::request::{Answer, Call, Entry, HandleId, NameInDir, Notice, Output, Question, Reply, Request};
 
 impl Names {
-    pub(super) fn lookup(&mut self, parent: NodeId, name: &Bytes, thread: u32, now: Duration) -> Decision {
+    pub(super) fn lookup(&mut self, parent: NodeId, name: &Bytes, thread: u32) -> Decision {
         let (view, directory) = self.directory(parent)?;
-        if let Some(step) = self.lookup_special(directory, name, thread, now) {
+        if let Some(step) = self.lookup_special(directory, name, thread) {
             return step;
         }
         let place = NameInDir { directory, name: name.clone() };
         // Elsewhere than now, names are believed.
-        let open = if view == View::Now { self.expect_open(thread, &place, now) } else { None };
+        let open = if view == View::Now { self.expect_open(thread, &place) } else { None };
         if view == View::Now
             && open.is_none()
-            && let Some(step) = self.look_nearby(&place, thread, now)
+            && let Some(step) = self.look_nearby(&place, thread)
         {
             return step;
         }
@@ -38,33 +38,28 @@ impl Names {
         }
     }
 
-    pub(super) fn looked_up(
-        &mut self,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-        now: Duration,
-    ) -> Decision {
+    pub(super) fn looked_up(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
         let Request::Lookup { name, thread, .. } = &question.request else { return Err(Errno::IO) };
         match &question.call {
             Call::Lookup { view, place, open } => {
                 if *view == View::Now && answer.is_ok() {
-                    self.nearby.have_found(place.directory, now);
+                    self.nearby.have_found(place.directory, self.now);
                 }
                 let open = open.filter(|_| matches!(answer, Ok(Answer::Opened(_))));
-                self.have_looked_up((*view, place), (*thread, open), question.asked, answer, now)
+                self.have_looked_up((*view, place), (*thread, open), question.asked, answer)
             }
             Call::Nearby { directory, asked_at, .. } => {
                 let (view, place) = (View::Now, NameInDir { directory: *directory, name: name.clone() });
                 match self.have_nearby(&place, (*asked_at, question.asked), answer) {
                     Some(answer) => {
-                        self.have_looked_up((view, &place), (*thread, None), question.asked, answer, now)
+                        self.have_looked_up((view, &place), (*thread, None), question.asked, answer)
                     }
                     None => Ok(Next::Ask(Call::Lookup { view, place, open: None })),
                 }
             }
             call => {
                 let Answer::Root(past, time) = answer? else { return Err(Errno::IO) };
-                self.have_past(call, *thread, (past, time), now)
+                self.have_past(call, *thread, (past, time))
             }
         }
     }
@@ -76,15 +71,14 @@ impl Names {
         (thread, open): (u32, Option<HandleId>),
         asked: u64,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {
                 let (version, is_file) = (found.attributes.inode, found.attributes.is_file());
-                let mut entry = self.seen((view, place.clone()), found, asked, now);
+                let mut entry = self.seen((view, place.clone()), found, asked, self.now);
                 match open {
                     Some(_) => entry.believed = Duration::ZERO,
-                    None => self.believe(&entry, now),
+                    None => self.believe(&entry),
                 }
                 if is_file {
                     let open = open.map(|handle| (version, handle));
@@ -93,7 +87,7 @@ impl Names {
                 Ok(Next::Reply(Reply::Entry(entry)))
             }
             Ok(_) => Err(Errno::IO),
-            Err(Errno::NOENT) => Ok(match self.stand_in(view, place, asked, now) {
+            Err(Errno::NOENT) => Ok(match self.stand_in(view, place, asked) {
                 Some(special) => special,
                 None => Next::Reply(Reply::Missing(self.missing(view, place, asked))),
             }),
@@ -125,37 +119,32 @@ impl Names {
     }
 
     /// What the kernel is told of a name and of what it leads to. It counts as a look-up.
-    pub(super) fn entry(
-        &mut self,
-        place: (View, NameInDir),
-        found: InodeInfo,
-        asked: u64,
-        now: Duration,
-    ) -> Entry {
-        let entry = self.seen(place, found, asked, now);
-        self.believe(&entry, now);
+    pub(super) fn entry(&mut self, place: (View, NameInDir), found: InodeInfo, asked: u64) -> Entry {
+        let entry = self.seen(place, found, asked, self.now);
+        self.believe(&entry);
         entry
     }
 
     /// Notes that the kernel may know a file by its name from now on.
-    pub(super) fn believe(&mut self, entry: &Entry, now: Duration) {
+    pub(super) fn believe(&mut self, entry: &Entry) {
         if let Some(node) = self.nodes.get_mut(entry.shown.node) {
-            node.named_at = Some(now);
+            node.named_at = Some(self.now);
         }
     }
 
+    /// `learned_at`: from when on the answer ages.
     pub(super) fn seen(
         &mut self,
         (view, place): (View, NameInDir),
         found: InodeInfo,
         asked: u64,
-        now: Duration,
+        learned_at: Duration,
     ) -> Entry {
         let believed = self.believed(view);
         let (name_is_new, found_in) = (self.is_as_asked(view, &place, asked), place.directory);
         let place = Some(place).filter(|_| name_is_new);
-        let seen = self.nodes.found(view, place, found, asked, now + believed);
-        self.more.extend(self.nodes.too_many().into_iter().map(Output::Notice));
+        let seen = self.nodes.found(view, place, found, asked, learned_at + believed);
+        self.outputs.extend(self.nodes.too_many().into_iter().map(Output::Notice));
         // A directory has one name, so the kernel moves it by itself. But while it looks a name up for a rename, it cannot take a directory
         // away from another parent: the rename fails with ESTALE, and the kernel tries it once more. By then the old name must be gone.
         // This does not help if a program is in the directory: the kernel keeps it under the old parent until a look-up without a rename.
@@ -165,7 +154,7 @@ impl Names {
         if let Some(NameInDir { directory, name }) = former
             && let Some(parent) = self.nodes.of_inode(view, directory)
         {
-            self.more.push(Output::Notice(Notice::Forget { parent, name }));
+            self.outputs.push(Output::Notice(Notice::Forget { parent, name }));
         }
         let if_new = |is_new| if is_new { believed } else { Duration::ZERO };
         Entry {

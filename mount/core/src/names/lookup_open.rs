@@ -38,7 +38,7 @@ pub(super) struct LookUp {
 
 impl Names {
     /// A thread looks up a name. Returns a handle to open the file under, if an open is expected to follow.
-    pub(super) fn expect_open(&mut self, thread: u32, place: &NameInDir, now: Duration) -> Option<HandleId> {
+    pub(super) fn expect_open(&mut self, thread: u32, place: &NameInDir) -> Option<HandleId> {
         let before = self.look_ups.remove(&thread);
         let opens = before.as_ref().is_some_and(|before| {
             // The second look-up of a name is that of an open, if the first one was that of a stat.
@@ -46,21 +46,22 @@ impl Names {
         });
         self.forget_look_up(before);
         let mut others = self.look_ups.iter();
-        let old = others.find(|(_, look_up)| now > look_up.at + REMEMBERED_FOR).map(|(&thread, _)| thread);
+        let old =
+            others.find(|(_, look_up)| self.now > look_up.at + REMEMBERED_FOR).map(|(&thread, _)| thread);
         let old = old.and_then(|thread| self.look_ups.remove(&thread));
         self.forget_look_up(old);
         // A thread that cannot be seen from here has no number.
         if thread == 0 || self.look_ups.len() >= THREADS_MAX {
             return None;
         }
-        let look_up = LookUp { place: place.clone(), at: now, opens, node: None, open: None };
+        let look_up = LookUp { place: place.clone(), at: self.now, opens, node: None, open: None };
         self.look_ups.insert(thread, look_up);
         opens.then(|| self.next_handle())
     }
 
     fn forget_look_up(&mut self, look_up: Option<LookUp>) {
         let open = look_up.and_then(|look_up| look_up.open);
-        self.more.extend(open.map(|(_, handle)| Output::Close(handle)));
+        self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));
     }
 
     /// The look-up of a thread has found a file. `open`: the version and the handle, if it was opened.
@@ -75,12 +76,12 @@ impl Names {
         match self.look_ups.get_mut(&thread).filter(is_last) {
             Some(look_up) => (look_up.opens, look_up.node, look_up.open) = (false, Some(node), open),
             // The program was killed meanwhile.
-            None => self.more.extend(open.map(|(_, handle)| Output::Close(handle))),
+            None => self.outputs.extend(open.map(|(_, handle)| Output::Close(handle))),
         }
     }
 
     /// The handle under which a file is open already, if it was opened by the look-up with which this open(2) began.
-    pub(super) fn open_expected(&mut self, id: NodeId, thread: u32, now: Duration) -> Option<HandleId> {
+    pub(super) fn open_expected(&mut self, id: NodeId, thread: u32) -> Option<HandleId> {
         let look_up = self.look_ups.get_mut(&thread).filter(|look_up| look_up.node == Some(id))?;
         look_up.opens = true;
         let (version, handle) = look_up.open.take()?;
@@ -90,10 +91,10 @@ impl Names {
             // A reply from just before the look-up may have reached the kernel after it.
             is_unchanged && is_there && node.named_at.is_none_or(|named_at| named_at + SOON < look_up.at)
         });
-        if is_newest && now < look_up.at + SOON {
+        if is_newest && self.now < look_up.at + SOON {
             return Some(handle);
         }
-        self.more.push(Output::Close(handle));
+        self.outputs.push(Output::Close(handle));
         None
     }
 }

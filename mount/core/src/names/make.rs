@@ -41,9 +41,8 @@ impl Names {
         parent: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
-        Ok(Next::Reply(Reply::Entry(self.made(parent, question, answer, now)?)))
+        Ok(Next::Reply(Reply::Entry(self.made(parent, question, answer)?)))
     }
 
     /// The entry of what was made. It counts as a look-up.
@@ -52,7 +51,6 @@ impl Names {
         parent: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Result<Entry, Errno> {
         let Call::Make { place, what, mode, owner } = &question.call else { return Err(Errno::IO) };
         // The directory is gone. Another host may have made one of the same name, which the kernel finds if it looks again.
@@ -83,7 +81,7 @@ impl Names {
             device,
         };
         let found = InodeInfo { attributes, xattrs: Vec::new() };
-        let mut entry = self.entry((View::Now, place.clone()), found, self.changes, now);
+        let mut entry = self.entry((View::Now, place.clone()), found, self.changes);
         if !is_known {
             // The next stat asks the cluster.
             entry.shown.believed = Duration::ZERO;

@@ -118,16 +118,16 @@ impl Nearby {
 
 impl Names {
     /// Answers a look-up from a page, or asks for one. `None`: it asks for its name alone.
-    pub(super) fn look_nearby(&mut self, place: &NameInDir, thread: u32, now: Duration) -> Option<Decision> {
+    pub(super) fn look_nearby(&mut self, place: &NameInDir, thread: u32) -> Option<Decision> {
         let answers_for = self.settings.believed.min(ANSWERS_FOR);
         for directory in &mut self.nearby.0 {
-            directory.pages.retain(|page| now < page.asked_at + answers_for);
+            directory.pages.retain(|page| self.now < page.asked_at + answers_for);
         }
-        if let Some((found, asked_at, asked)) = self.known_nearby(place, now) {
+        if let Some((found, asked_at, asked)) = self.known_nearby(place) {
             let is_file = found.attributes.is_file();
             let mut entry = self.seen((View::Now, place.clone()), found, asked, asked_at);
-            self.believe(&entry, now);
-            let age = now.saturating_sub(asked_at);
+            self.believe(&entry);
+            let age = self.now.saturating_sub(asked_at);
             for believed in [&mut entry.believed, &mut entry.shown.believed] {
                 *believed = believed.saturating_sub(age);
             }
@@ -137,12 +137,12 @@ impl Names {
             return Some(Ok(Next::Reply(Reply::Entry(entry))));
         }
         let (directory, after) = (place.directory, just_before(&place.name));
-        let asks = !answers_for.is_zero() && self.nearby.asks(place, now);
-        asks.then(|| Ok(Next::Ask(Call::Nearby { directory, after, asked_at: now })))
+        let asks = !answers_for.is_zero() && self.nearby.asks(place, self.now);
+        asks.then(|| Ok(Next::Ask(Call::Nearby { directory, after, asked_at: self.now })))
     }
 
     /// What a page says of a name, if nothing later is known, and the kernel does not believe anything of it.
-    fn known_nearby(&mut self, place: &NameInDir, now: Duration) -> Option<(InodeInfo, Duration, u64)> {
+    fn known_nearby(&mut self, place: &NameInDir) -> Option<(InodeInfo, Duration, u64)> {
         let pages = &self.nearby.get(place.directory)?.pages;
         let (found, page) = pages
             .iter()
@@ -155,7 +155,7 @@ impl Names {
             && self.changed_names.is_as_asked(place, asked)
             && nodes.all(|node| {
                 let is_known_since = node.changed > asked || node.known_until > asked_at + believed;
-                let is_believed = node.named_at.is_some_and(|named_at| now < named_at + believed);
+                let is_believed = node.named_at.is_some_and(|named_at| self.now < named_at + believed);
                 node.written.is_none() && !is_known_since && !is_believed
             });
         is_newest.then_some((found, asked_at, asked))

@@ -39,12 +39,12 @@ pub(super) enum Newest {
 }
 
 impl Names {
-    pub(super) fn open(&mut self, id: NodeId, how: Opening, now: Duration) -> Decision {
+    pub(super) fn open(&mut self, id: NodeId, how: Opening) -> Decision {
         if how.changes() {
             self.to_change(id)?;
             return self.ask_for_newest(id);
         }
-        let Some(handle) = self.open_expected(id, how.thread, now) else { return self.ask_for_newest(id) };
+        let Some(handle) = self.open_expected(id, how.thread) else { return self.ask_for_newest(id) };
         self.refused.remove(&how.thread);
         self.begin_open(id, handle, false);
         Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))))
@@ -70,14 +70,13 @@ impl Names {
         how: Opening,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
         if let Call::Write { handle, .. } = &question.call {
             return self
                 .have_opened_for_writing(*handle, answer)
                 .map(|opened| Next::Reply(Reply::Opened(opened)));
         }
-        match self.open_newest(id, how, question, answer, now)? {
+        match self.open_newest(id, how, question, answer)? {
             Newest::Not(next) => Ok(next),
             Newest::Open(handle) if how.changes() => {
                 let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
@@ -94,13 +93,12 @@ impl Names {
         how: Opening,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Result<Newest, Errno> {
         let (place, handle) = match &question.call {
             Call::Open { place, handle, .. } => (place, *handle),
             // The file has moved on, if it could.
             Call::Follow { place, handle, .. } => {
-                return self.does_not_fit(id, place.as_ref(), *handle, (how, now)).map(Newest::Not);
+                return self.does_not_fit(id, place.as_ref(), *handle, how).map(Newest::Not);
             }
             _ => return Err(Errno::IO),
         };
@@ -116,13 +114,13 @@ impl Names {
             }
             // Nothing has the name, or something that is no file.
             Err(Errno::NOENT | Errno::ISDIR | Errno::NOTDIR | Errno::LOOP) => {
-                return self.does_not_fit(id, place.as_ref(), handle, (how, now)).map(Newest::Not);
+                return self.does_not_fit(id, place.as_ref(), handle, how).map(Newest::Not);
             }
             Err(errno) => return Err(errno),
         };
         let Some(node) = self.nodes.get(id) else {
             // Its program was killed, and the kernel has let go of the file.
-            self.more.push(Output::Close(handle));
+            self.outputs.push(Output::Close(handle));
             return Err(Errno::STALE);
         };
         let is_same = node.inode() == found.attributes.inode;
@@ -138,9 +136,9 @@ impl Names {
                 // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look up.
                 node.has_news = false;
             }
-            return self.does_not_fit(id, place.as_ref(), handle, (how, now)).map(Newest::Not);
+            return self.does_not_fit(id, place.as_ref(), handle, how).map(Newest::Not);
         }
-        let until = now + self.settings.believed;
+        let until = self.now + self.settings.believed;
         // In other views attributes are of another time than the version's own.
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.view == View::Now) {
             node.learn(found, question.asked, until);
@@ -173,25 +171,25 @@ impl Names {
         id: NodeId,
         asked: Option<&NameInDir>,
         handle: HandleId,
-        (how, now): (Opening, Duration),
+        how: Opening,
     ) -> Decision {
-        self.more.push(Output::Close(handle));
+        self.outputs.push(Output::Close(handle));
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let (view, inode) = (node.view, node.inode());
         let Some(asked) = asked else { return Err(Errno::STALE) };
         let before = self.refused.remove(&how.thread);
         let is_second = before.is_some_and(|before| {
-            (before.view, &before.place) == (view, asked) && now < before.at + TRIES_AGAIN_FOR
+            (before.view, &before.place) == (view, asked) && self.now < before.at + TRIES_AGAIN_FOR
         });
         let place = match node.place.clone() {
             Some(_) if is_second => None,
             Some(place) if place == *asked => {
                 self.nearby.forget(place.directory);
                 if self.refused.len() >= REFUSED_MAX {
-                    self.refused.retain(|_, refused| now < refused.at + TRIES_AGAIN_FOR);
+                    self.refused.retain(|_, refused| self.now < refused.at + TRIES_AGAIN_FOR);
                 }
                 if self.refused.len() < REFUSED_MAX {
-                    self.refused.insert(how.thread, Refused { view, place, at: now });
+                    self.refused.insert(how.thread, Refused { view, place, at: self.now });
                 }
                 return Err(Errno::STALE);
             }
@@ -218,9 +216,9 @@ impl Names {
     /// The kernel does not know this handle any more.
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
-            Some(OpenFile { node, writes: true }) => self.more.push(Output::Release { node, handle }),
+            Some(OpenFile { node, writes: true }) => self.outputs.push(Output::Release { node, handle }),
             Some(OpenFile { node, writes: false }) => {
-                self.more.push(Output::Close(handle));
+                self.outputs.push(Output::Close(handle));
                 self.close_node(node);
             }
             None => {}
@@ -233,7 +231,7 @@ impl Names {
     /// One handle less needs the node.
     pub(super) fn close_node(&mut self, node: NodeId) {
         if let Some(first) = self.nodes.close(node) {
-            self.more.push(Output::Ended { node, first });
+            self.outputs.push(Output::Ended { node, first });
         }
     }
 }

@@ -50,44 +50,40 @@ fn place_of(call: &Call) -> Result<NameInDir, Errno> {
 
 impl Names {
     /// `call` asks for the name, if the thread has no instant for it.
-    pub(super) fn lookup_past(&mut self, call: Call, thread: u32, now: Duration) -> Decision {
+    pub(super) fn lookup_past(&mut self, call: Call, thread: u32) -> Decision {
         let key = (thread, place_of(&call)?);
-        let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(now)) else {
+        let Some(kept) = self.instants.0.get_mut(&key).filter(|kept| kept.is_in_use(self.now)) else {
             return Ok(Next::Ask(call));
         };
-        kept.used_at = now;
+        kept.used_at = self.now;
         let past = kept.past.clone();
-        Ok(Next::Reply(Reply::Entry(self.past_root(key.1, past, now))))
+        Ok(Next::Reply(Reply::Entry(self.past_root(key.1, past))))
     }
 
     /// The cluster has said what a name leads to. `time`: now, in the cluster.
-    pub(super) fn have_past(
-        &mut self,
-        call: &Call,
-        thread: u32,
-        (past, time): (Past, Time),
-        now: Duration,
-    ) -> Decision {
+    pub(super) fn have_past(&mut self, call: &Call, thread: u32, (past, time): (Past, Time)) -> Decision {
         let (place, instants) = (place_of(call)?, &mut self.instants.0);
         if instants.len() >= INSTANTS_MAX {
-            instants.retain(|_, kept| kept.is_in_use(now));
+            instants.retain(|_, kept| kept.is_in_use(self.now));
         }
-        let until = now + time.since(past.at).clamp(PAUSE_MAX, KEPT_MAX);
-        instants.insert((thread, place.clone()), Kept { past: past.clone(), used_at: now, until });
-        Ok(Next::Reply(Reply::Entry(self.past_root(place, past, now))))
+        let until = self.now + time.since(past.at).clamp(PAUSE_MAX, KEPT_MAX);
+        instants.insert((thread, place.clone()), Kept { past: past.clone(), used_at: self.now, until });
+        Ok(Next::Reply(Reply::Entry(self.past_root(place, past))))
     }
 
     /// A file is closed. However long it took to read it, that was no pause.
-    pub(super) fn have_read_past(&mut self, handle: HandleId, now: Duration) {
+    pub(super) fn have_read_past(&mut self, handle: HandleId) {
         let node = self.opened.get(&handle).and_then(|open| self.nodes.get(open.node));
         let Some(View::At(at)) = node.map(|node| node.view) else { return };
-        self.instants.0.values_mut().filter(|kept| kept.past.at == at).for_each(|kept| kept.used_at = now);
+        for kept in self.instants.0.values_mut().filter(|kept| kept.past.at == at) {
+            kept.used_at = self.now;
+        }
     }
 
     /// The entry of the mounted directory as it was at an instant.
-    pub(super) fn past_root(&mut self, place: NameInDir, Past { at, root }: Past, now: Duration) -> Entry {
+    pub(super) fn past_root(&mut self, place: NameInDir, Past { at, root }: Past) -> Entry {
         // A directory has one place: that of the instant which the mountpoint itself shows is the mountpoint.
         let at = if self.settings.view == View::At(at) { at.next() } else { at };
-        Entry { believed: Duration::ZERO, ..self.entry((View::At(at), place), root, self.changes, now) }
+        Entry { believed: Duration::ZERO, ..self.entry((View::At(at), place), root, self.changes) }
     }
 }

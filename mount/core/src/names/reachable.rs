@@ -84,30 +84,26 @@ fn directory_of(call: &Call) -> Option<InodeId> {
 
 impl Names {
     /// Asks first where the path leads, if a request is about the root or opens a directory, and that is not trusted any more.
-    pub(super) fn check_before(&self, request: &Request, now: Duration) -> Option<Call> {
+    pub(super) fn check_before(&self, request: &Request) -> Option<Call> {
         let id = match request {
             Request::Rename { to: (NodeId::ROOT, _), .. } => NodeId::ROOT,
             request => request.about().1?.0,
         };
         let node = self.nodes.get(id).filter(|node| node.view == View::Now && !node.removed)?;
         let time = match request {
-            Request::Attributes { .. } | Request::Xattr { .. } if now < node.known_until => return None,
+            Request::Attributes { .. } | Request::Xattr { .. } if self.now < node.known_until => return None,
             _ if id == NodeId::ROOT => TRUSTED_FOR.min(self.settings.believed),
             Request::OpenDirectory { .. } if !is_special(node.inode()) => TRUSTED_FOR,
             _ => return None,
         };
-        (!self.reachable.is_seen_within(node.inode(), time, now)).then(|| self.check_path(id, node.inode()))
+        (!self.reachable.is_seen_within(node.inode(), time, self.now))
+            .then(|| self.check_path(id, node.inode()))
     }
 
     /// Holds an answer back that may lack names because its directory is being removed.
-    pub(super) fn check_after(
-        &mut self,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-        now: Duration,
-    ) -> Decision {
+    pub(super) fn check_after(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
         let Some(directory) = directory_of(&question.call) else {
-            return self.answered(question, answer, now);
+            return self.answered(question, answer);
         };
         let may_lack_names = match (&question.call, &answer) {
             // The directory itself is gone.
@@ -119,20 +115,20 @@ impl Names {
             _ => false,
         };
         if may_lack_names
-            && !self.reachable.is_seen_within(directory, TRUSTED_FOR, now)
+            && !self.reachable.is_seen_within(directory, TRUSTED_FOR, self.now)
             && let Some(node) = self.directory_node(&question.request)
         {
             let held = Held { question: question.clone(), answer };
             return Ok(Next::Hold(self.check_path(node, directory), Box::new(held)));
         }
-        self.trust(question, answer, now)
+        self.trust(question, answer)
     }
 
-    fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>, now: Duration) -> Decision {
+    fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
         if let Ok(answer) = &answer {
             self.reachable.have_found(&question.call, answer, question.asked_at);
         }
-        self.answered(question, answer, now)
+        self.answered(question, answer)
     }
 
     /// The node of the directory in which a request looks for names.
@@ -152,17 +148,12 @@ impl Names {
     }
 
     /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held back.
-    pub(super) fn have_checked(
-        &mut self,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-        now: Duration,
-    ) -> Decision {
+    pub(super) fn have_checked(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
         let request = &question.request;
         let directory = match (answer, &question.call) {
             (Ok(Answer::Found(root)), Call::Mounted) => {
                 let directory = root.attributes.inode;
-                self.nodes.move_root(root, question.asked, now + self.settings.believed);
+                self.nodes.move_root(root, question.asked, self.now + self.settings.believed);
                 directory
             }
             (Ok(Answer::Done(_)), Call::CheckPath { directory, .. }) => *directory,
@@ -170,38 +161,36 @@ impl Names {
                 // The kernel's second try must not trust the directories above.
                 self.reachable.0.clear();
                 return match (question.held.as_ref().map(|held| &held.question.call), request) {
-                    (Some(list), Request::List { handle, .. }) => {
-                        self.list_as_opened(*handle, list, time, now)
-                    }
+                    (Some(list), Request::List { handle, .. }) => self.list_as_opened(*handle, list, time),
                     _ => Err(Errno::STALE),
                 };
             }
-            (Err(Errno::STALE), Call::Mounted) => return self.without_root(request, now),
+            (Err(Errno::STALE), Call::Mounted) => return self.without_root(request),
             (answer, _) => return Err(answer.err().unwrap_or(Errno::IO)),
         };
         self.reachable.note(directory, question.asked_at);
         match &question.held {
             Some(held) if directory_of(&held.question.call) == Some(directory) => {
-                self.trust(&held.question, held.answer.clone(), now)
+                self.trust(&held.question, held.answer.clone())
             }
             held => {
                 // The root has moved on, if an answer was held back. A page that was asked for in the former one never arrives.
                 let former = held.as_ref().and_then(|held| directory_of(&held.question.call));
                 former.into_iter().for_each(|former| self.nearby.forget(former));
-                self.begin(request, now)
+                self.begin(request)
             }
         }
     }
 
     /// The mounted path leads to no directory. The mountpoint can still be looked at, to unmount it, and so can the past.
-    fn without_root(&mut self, request: &Request, now: Duration) -> Decision {
+    fn without_root(&mut self, request: &Request) -> Decision {
         self.reachable.0.clear();
         match request {
             Request::Attributes { node } => {
                 let shown = self.show(*node, self.nodes.root().attributes, Duration::ZERO);
                 Ok(Next::Reply(Reply::Attributes(shown)))
             }
-            Request::Lookup { name, .. } if name == EGGS_NAME => Ok(self.eggs(self.changes, now)),
+            Request::Lookup { name, .. } if name == EGGS_NAME => Ok(self.eggs(self.changes)),
             _ => Err(Errno::STALE),
         }
     }

@@ -1,7 +1,6 @@
 //! Files that are open for writing: how they begin, and what the shell tells of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::{Decision, Names, Next};
 use crate::attributes::{InodeInfo, View};
@@ -21,7 +20,6 @@ impl Names {
         how: Opening,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
         if let Call::Write { file, handle, .. } = &question.call {
             let opened = self.have_opened_for_writing(*handle, answer);
@@ -36,7 +34,7 @@ impl Names {
             // Somebody else was faster. The kernel looks again, and sees whether this file may be opened.
             return Err(Errno::STALE);
         }
-        let node = self.made(parent, question, answer, now)?.shown.node;
+        let node = self.made(parent, question, answer)?.shown.node;
         let handle = self.next_handle();
         self.begin_open(node, handle, true);
         let file = self.nodes.writable(node).ok_or(Errno::STALE)?;
@@ -69,7 +67,6 @@ impl Names {
         id: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
         let Request::Truncate { size, changes, thread, .. } = &question.request else {
             return Err(Errno::IO);
@@ -78,11 +75,11 @@ impl Names {
             Call::Truncate { handle, .. } => {
                 self.let_go(*handle);
                 answer?;
-                self.set_attributes(id, *changes, now)
+                self.set_attributes(id, *changes)
             }
             Call::Open { .. } | Call::Follow { .. } => {
                 let how = Opening { write: true, thread: *thread, ..Opening::default() };
-                match self.open_newest(id, how, question, answer, now)? {
+                match self.open_newest(id, how, question, answer)? {
                     Newest::Not(next) => Ok(next),
                     Newest::Open(handle) => {
                         let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
@@ -90,7 +87,7 @@ impl Names {
                     }
                 }
             }
-            _ => self.have_set_attributes(id, question, answer, now),
+            _ => self.have_set_attributes(id, question, answer),
         }
     }
 
@@ -105,7 +102,7 @@ impl Names {
         let Some(node) = self.nodes.get_mut(id).filter(|node| node.written == Some(first)) else { return };
         if must_reread {
             (node.pages, node.has_news) = (None, true);
-            self.more.push(Output::Notice(Notice::Reread { node: id }));
+            self.outputs.push(Output::Notice(Notice::Reread { node: id }));
         }
         let lost = node.place.clone().filter(|_| !is_named);
         self.changes += 1;
@@ -116,7 +113,7 @@ impl Names {
         // A program that removes a name itself knows that it is gone.
         let parent = self.nodes.of_inode(View::Now, place.directory).filter(|_| must_reread);
         if let Some(parent) = parent {
-            self.more.push(Output::Notice(Notice::Forget { parent, name: place.name }));
+            self.outputs.push(Output::Notice(Notice::Forget { parent, name: place.name }));
         }
     }
 

@@ -15,12 +15,12 @@ const NOT_STORED: &[u8] = b"system.";
 const SHOWN: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
 impl Names {
-    pub(super) fn xattrs(&mut self, id: NodeId, request: &Request, now: Duration) -> Decision {
+    pub(super) fn xattrs(&mut self, id: NodeId, request: &Request) -> Decision {
         if let Request::Xattr { name, .. } = request {
             check(name)?;
         }
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
-        if now < node.known_until || node.written.is_some() {
+        if self.now < node.known_until || node.written.is_some() {
             return of(&node.xattrs, request);
         }
         Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }))
@@ -31,9 +31,8 @@ impl Names {
         id: NodeId,
         question: &Question,
         answer: Result<Answer, Errno>,
-        now: Duration,
     ) -> Decision {
-        self.learn(id, question, answer, now)?;
+        self.learn(id, question, answer)?;
         of(&self.nodes.get(id).ok_or(Errno::STALE)?.xattrs, &question.request)
     }
 
