@@ -107,6 +107,14 @@ enum Next {
 
 type Decision = Result<Next, Errno>;
 
+/// How a call to the cluster has ended.
+type Outcome = Result<Answer, Errno>;
+
+/// For a call about an inode that the kernel has: ESTALE makes the kernel look the path up again.
+fn stale_if_gone(errno: Errno) -> Errno {
+    if errno == Errno::NOENT { Errno::STALE } else { errno }
+}
+
 impl Names {
     /// `root`: the directory that the mountpoint shows.
     pub fn new(settings: Settings, root: InodeInfo, now: Duration) -> Names {
@@ -201,12 +209,13 @@ impl Names {
             Request::List { handle, wanted } => self.list(*handle, *wanted),
             Request::Close { handle } => {
                 self.have_read_past(*handle);
-                self.close(*handle)
+                self.let_go(*handle);
+                Ok(Next::Reply(Reply::Done))
             }
         }
     }
 
-    fn answered(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
+    fn answered(&mut self, question: &Question, answer: Outcome) -> Decision {
         match &question.request {
             Request::Lookup { .. } => self.looked_up(question, answer),
             Request::Attributes { node } => self.have_attributes(*node, question, answer),
@@ -215,7 +224,9 @@ impl Names {
                 Answer::Target(target) => Ok(Next::Reply(Reply::Data(target))),
                 _ => Err(Errno::IO),
             },
-            Request::Make { parent, .. } => self.have_made(*parent, question, answer),
+            Request::Make { parent, .. } => {
+                Ok(Next::Reply(Reply::Entry(self.made(*parent, question, answer)?)))
+            }
             Request::Remove { parent, .. } => self.have_removed(*parent, question, answer),
             Request::Rename { from, to, .. } => self.have_renamed((from.0, to.0), question, answer),
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use eggs_proto::InodeType;
 
 use super::dot_eggs::is_special;
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::{Changes, without_setid};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -26,12 +26,7 @@ impl Names {
 
     /// Takes in attributes that the cluster was asked for. The result is false if they may be older than a change that was made here,
     /// or if the node stands for another version by now.
-    pub(super) fn learn(
-        &mut self,
-        id: NodeId,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-    ) -> Result<bool, Errno> {
+    pub(super) fn learn(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Result<bool, Errno> {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
@@ -41,8 +36,7 @@ impl Names {
             {
                 return Ok(false);
             }
-            Err(Errno::NOENT) => return Err(Errno::STALE),
-            Err(errno) => return Err(errno),
+            Err(errno) => return Err(stale_if_gone(errno)),
         };
         let view = self.nodes.get(id).ok_or(Errno::STALE)?.view;
         let until = self.now + self.believed(view);
@@ -50,12 +44,7 @@ impl Names {
         Ok(node.inode() == found.attributes.inode && node.learn(found, question.asked, until))
     }
 
-    pub(super) fn have_attributes(
-        &mut self,
-        id: NodeId,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-    ) -> Decision {
+    pub(super) fn have_attributes(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         let is_new = self.learn(id, question, answer)?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let believed = if is_new { self.believed(node.view) } else { Duration::ZERO };
@@ -91,17 +80,13 @@ impl Names {
         &mut self,
         id: NodeId,
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Decision {
         let Call::SetAttributes { inode, changes } = &question.call else {
             return self.have_attributes(id, question, answer);
         };
         // Another host has replaced its placeholder. The kernel looks the path up again.
-        let done_at =
-            match answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })? {
-                Answer::Done(done_at) => done_at,
-                _ => return Err(Errno::IO),
-            };
+        let Answer::Done(done_at) = answer.map_err(stale_if_gone)? else { return Err(Errno::IO) };
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -100,7 +100,7 @@ impl Names {
     }
 
     /// The node of `.eggs` stands for the real directory from now on, and the request begins again.
-    pub(super) fn have_made_eggs(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
+    pub(super) fn have_made_eggs(&mut self, question: &Question, answer: Outcome) -> Decision {
         // Another program was faster, or the root is gone. The kernel looks the path up again.
         let is_outdated = |errno| errno == Errno::EXIST || errno == Errno::NOENT;
         let answer = answer.map_err(|errno| if is_outdated(errno) { Errno::STALE } else { errno })?;

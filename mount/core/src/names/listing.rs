@@ -14,7 +14,7 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::{NodeId, number};
@@ -190,14 +190,14 @@ impl Names {
         handle: HandleId,
         wanted: Wanted,
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
         if self.directory(listing.node)?.1 != listing.directory {
             return self.list(handle, wanted);
         }
         // The C library takes ENOENT for the end of the directory.
-        let answer = answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })?;
+        let answer = answer.map_err(stale_if_gone)?;
         let (view, first, plus, page) = match (&question.call, answer) {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
             (Call::Snapshots, Answer::Snapshots(snapshots)) => {

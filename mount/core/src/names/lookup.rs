@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::InodeId;
 
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -38,7 +38,7 @@ impl Names {
         }
     }
 
-    pub(super) fn looked_up(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
+    pub(super) fn looked_up(&mut self, question: &Question, answer: Outcome) -> Decision {
         let Request::Lookup { name, thread, .. } = &question.request else { return Err(Errno::IO) };
         match &question.call {
             Call::Lookup { view, place, open } => {
@@ -70,7 +70,7 @@ impl Names {
         (view, place): (View, &NameInDir),
         (thread, open): (u32, Option<HandleId>),
         asked: u64,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Decision {
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::{Device, InodeType, Time};
 
 use super::nodes::Node;
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -36,25 +36,16 @@ impl Names {
         Ok(Next::Ask(Call::Make { place, what, mode, owner }))
     }
 
-    pub(super) fn have_made(
-        &mut self,
-        parent: NodeId,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-    ) -> Decision {
-        Ok(Next::Reply(Reply::Entry(self.made(parent, question, answer)?)))
-    }
-
     /// The entry of what was made. It counts as a look-up.
     pub(super) fn made(
         &mut self,
         parent: NodeId,
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Result<Entry, Errno> {
         let Call::Make { place, what, mode, owner } = &question.call else { return Err(Errno::IO) };
         // The directory is gone. Another host may have made one of the same name, which the kernel finds if it looks again.
-        let answer = answer.map_err(|errno| if errno == Errno::NOENT { Errno::STALE } else { errno })?;
+        let answer = answer.map_err(stale_if_gone)?;
         let Answer::Made { inode, at, is_exact } = answer else { return Err(Errno::IO) };
         // Once the program that made it was killed, others may have found it and changed its attributes.
         let is_known = is_exact && self.nodes.of_inode(View::Now, inode).is_none();
@@ -94,12 +85,7 @@ impl Names {
         Ok(Next::Ask(Call::Remove { place: self.place_to_change(parent, name)?, is_directory }))
     }
 
-    pub(super) fn have_removed(
-        &mut self,
-        parent: NodeId,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-    ) -> Decision {
+    pub(super) fn have_removed(&mut self, parent: NodeId, question: &Question, answer: Outcome) -> Decision {
         let Call::Remove { place, .. } = &question.call else { return Err(Errno::IO) };
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, place, changed_at);
@@ -122,7 +108,7 @@ impl Names {
         &mut self,
         (parent, new_parent): (NodeId, NodeId),
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Decision {
         let Call::Rename { from, to, how, .. } = &question.call else { return Err(Errno::IO) };
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
@@ -150,11 +136,6 @@ impl Names {
     fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());
-        self.touch(directory, at);
-    }
-
-    /// What is in a directory has changed.
-    fn touch(&mut self, directory: NodeId, at: Option<Time>) {
         let Some(node) = self.nodes.get_mut(directory) else { return };
         node.changed = self.changes;
         match at {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 use eggs_proto::limits::NAME_BYTES_MAX;
 
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::request::{Answer, Call, Listed, NameInDir, Page, Reply};
@@ -166,8 +166,8 @@ impl Names {
         &mut self,
         place: &NameInDir,
         (asked_at, asked): (Duration, u64),
-        answer: Result<Answer, Errno>,
-    ) -> Option<Result<Answer, Errno>> {
+        answer: Outcome,
+    ) -> Option<Outcome> {
         let directory = self.nearby.get(place.directory);
         let mut waiting = directory.filter(|directory| directory.asked_at == Some(asked_at));
         if let Some(directory) = &mut waiting {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use eggs_proto::InodeType;
 
-use super::{Decision, Names, Next, OpenFile};
+use super::{Decision, Names, Next, OpenFile, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -69,7 +69,7 @@ impl Names {
         id: NodeId,
         how: Opening,
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Decision {
         if let Call::Write { handle, .. } = &question.call {
             return self
@@ -92,7 +92,7 @@ impl Names {
         id: NodeId,
         how: Opening,
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Result<Newest, Errno> {
         let (place, handle) = match &question.call {
             Call::Open { place, handle, .. } => (place, *handle),
@@ -206,11 +206,6 @@ impl Names {
     /// The files that programs have open. A file may come more than once.
     pub fn open_files(&self) -> impl Iterator<Item = NodeId> {
         self.opened.values().map(|open| open.node)
-    }
-
-    pub(super) fn close(&mut self, handle: HandleId) -> Decision {
-        self.let_go(handle);
-        Ok(Next::Reply(Reply::Done))
     }
 
     /// The kernel does not know this handle any more.

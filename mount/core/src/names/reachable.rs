@@ -21,7 +21,7 @@ use eggs_proto::InodeId;
 use eggs_proto::names::REPLACED;
 
 use super::dot_eggs::{EGGS_NAME, is_special};
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
@@ -101,7 +101,7 @@ impl Names {
     }
 
     /// Holds an answer back that may lack names because its directory is being removed.
-    pub(super) fn check_after(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
+    pub(super) fn check_after(&mut self, question: &Question, answer: Outcome) -> Decision {
         let Some(directory) = directory_of(&question.call) else {
             return self.answered(question, answer);
         };
@@ -124,7 +124,7 @@ impl Names {
         self.trust(question, answer)
     }
 
-    fn trust(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
+    fn trust(&mut self, question: &Question, answer: Outcome) -> Decision {
         if let Ok(answer) = &answer {
             self.reachable.have_found(&question.call, answer, question.asked_at);
         }
@@ -148,7 +148,7 @@ impl Names {
     }
 
     /// The cluster has said where a path leads. The request begins, or goes on with the answer that was held back.
-    pub(super) fn have_checked(&mut self, question: &Question, answer: Result<Answer, Errno>) -> Decision {
+    pub(super) fn have_checked(&mut self, question: &Question, answer: Outcome) -> Decision {
         let request = &question.request;
         let directory = match (answer, &question.call) {
             (Ok(Answer::Found(root)), Call::Mounted) => {

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{
-    Answer, Call, Entry, HandleId, NameInDir, Notice, Opened, Opening, Output, Question, Reply, Request,
+    Call, Entry, HandleId, NameInDir, Notice, Opened, Opening, Output, Question, Reply, Request,
 };
 
 use super::open::Newest;
@@ -19,7 +19,7 @@ impl Names {
         parent: NodeId,
         how: Opening,
         question: &Question,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Decision {
         if let Call::Write { file, handle, .. } = &question.call {
             let opened = self.have_opened_for_writing(*handle, answer);
@@ -44,7 +44,7 @@ impl Names {
     pub(super) fn have_opened_for_writing(
         &mut self,
         handle: HandleId,
-        answer: Result<Answer, Errno>,
+        answer: Outcome,
     ) -> Result<Opened, Errno> {
         let node = self.opened.get(&handle).ok_or(Errno::IO)?.node;
         match answer {
@@ -62,12 +62,7 @@ impl Names {
     }
 
     /// The file is opened, cut and published, and then gets the other attributes.
-    pub(super) fn have_truncated(
-        &mut self,
-        id: NodeId,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-    ) -> Decision {
+    pub(super) fn have_truncated(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         let Request::Truncate { size, changes, thread, .. } = &question.request else {
             return Err(Errno::IO);
         };

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Decision, Names, Next};
+use super::{Decision, Names, Next, Outcome};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Question, Reply, Request, When};
+use crate::request::{Call, Question, Reply, Request, When};
 
 /// Access control lists are there, among others. The kernel would have to know them to check them.
 const NOT_STORED: &[u8] = b"system.";
@@ -26,12 +26,7 @@ impl Names {
         Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }))
     }
 
-    pub(super) fn have_xattrs(
-        &mut self,
-        id: NodeId,
-        question: &Question,
-        answer: Result<Answer, Errno>,
-    ) -> Decision {
+    pub(super) fn have_xattrs(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         self.learn(id, question, answer)?;
         of(&self.nodes.get(id).ok_or(Errno::STALE)?.xattrs, &question.request)
     }
@@ -47,7 +42,7 @@ impl Names {
         Ok(Next::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: name.clone() }))
     }
 
-    pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Result<Answer, Errno>) -> Decision {
+    pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Outcome) -> Decision {
         // For files, too large is another error than for their attributes.
         answer.map_err(|errno| if errno == Errno::FBIG { Errno::NOSPC } else { errno })?;
         self.changes += 1;
