@@ -15,7 +15,7 @@ use super::{Decision, Names, Next, OpenFile, Outcome};
 use crate::attributes::View;
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, HandleId, NameInDir, Opened, Opening, Output, Question, Reply};
+use crate::request::{Answer, Call, HandleId, NameInDir, Opened, Opening, Output, Question, Reply, Request};
 
 /// How soon after the first open the second one must come. The kernel sends it at once, but a busy machine takes its time. Later it is
 /// one of its own, and must get the newest version.
@@ -29,13 +29,6 @@ pub(super) struct Refused {
     view: View,
     place: NameInDir,
     at: Duration,
-}
-
-/// What becomes of an open once the cluster has said what the name leads to.
-pub(super) enum Newest {
-    /// The node stands for it, and is open under this handle.
-    Open(HandleId),
-    Not(Next),
 }
 
 impl Names {
@@ -72,18 +65,22 @@ impl Names {
         answer: Outcome,
     ) -> Decision {
         if let Call::Write { handle, .. } = &question.call {
-            return self
-                .have_opened_for_writing(*handle, answer)
-                .map(|opened| Next::Reply(Reply::Opened(opened)));
+            return Ok(Next::Reply(Reply::Opened(self.have_opened_for_writing(*handle, answer)?)));
         }
-        match self.open_newest(id, how, question, answer)? {
-            Newest::Not(next) => Ok(next),
-            Newest::Open(handle) if how.changes() => {
-                let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
-                Ok(Next::Ask(Call::Write { file, handle, how, is_new: false }))
-            }
-            Newest::Open(handle) => Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false)))),
+        self.open_newest(id, how, question, answer)
+    }
+
+    /// Opens a node that stands for what its name leads to, and goes on with the open or truncation that has asked for it.
+    fn open_for(&mut self, request: &Request, id: NodeId, handle: HandleId, how: Opening) -> Decision {
+        self.begin_open(id, handle, how.changes());
+        if !how.changes() {
+            return Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))));
         }
+        let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
+        Ok(Next::Ask(match *request {
+            Request::Truncate { size, thread, .. } => Call::Truncate { file, handle, size, thread },
+            _ => Call::Write { file, handle, how, is_new: false },
+        }))
     }
 
     /// Opens a node if it stands for what its name leads to.
@@ -93,13 +90,11 @@ impl Names {
         how: Opening,
         question: &Question,
         answer: Outcome,
-    ) -> Result<Newest, Errno> {
+    ) -> Decision {
         let (place, handle) = match &question.call {
             Call::Open { place, handle, .. } => (place, *handle),
             // The file has moved on, if it could.
-            Call::Follow { place, handle, .. } => {
-                return self.does_not_fit(id, place.as_ref(), *handle, how).map(Newest::Not);
-            }
+            Call::Follow { place, handle, .. } => return self.does_not_fit(id, place.as_ref(), *handle, how),
             _ => return Err(Errno::IO),
         };
         let found = match answer {
@@ -109,12 +104,11 @@ impl Names {
             Err(Errno::NOENT)
                 if place.is_none() && self.nodes.get(id).is_some_and(|node| node.written.is_some()) =>
             {
-                self.begin_open(id, handle, how.changes());
-                return Ok(Newest::Open(handle));
+                return self.open_for(&question.request, id, handle, how);
             }
             // Nothing has the name, or something that is no file.
             Err(Errno::NOENT | Errno::ISDIR | Errno::NOTDIR | Errno::LOOP) => {
-                return self.does_not_fit(id, place.as_ref(), handle, how).map(Newest::Not);
+                return self.does_not_fit(id, place.as_ref(), handle, how);
             }
             Err(errno) => return Err(errno),
         };
@@ -128,7 +122,7 @@ impl Names {
         let is_older = node.is_written_as(&found.attributes) && question.asked < node.changed;
         if !is_same && !is_older && node.is_written_as(&found.attributes) {
             let (node, from, place) = (id, node.inode(), place.clone());
-            return Ok(Newest::Not(Next::Ask(Call::Follow { node, from, to: found, place, handle })));
+            return Ok(Next::Ask(Call::Follow { node, from, to: found, place, handle }));
         }
         let must_look = place.is_some() && (node.place.is_none() || node.has_news);
         if (!is_same && !is_older) || must_look {
@@ -136,7 +130,7 @@ impl Names {
                 // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look up.
                 node.has_news = false;
             }
-            return self.does_not_fit(id, place.as_ref(), handle, how).map(Newest::Not);
+            return self.does_not_fit(id, place.as_ref(), handle, how);
         }
         let until = self.now + self.settings.believed;
         // In other views attributes are of another time than the version's own.
@@ -144,8 +138,7 @@ impl Names {
             node.learn(found, question.asked, until);
         }
         self.refused.remove(&how.thread);
-        self.begin_open(id, handle, how.changes());
-        Ok(Newest::Open(handle))
+        self.open_for(&question.request, id, handle, how)
     }
 
     pub(super) fn begin_open(&mut self, id: NodeId, handle: HandleId, writes: bool) {

@@ -10,8 +10,6 @@ use crate::request::{
     Call, Entry, HandleId, NameInDir, Notice, Opened, Opening, Output, Question, Reply, Request,
 };
 
-use super::open::Newest;
-
 impl Names {
     /// An empty file was made. Then it is opened.
     pub(super) fn have_created(
@@ -47,13 +45,8 @@ impl Names {
         answer: Outcome,
     ) -> Result<Opened, Errno> {
         let node = self.opened.get(&handle).ok_or(Errno::IO)?.node;
-        match answer {
-            Ok(_) => Ok(self.opened(node, handle, true)),
-            Err(errno) => {
-                self.let_go(handle);
-                Err(errno)
-            }
-        }
+        answer.inspect_err(|_| self.let_go(handle))?;
+        Ok(self.opened(node, handle, true))
     }
 
     pub(super) fn truncate(&mut self, id: NodeId) -> Decision {
@@ -63,7 +56,7 @@ impl Names {
 
     /// The file is opened, cut and published, and then gets the other attributes.
     pub(super) fn have_truncated(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
-        let Request::Truncate { size, changes, thread, .. } = &question.request else {
+        let Request::Truncate { changes, thread, .. } = &question.request else {
             return Err(Errno::IO);
         };
         match &question.call {
@@ -74,13 +67,7 @@ impl Names {
             }
             Call::Open { .. } | Call::Follow { .. } => {
                 let how = Opening { write: true, thread: *thread, ..Opening::default() };
-                match self.open_newest(id, how, question, answer)? {
-                    Newest::Not(next) => Ok(next),
-                    Newest::Open(handle) => {
-                        let file = self.nodes.writable(id).ok_or(Errno::STALE)?;
-                        Ok(Next::Ask(Call::Truncate { file, handle, size: *size, thread: *thread }))
-                    }
-                }
+                self.open_newest(id, how, question, answer)
             }
             _ => self.have_set_attributes(id, question, answer),
         }
