@@ -64,9 +64,7 @@ impl Waiting {
     /// Takes the requests whose deadline has passed.
     pub fn overdue(&self, now: Instant) -> Vec<Waiter> {
         let mut waiters = self.waiters.lock();
-        let late: Vec<RequestId> =
-            waiters.iter().filter(|(_, waiter)| waiter.until <= now).map(|(&id, _)| id).collect();
-        late.iter().filter_map(|id| waiters.remove(id)).collect()
+        waiters.extract_if(.., |_, waiter| waiter.until <= now).map(|(_, waiter)| waiter).collect()
     }
 
     /// Requests that have waited for longer than `patience`, and the threads that wait for them.

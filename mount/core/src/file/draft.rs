@@ -303,10 +303,7 @@ impl Draft {
         }
         self.split(range.start);
         self.split(range.end);
-        let inside: Vec<u64> = self.pieces.range(range).map(|(&start, _)| start).collect();
-        for start in inside {
-            self.pieces.remove(&start);
-        }
+        self.pieces.extract_if(range, |_, _| true).for_each(drop);
     }
 
     /// Makes two pieces of one that goes across `at`.

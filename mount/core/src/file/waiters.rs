@@ -36,20 +36,14 @@ impl Waiters {
 
     /// Answers those that wait for a publication, or for one before it.
     pub fn answer(&mut self, number: u64, result: Result<(), Errno>, outputs: &mut Vec<Output>) {
-        self.waiting.retain(|waiting| {
-            let is_answered = waiting.number <= number;
-            if is_answered {
-                outputs.push(Output::Reply { request: waiting.request, result });
-            }
-            !is_answered
-        });
+        let answered = self.waiting.extract_if(.., |waiting| waiting.number <= number);
+        outputs.extend(answered.map(|waiting| Output::Reply { request: waiting.request, result }));
     }
 
     /// This request was answered with an error, as nothing has moved for too long.
     pub fn give_up(&mut self, request: RequestId) {
-        let number = |waiting: &Waiting| (waiting.request == request).then_some(waiting.number);
-        self.given_up = self.waiting.iter().filter_map(number).fold(self.given_up, u64::max);
-        self.waiting.retain(|waiting| waiting.request != request);
+        let gone = self.waiting.extract_if(.., |waiting| waiting.request == request);
+        self.given_up = gone.map(|waiting| waiting.number).fold(self.given_up, u64::max);
     }
 
     /// A publication has taken too long.
