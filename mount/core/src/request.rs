@@ -163,36 +163,19 @@ impl Request {
 /// What the kernel asks about the contents of an open file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileRequest {
-    Read {
-        offset: u64,
-        length: u32,
-    },
-    /// `is_page`: the bytes were changed in memory that a program has mapped. They stay where they are, also if the handle appends.
-    /// `removes_setid`: this takes away what [`crate::attributes::without_setid`] says.
-    Write {
-        offset: u64,
-        data: Bytes,
-        kind: WriteKind,
-        removes_setid: bool,
-    },
+    /// Gets fewer than `length` bytes only at the end of the file.
+    Read { offset: u64, length: u32 },
+    /// write(2), or a page of mapped memory. `removes_setid`: this takes away what [`crate::attributes::without_setid`] says.
+    Write { offset: u64, data: Bytes, kind: WriteKind, removes_setid: bool },
     /// ftruncate(2). `changes` are made together with it.
-    Resize {
-        size: u64,
-        changes: Changes,
-    },
+    Resize { size: u64, changes: Changes },
     /// `mode`: that of fallocate(2).
-    Allocate {
-        offset: u64,
-        length: u64,
-        mode: i32,
-    },
+    Allocate { offset: u64, length: u64, mode: i32 },
     /// Where the next data are, or the next hole.
-    Seek {
-        offset: u64,
-        to_data: bool,
-    },
+    Seek { offset: u64, to_data: bool },
     /// close(2) of one of the descriptors of a handle.
     Flush,
+    /// fsync(2). It is answered when all earlier writes are published (MT-2).
     Sync,
 }
 
@@ -231,124 +214,51 @@ pub struct Writable {
 /// What the cluster is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// Answers `InodeInfo`. With a handle, a file is opened under it if that works, and the answer is `Opened`.
-    Lookup {
-        view: View,
-        place: NameInDir,
-        open: Option<HandleId>,
-    },
+    /// Answers `Found`. With a handle, a file is opened under it if that works, and the answer is `Opened`.
+    Lookup { view: View, place: NameInDir, open: Option<HandleId> },
     /// The root of the mount at a time that people have typed, or in the snapshot of this name. Answers `Root`.
-    Root {
-        time: Bytes,
-    },
+    Root { time: Bytes },
     /// The root of the mount in a snapshot. Answers `Root`.
-    Snapshot {
-        name: Bytes,
-    },
+    Snapshot { name: Bytes },
     /// Answers `Snapshots`.
     Snapshots,
-    /// The directory that has the mounted path now. Answers `InodeInfo`, or ESTALE if no directory has that path.
+    /// The directory that has the mounted path now. Answers `Found`, or ESTALE if no directory has that path.
     Mounted,
     /// Whether a directory is still in use. `names` led to it from the root of the mount, if they are known. Answers `Done` if they
     /// still do, or if it was only moved, and `Gone` if it was removed or is being removed.
-    CheckPath {
-        names: Option<Vec<Bytes>>,
-        directory: InodeId,
-    },
-    /// Answers `InodeInfo`.
-    Stat {
-        view: View,
-        inode: InodeId,
-    },
-    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers `InodeInfo`.
-    Open {
-        view: View,
-        place: Option<NameInDir>,
-        inode: InodeId,
-        handle: HandleId,
-    },
+    CheckPath { names: Option<Vec<Bytes>>, directory: InodeId },
+    /// Answers `Found`.
+    Stat { view: View, inode: InodeId },
+    /// Opens what has the place, or without one the inode itself, and keeps it under the handle. Answers `Found`.
+    Open { view: View, place: Option<NameInDir>, inode: InodeId, handle: HandleId },
     /// Opens a file for writing under the handle. It was opened under it by [`Call::Open`], unless `is_new`: then it was made just now.
     /// Answers `Done`.
-    Write {
-        file: Writable,
-        handle: HandleId,
-        how: Opening,
-        is_new: bool,
-    },
+    Write { file: Writable, handle: HandleId, how: Opening, is_new: bool },
     /// Opens a file for writing under the handle, gives it this size, and publishes it. Answers `Done`.
-    Truncate {
-        file: Writable,
-        handle: HandleId,
-        size: u64,
-        thread: u32,
-    },
+    Truncate { file: Writable, handle: HandleId, size: u64, thread: u32 },
     /// Another mount has published the version `to` over the version `from` of a file that is open for writing here. It moves on if
     /// nothing was changed here. Answers `Done`. Place and handle are those of the [`Call::Open`] that has found the version.
-    Follow {
-        node: NodeId,
-        from: InodeId,
-        to: InodeInfo,
-        place: Option<NameInDir>,
-        handle: HandleId,
-    },
+    Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
     /// Answers `Target`.
-    ReadLink {
-        inode: InodeId,
-    },
+    ReadLink { inode: InodeId },
     /// Names after `after`, of which the first is number `first`. Answers `Page`.
-    List {
-        view: View,
-        directory: InodeId,
-        after: Bytes,
-        first: u64,
-        plus: bool,
-    },
+    List { view: View, directory: InodeId, after: Bytes, first: u64, plus: bool },
     /// Names after `after`, with the attributes that the directory's own shard has. `asked_at` is now. Answers `Page`.
-    Nearby {
-        directory: InodeId,
-        after: Bytes,
-        asked_at: Duration,
-    },
+    Nearby { directory: InodeId, after: Bytes, asked_at: Duration },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
-    MakeEggs {
-        place: NameInDir,
-        mode: u32,
-        owner: Owner,
-    },
+    MakeEggs { place: NameInDir, mode: u32, owner: Owner },
     /// Answers `Made`.
-    Make {
-        place: NameInDir,
-        what: New,
-        mode: u32,
-        owner: Owner,
-    },
+    Make { place: NameInDir, what: New, mode: u32, owner: Owner },
     /// Answers `Changed`.
-    Remove {
-        place: NameInDir,
-        is_directory: bool,
-    },
+    Remove { place: NameInDir, is_directory: bool },
     /// `known`: what has the old name, as far as is known here. Answers `Changed`.
-    Rename {
-        from: NameInDir,
-        known: Option<InodeId>,
-        to: NameInDir,
-        how: Renaming,
-    },
-    /// Answers `Done`, as all that follow.
-    SetAttributes {
-        inode: InodeId,
-        changes: Changes,
-    },
-    SetXattr {
-        inode: InodeId,
-        name: Bytes,
-        value: Bytes,
-        when: When,
-    },
-    RemoveXattr {
-        inode: InodeId,
-        name: Bytes,
-    },
+    Rename { from: NameInDir, known: Option<InodeId>, to: NameInDir, how: Renaming },
+    /// Answers `Done`.
+    SetAttributes { inode: InodeId, changes: Changes },
+    /// Answers `Done`, or refuses if `when` does not hold.
+    SetXattr { inode: InodeId, name: Bytes, value: Bytes, when: When },
+    /// Answers `Done`, or ENODATA if the inode has no such attribute.
+    RemoveXattr { inode: InodeId, name: Bytes },
 }
 
 /// What the cluster answers.
@@ -420,20 +330,12 @@ pub(crate) struct Held {
 /// What has happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    Asked {
-        id: RequestId,
-        request: Request,
-    },
-    Answered {
-        id: RequestId,
-        question: Box<Question>,
-        answer: Result<Answer, Errno>,
-    },
+    /// The kernel has sent a request.
+    Asked { id: RequestId, request: Request },
+    /// The call of an [`Output::Ask`] has ended.
+    Answered { id: RequestId, question: Box<Question>, answer: Result<Answer, Errno> },
     /// The kernel has let go of so many look-ups.
-    Forgotten {
-        node: NodeId,
-        count: u64,
-    },
+    Forgotten { node: NodeId, count: u64 },
     /// The kernel did not get this reply, since its request had been answered before.
     Undelivered(Reply),
     /// A file that is open for writing has changed. `found` is what programs of this host see, with the last published version.
@@ -447,9 +349,7 @@ pub enum Event {
         must_reread: bool,
     },
     /// What was written through a handle is published, or was given up ([`Output::Release`]).
-    Released {
-        node: NodeId,
-    },
+    Released { node: NodeId },
     /// The kernel has let go of the mount, and of everything that is open in it.
     Unmounted,
 }
@@ -457,27 +357,21 @@ pub enum Event {
 /// What is to be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    Reply {
-        id: RequestId,
-        reply: Result<Reply, Errno>,
-    },
-    Ask {
-        id: RequestId,
-        question: Box<Question>,
-    },
+    /// Answers a request of the kernel.
+    Reply { id: RequestId, reply: Result<Reply, Errno> },
+    /// Makes a call to the cluster. Ends with [`Event::Answered`].
+    Ask { id: RequestId, question: Box<Question> },
     /// What was opened under this handle for reading is not needed any more.
     Close(HandleId),
     /// A handle for writing is closed. Ends with [`Event::Released`].
-    Release {
-        node: NodeId,
-        handle: HandleId,
-    },
+    Release { node: NodeId, handle: HandleId },
     /// Nobody has a file open any more that was open for writing.
     Ended {
         node: NodeId,
         /// [`Writable::first`]
         first: HandleId,
     },
+    /// Makes the kernel drop something that it has cached.
     Notice(Notice),
 }
 
