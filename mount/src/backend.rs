@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
-    Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Refusal, Replace,
+    Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace,
 };
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::names::TRUSTED_FOR;
@@ -250,7 +250,8 @@ impl Mount {
     pub async fn answer(self: &Arc<Self>, question: &Question) -> Result<Answer, Failure> {
         let (cluster, request) = (&self.cluster, &question.request);
         if request.writes() {
-            self.writable.wait_for_cluster().await?;
+            self.writable.check_not_cut_off()?;
+            self.writable.shared.wait_for_cluster().await?;
         }
         let node = request.about().1.map(|(node, _)| node);
         let done = || Answer::Done(cluster.client.now());
@@ -293,7 +294,8 @@ impl Mount {
                 let is_written = matches!(request, Request::Create { how, .. } if how.changes());
                 let Made { inode, at } = cluster.make(place, what, (*mode, *owner), is_written).await?;
                 if *what == New::Directory {
-                    self.writable.have_made(inode, place.directory);
+                    // It has no policies of its own.
+                    self.writable.shared.learn(inode, Policies::default(), place.directory);
                 }
                 Answer::Made { inode, is_exact: at.is_some(), at: at.unwrap_or_else(|| cluster.client.now()) }
             }

@@ -224,7 +224,7 @@ impl Mount {
         self.report(Event::Unmounted);
         self.tasks.close();
         self.tasks.wait().await;
-        self.writable.end().await;
+        self.writable.shared.end().await;
         self.cluster.client.close().await;
     }
 }

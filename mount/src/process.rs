@@ -11,12 +11,11 @@ pub(crate) mod user;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_client::{Client, ClientError};
-use eggs_mount_core::file::Rules;
 use eggs_mount_core::{Names, Settings, View};
 use eggs_mount_point::unmount;
 use eggs_proto::InodeId;
@@ -35,13 +34,9 @@ use crate::process::mountpoint::{is_left_behind, prepare_stage};
 use crate::process::pending::PendingMount;
 use crate::process::record::{STORED, STORING};
 use crate::write::WritableFiles;
-use crate::write::shared::{Shared, WriteOptions};
-use crate::write::staging::{Staging, blocking};
+use crate::write::shared::Shared;
+use crate::write::staging::blocking;
 
-/// Longer files are sent to the cluster while they are written.
-const STREAM_AFTER: u64 = 16 << 20;
-/// Others see this often how logs have grown.
-const LOGS_EVERY: Duration = Duration::from_secs(5);
 /// Of more files that are lost, the first are named. The log has all of them.
 const NAMED_MAX: usize = 5;
 /// How often a mount that ends looks whether files are still open, or not yet stored.
@@ -163,8 +158,9 @@ fn answer_umount(mount: &Mount, connection: &Connection, grace: Duration) -> imp
 
 /// Waits for the files that no program has open for writing any more, as long as they make progress. Returns those that are not stored.
 async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -> Vec<String> {
-    mount.writable.note_losses();
-    let lost_before = mount.writable.lost().len();
+    let shared = &mount.writable.shared;
+    shared.note_losses();
+    let lost_before = shared.lost().len();
     // The kernel tells of the last close of a file in the background.
     let _ = tokio::time::timeout(LOOKED_EVERY * 5, until(|| !connection.has_unread())).await;
     tokio::time::sleep(LOOKED_EVERY).await;
@@ -175,7 +171,7 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
     let waited_for = closed();
     let left = || closed().into_iter().filter(|node| waited_for.contains(node));
     while_moving(mount, grace, until(|| left().next().is_none())).await;
-    let lost = mount.writable.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
+    let lost = shared.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
     left().map(|node| mount.path(node)).chain(lost).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
@@ -188,9 +184,9 @@ async fn until(is_true: impl Fn() -> bool) {
 /// Waits for `work`. False: no bytes have moved towards the cluster for the grace time.
 async fn while_moving(mount: &Mount, grace: Duration, work: impl Future<Output = ()>) -> bool {
     tokio::pin!(work);
-    let mut moved = mount.writable.moved();
+    let mut moved = mount.writable.shared.moved_so_far();
     while tokio::time::timeout(grace, &mut work).await.is_err() {
-        if std::mem::replace(&mut moved, mount.writable.moved()) == moved {
+        if std::mem::replace(&mut moved, mount.writable.shared.moved_so_far()) == moved {
             return false;
         }
     }
@@ -227,12 +223,11 @@ async fn find(
         gid: options.gid,
         believed: options.believed,
     };
-    let shared = match options.read_only || view != View::Now {
+    let stage = match options.read_only || view != View::Now {
         true => None,
-        false => Some(
-            begin_writing(&client, pending.mountpoint(), options, more).await.map_err(ServeError::Stage)?,
-        ),
+        false => Some(stage_directory(pending.mountpoint(), options).await.map_err(ServeError::Stage)?),
     };
+    let shared = Shared::new(client.clone(), stage, options, more);
     let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
     let mut names = Names::new(settings, root, Duration::ZERO);
     if inode.is_none() {
@@ -241,20 +236,10 @@ async fn find(
     Ok(Mount::new(cluster, names, WritableFiles::new(shared), options.grace))
 }
 
-async fn begin_writing(
-    client: &Client,
-    mountpoint: &Path,
-    options: &Options,
-    more: MoreOptions,
-) -> io::Result<Arc<Shared>> {
+async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<PathBuf> {
     let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
-    let limit = options.stage.limit;
-    let staging = blocking(move || Staging::new(prepare_stage(&directory, &place)?, limit));
-    let staging =
-        tokio::time::timeout(options.grace, staging).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    let rules = Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files };
-    let options = WriteOptions { rules, grace: options.grace, logs_every: LOGS_EVERY };
-    Ok(Shared::new(client.clone(), staging, options))
+    let prepared = blocking(move || prepare_stage(&directory, &place));
+    tokio::time::timeout(options.grace, prepared).await.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
 /// Publishes what programs have written, as long as that makes progress. Returns the files of which something is lost.
@@ -266,7 +251,7 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
         lost = paths.filter(|path| path != "/").collect();
         tracing::warn!("exiting with unfinished calls to the cluster");
     }
-    lost.extend(mount.writable.lost().iter().map(|file| mount.names().path_at(file)));
+    lost.extend(mount.writable.shared.lost().iter().map(|file| mount.names().path_at(file)));
     lost.sort_unstable();
     lost.dedup();
     for path in &lost {

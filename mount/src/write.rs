@@ -18,14 +18,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use eggs_client::{AttributeChanges, MountWarnings, Policies};
+use eggs_client::AttributeChanges;
 use eggs_mount_core::attributes::without_setid;
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{NameInDir, Opening, Renaming, Writable};
 use eggs_mount_core::{Errno, Event, HandleId, InodeInfo, NodeId};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::backend::errors::Failure;
 use crate::dispatch::Mount;
@@ -35,15 +34,14 @@ use crate::write::shared::Shared;
 /// The tasks of files that are open for writing.
 #[derive(Debug)]
 pub(crate) struct WritableFiles {
-    /// `None`: nothing can be changed through this mount.
-    shared: Option<Arc<Shared>>,
+    pub shared: Arc<Shared>,
     /// With the handle that each began with ([`Writable::first`]).
     files: Mutex<BTreeMap<NodeId, (HandleId, WritableFile)>>,
     is_cut_off: AtomicBool,
 }
 
 impl WritableFiles {
-    pub fn new(shared: Option<Arc<Shared>>) -> WritableFiles {
+    pub fn new(shared: Arc<Shared>) -> WritableFiles {
         WritableFiles { shared, files: Mutex::default(), is_cut_off: AtomicBool::new(false) }
     }
 
@@ -68,55 +66,15 @@ impl WritableFiles {
         if self.is_cut_off.load(Ordering::SeqCst) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    pub async fn wait_for_cluster(&self) -> Result<(), Errno> {
-        self.check_not_cut_off()?;
-        let shared = self.shared.as_ref().ok_or(Errno::ROFS)?;
-        shared.wait_for_cluster().await
-    }
-
-    /// A directory was made through this mount. It has no policies of its own.
-    pub fn have_made(&self, directory: InodeId, parent: InodeId) {
-        if let Some(shared) = &self.shared {
-            shared.learn(directory, Policies::default(), parent);
-        }
-    }
-
-    pub fn warnings(&self) -> watch::Receiver<MountWarnings> {
-        let none = || watch::Sender::default().subscribe();
-        self.shared.as_ref().map_or_else(none, |shared| shared.warnings.subscribe())
-    }
-
-    /// How often bytes have moved towards the cluster.
-    pub fn moved(&self) -> u64 {
-        self.shared.as_ref().map_or(0, |shared| shared.moved_so_far())
-    }
-
-    /// Files with changes that are lost, after [`WritableFiles::cut_off`].
-    pub fn lost(&self) -> Vec<NameInDir> {
-        self.shared.as_ref().map_or_else(Vec::new, |shared| shared.lost())
-    }
-
-    /// From now on, files that are lost are kept for [`WritableFiles::lost`].
-    pub fn note_losses(&self) {
-        self.shared.iter().for_each(|shared| shared.begin_end());
-    }
-
     /// The kernel has let go of the mount. Programs that have not closed a file have lost it.
     pub async fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
-        self.note_losses();
+        self.shared.note_losses();
         let files: Vec<WritableFile> = self.files.lock().values().map(|(_, file)| file.clone()).collect();
         for file in files {
             if let Err(errno) = file.cut_off().await {
                 tracing::debug!(errno = errno.0, "cannot cut off an open file");
             }
-        }
-    }
-
-    /// Waits until everything is published, once no file is open any more.
-    pub async fn end(&self) {
-        if let Some(shared) = &self.shared {
-            shared.end().await;
         }
     }
 }
@@ -138,7 +96,7 @@ impl Mount {
         {
             return Ok(file.clone());
         }
-        let shared = self.writable.shared.as_ref().ok_or(Errno::ROFS)?;
+        let shared = &self.writable.shared;
         let place = asked.place.clone().ok_or(Errno::STALE)?;
         let (mount, node, first) = (Arc::downgrade(self), asked.node, asked.first);
         let on_change = Box::new(move |state: FileState| {

@@ -42,7 +42,7 @@ pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: 
 
 /// Keeps the warnings where they can be read without the registry. Never returns.
 async fn record_warnings(mount: &Mount) {
-    let mut changes = mount.writable.warnings();
+    let mut changes = mount.writable.shared.warnings.subscribe();
     changes.mark_changed();
     while let Some(record) = mount.record.get()
         && changes.changed().await.is_ok()
@@ -56,7 +56,7 @@ async fn record_warnings(mount: &Mount) {
 }
 
 async fn at_intervals(mount: &Mount, first: &MountReport) {
-    let (mut is_listed, mut changes) = (true, mount.writable.warnings());
+    let (mut is_listed, mut changes) = (true, mount.writable.shared.warnings.subscribe());
     loop {
         let warnings = changes.borrow_and_update().clone();
         let (errors, last_error) = mount.error_log.so_far();

@@ -131,7 +131,7 @@ impl WritableFile {
         // The task outlives the request that opens the file.
         let span = tracing::debug_span!(parent: None, "file", node = node.0);
         shared.tasks.spawn(Box::pin(task.run(received)).instrument(span));
-        WritableFile { requests, moved, grace: shared.options.grace }
+        WritableFile { requests, moved, grace: shared.grace }
     }
 
     /// Waits for the answer however long that takes.

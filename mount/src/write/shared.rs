@@ -1,5 +1,6 @@
 //! What all files have in common that are open for writing: where their bytes wait, and how much of them is in memory at a time.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -19,9 +20,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use crate::backend::errors::Failure;
+use crate::options::{MoreOptions, Options};
 use crate::write::closer::Closers;
 use crate::write::staging::Staging;
 
+/// Longer files are sent to the cluster while they are written.
+const STREAM_AFTER: u64 = 16 << 20;
 /// Files that are sent to the cluster while they are written. Each has up to two spans with their parity in memory, 192 MiB by default.
 const STREAMS_MAX: usize = 2;
 /// Of files that are published when they are closed: MiB of contents in memory, two spans of the default length. A longer file counts as
@@ -32,22 +36,17 @@ const NEW_CLUSTER: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 const MIB: u64 = 1 << 20;
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct WriteOptions {
-    pub rules: Rules,
-    /// A request fails when nothing has moved for this long.
-    pub grace: Duration,
-    /// How often others see what was appended.
-    pub logs_every: Duration,
-}
-
 /// The files of a mount that are open for writing.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub client: Client,
     pub staging: Arc<Staging>,
     pub closers: Closers,
-    pub options: WriteOptions,
+    pub rules: Rules,
+    /// A request fails when nothing has moved for this long.
+    pub grace: Duration,
+    /// Nothing can be changed through this mount.
+    is_read_only: bool,
     policies: Mutex<KnownPolicies>,
     started: Instant,
     pub streams: Arc<Semaphore>,
@@ -82,13 +81,17 @@ impl Activity {
 }
 
 impl Shared {
-    pub fn new(client: Client, staging: Arc<Staging>, options: WriteOptions) -> Arc<Shared> {
+    /// `stage`: the directory that was prepared for stages. A mount without one is read-only.
+    pub fn new(client: Client, stage: Option<PathBuf>, options: &Options, more: MoreOptions) -> Arc<Shared> {
+        let limit = options.stage.limit;
         let warnings = watch::Sender::default();
         Arc::new(Shared {
             client,
-            staging,
+            is_read_only: stage.is_none(),
+            staging: Staging::new(stage.unwrap_or_else(|| options.stage.directory.clone()), limit),
             closers: Closers::new(warnings.clone()),
-            options,
+            rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
+            grace: options.grace,
             policies: Mutex::default(),
             started: Instant::now(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -111,8 +114,8 @@ impl Shared {
         self.moved.load(Ordering::Relaxed)
     }
 
-    /// The kernel has let go of the mount. From now on, files that are lost are kept for [`Shared::lost`].
-    pub fn begin_end(&self) {
+    /// From now on, files that are lost are kept for [`Shared::lost`].
+    pub fn note_losses(&self) {
         self.lost.lock().get_or_insert_default();
     }
 
@@ -137,6 +140,7 @@ impl Shared {
         });
     }
 
+    /// Files with changes that were lost since [`Shared::note_losses`].
     pub fn lost(&self) -> Vec<NameInDir> {
         self.lost.lock().clone().unwrap_or_default()
     }
@@ -151,15 +155,18 @@ impl Shared {
     ///
     /// # Errors
     /// `ACCESS`: the login of this mount may only read. Otherwise only close would fail, and many programs do not look at its result.
-    /// `ROFS`: the cluster cannot, because a host runs an earlier version.
+    /// `ROFS`: the mount is read-only, or the cluster cannot, because a host runs an earlier version.
     pub async fn wait_for_cluster(&self) -> Result<(), Errno> {
+        if self.is_read_only {
+            return Err(Errno::ROFS);
+        }
         // An open cluster lets everybody write.
         if self.client.is_closed() && self.client.role() == Some(UserRole::Reader) {
             return Err(Errno::ACCESS);
         }
         let begun = Instant::now();
         while !self.client.publishes_on_condition().await {
-            if begun.elapsed() > NEW_CLUSTER.min(self.options.grace) {
+            if begun.elapsed() > NEW_CLUSTER.min(self.grace) {
                 tracing::warn!("files cannot be written until all hosts are upgraded");
                 return Err(Errno::ROFS);
             }
@@ -181,7 +188,7 @@ impl Shared {
         loop {
             let before = self.streamed.load(Ordering::Relaxed);
             // Programs are told of a failure after the whole time.
-            match timeout(self.options.grace / 2, &mut waiting).await {
+            match timeout(self.grace / 2, &mut waiting).await {
                 Ok(room) => return room.ok(),
                 Err(_) if self.streamed.load(Ordering::Relaxed) == before => return None,
                 Err(_) => {}

@@ -69,11 +69,10 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 impl Staging {
-    /// Stages with `limit` bytes on disk, in a directory that is made if it is missing. It must not be in a mount of ours (MT-11).
-    pub fn new(directory: PathBuf, limit: u64) -> io::Result<Arc<Staging>> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    /// Stages with `limit` bytes on disk, in a directory that is made when it is needed. It must not be in a mount of ours (MT-11).
+    pub fn new(directory: PathBuf, limit: u64) -> Arc<Staging> {
         let [on_disk, in_memory, files] = [const { AtomicU64::new(0) }; 3];
-        Ok(Arc::new(Staging { directory, limit, on_disk, in_memory, files }))
+        Arc::new(Staging { directory, limit, on_disk, in_memory, files })
     }
 
     pub fn stage(self: &Arc<Self>) -> Arc<Stage> {
@@ -246,7 +245,7 @@ mod tests {
     #[tokio::test]
     async fn bytes_come_back_from_memory_and_from_disk() {
         let directory = tempfile::tempdir().unwrap();
-        let staging = Staging::new(directory.path().join("staging"), 8 << 20).unwrap();
+        let staging = Staging::new(directory.path().join("staging"), 8 << 20);
         let stage = staging.stage();
         let far = 1 << 40;
         stage.write(far, Bytes::from_static(b"hello")).await.unwrap();
@@ -269,7 +268,7 @@ mod tests {
     #[tokio::test]
     async fn all_stages_share_a_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let staging = Staging::new(directory.path().to_owned(), 1 << 20).unwrap();
+        let staging = Staging::new(directory.path().to_owned(), 1 << 20);
         let (one, other) = (staging.stage(), staging.stage());
         let data = Bytes::from(vec![7; 700 << 10]);
         one.write(0, data.clone()).await.unwrap();

@@ -36,8 +36,8 @@ use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Base, Settled, Sources};
 use crate::write::staging::Stage;
 
-/// More often, logs are not published.
-const LOGS_EVERY_MIN: Duration = Duration::from_millis(100);
+/// Others see this often how logs have grown.
+const LOGS_EVERY: Duration = Duration::from_secs(5);
 /// A killed program waits this long for its publication, so that what runs after it finds the file. Then that goes on without it.
 const KILLED_WAITS: Duration = Duration::from_secs(2);
 
@@ -112,7 +112,7 @@ impl Task {
         let attributes = found.attributes;
         let version = Version { inode: attributes.inode, size: attributes.size };
         Task {
-            core: FileCore::new(Some(version), shared.options.rules),
+            core: FileCore::new(Some(version), shared.rules),
             node,
             place,
             attributes,
@@ -140,7 +140,7 @@ impl Task {
     }
 
     pub async fn run(mut self, mut requests: mpsc::Receiver<Command>) {
-        let mut logs = interval(self.shared.options.logs_every.max(LOGS_EVERY_MIN));
+        let mut logs = interval(LOGS_EVERY);
         logs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut holds = interval_at(Instant::now() + HOLD / 2, HOLD / 2);
         holds.set_missed_tick_behavior(MissedTickBehavior::Delay);
