@@ -34,7 +34,7 @@ use crate::process::mountpoint::{is_left_behind, prepare_stage};
 use crate::process::pending::PendingMount;
 use crate::process::record::{STORED, STORING};
 use crate::write::WritableFiles;
-use crate::write::shared::Shared;
+use crate::write::shared::{Shared, while_rising};
 use crate::write::staging::blocking;
 
 /// Of more files that are lost, the first are named. The log has all of them.
@@ -170,7 +170,7 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
     };
     let waited_for = closed();
     let left = || closed().into_iter().filter(|node| waited_for.contains(node));
-    while_moving(mount, grace, until(|| left().next().is_none())).await;
+    while_rising(&shared.moved, grace, until(|| left().next().is_none())).await;
     let lost = shared.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
     left().map(|node| mount.path(node)).chain(lost).collect::<BTreeSet<_>>().into_iter().collect()
 }
@@ -179,18 +179,6 @@ async fn until(is_true: impl Fn() -> bool) {
     while !is_true() {
         tokio::time::sleep(LOOKED_EVERY).await;
     }
-}
-
-/// Waits for `work`. False: no bytes have moved towards the cluster for the grace time.
-async fn while_moving(mount: &Mount, grace: Duration, work: impl Future<Output = ()>) -> bool {
-    tokio::pin!(work);
-    let mut moved = mount.writable.shared.moved_so_far();
-    while tokio::time::timeout(grace, &mut work).await.is_err() {
-        if std::mem::replace(&mut moved, mount.writable.shared.moved_so_far()) == moved {
-            return false;
-        }
-    }
-    true
 }
 
 fn named(files: &[String]) -> String {
@@ -245,7 +233,7 @@ async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<Pat
 /// Publishes what programs have written, as long as that makes progress. Returns the files of which something is lost.
 async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
     let mut lost = Vec::new();
-    if !while_moving(mount, grace, mount.end()).await {
+    if while_rising(&mount.writable.shared.moved, grace, mount.end()).await.is_none() {
         let paths = mount.writable.nodes().into_iter().map(|node| mount.path(node));
         // A file that has no name any more is shown so, and has nothing to store.
         lost = paths.filter(|path| path != "/").collect();

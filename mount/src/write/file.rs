@@ -14,7 +14,6 @@
 //! through memory in windows of 4 MiB.
 
 use std::ops::Range;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,10 +26,9 @@ use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId};
 use eggs_proto::InodeId;
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use crate::write::shared::{Activity, Shared};
+use crate::write::shared::{Activity, Shared, while_rising};
 use crate::write::task::Task;
 
 /// Requests of one file that its task has not taken yet. Each may be a write of 1 MiB; who has more waits.
@@ -145,21 +143,7 @@ impl WritableFile {
     async fn ask<T>(&self, request: impl FnOnce(ReplyTo<T>) -> Command) -> Result<T, Errno> {
         let asking = self.ask_patiently(request);
         tokio::pin!(asking);
-        self.while_moving(asking.as_mut()).await.unwrap_or(Err(Errno::TIMEDOUT))
-    }
-
-    /// Waits for an answer as long as something moves. `None`: nothing has moved for the whole grace time.
-    async fn while_moving<T>(&self, mut asking: Pin<&mut impl Future<Output = T>>) -> Option<T> {
-        let mut moved = self.moved.so_far();
-        loop {
-            if let Ok(answer) = timeout(self.grace, asking.as_mut()).await {
-                return Some(answer);
-            }
-            let before = std::mem::replace(&mut moved, self.moved.so_far());
-            if moved == before {
-                return None;
-            }
-        }
+        while_rising(&self.moved.file, self.grace, asking.as_mut()).await.unwrap_or(Err(Errno::TIMEDOUT))
     }
 
     /// A program has opened the file for writing. Comes before every other request of that handle.
@@ -221,7 +205,7 @@ impl WritableFile {
         let asking = self.ask_patiently(|answer| Command::Release { handle, answer });
         tokio::pin!(asking);
         loop {
-            if let Some(answer) = self.while_moving(asking.as_mut()).await {
+            if let Some(answer) = while_rising(&self.moved.file, self.grace, asking.as_mut()).await {
                 return answer;
             }
             // If the task is too busy to take it, it is told after the next grace time.

@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     pub streamed: AtomicU64,
     uploads: Arc<Semaphore>,
     /// Rises while bytes of any file are on their way to the cluster.
-    moved: Arc<AtomicU64>,
+    pub moved: Arc<AtomicU64>,
     pub tasks: TaskTracker,
     /// Files with changes that are neither published nor can be undeleted. Only once the mount ends: no program hears of them any more.
     lost: Mutex<Option<Vec<NameInDir>>>,
@@ -65,7 +65,7 @@ pub(crate) struct Shared {
 /// Rises while bytes of one file are on their way to the cluster.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Activity {
-    file: Arc<AtomicU64>,
+    pub file: Arc<AtomicU64>,
     all: Arc<AtomicU64>,
 }
 
@@ -74,9 +74,22 @@ impl Activity {
         self.file.fetch_add(1, Ordering::Relaxed);
         self.all.fetch_add(1, Ordering::Relaxed);
     }
+}
 
-    pub fn so_far(&self) -> u64 {
-        self.file.load(Ordering::Relaxed)
+/// Waits for `work` as long as `progress` rises. `None`: it has not risen for the whole of `patience`.
+pub(crate) async fn while_rising<T>(
+    progress: &AtomicU64,
+    patience: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::pin!(work);
+    loop {
+        let before = progress.load(Ordering::Relaxed);
+        match timeout(patience, &mut work).await {
+            Ok(done) => return Some(done),
+            Err(_) if progress.load(Ordering::Relaxed) == before => return None,
+            Err(_) => {}
+        }
     }
 }
 
@@ -107,11 +120,6 @@ impl Shared {
     /// Of a file that begins now.
     pub fn moved(&self) -> Activity {
         Activity { file: Arc::default(), all: Arc::clone(&self.moved) }
-    }
-
-    /// How often something has moved, of all files.
-    pub fn moved_so_far(&self) -> u64 {
-        self.moved.load(Ordering::Relaxed)
     }
 
     /// From now on, files that are lost are kept for [`Shared::lost`].
@@ -183,17 +191,8 @@ impl Shared {
 
     /// Waits until another file needs its stream no more. `None`: nothing is written to any stream.
     pub async fn next_stream(&self, moved: &Activity) -> Option<OwnedSemaphorePermit> {
-        let waiting = self.part(&self.streams, 1, moved);
-        tokio::pin!(waiting);
-        loop {
-            let before = self.streamed.load(Ordering::Relaxed);
-            // Programs are told of a failure after the whole time.
-            match timeout(self.grace / 2, &mut waiting).await {
-                Ok(room) => return room.ok(),
-                Err(_) if self.streamed.load(Ordering::Relaxed) == before => return None,
-                Err(_) => {}
-            }
-        }
+        // Programs are told of a failure after the whole time.
+        while_rising(&self.streamed, self.grace / 2, self.part(&self.streams, 1, moved)).await?.ok()
     }
 
     /// Waits for a part of the memory. While files that have it are on their way, `moved` rises.
@@ -206,10 +205,10 @@ impl Shared {
         let waiting = Arc::clone(memory).acquire_many_owned(wanted);
         tokio::pin!(waiting);
         loop {
-            let before = self.moved_so_far();
+            let before = self.moved.load(Ordering::Relaxed);
             match timeout(LOOK_AGAIN, &mut waiting).await {
                 Ok(room) => return room.map_err(|_| Failure::Refused(Errno::IO)),
-                Err(_) if self.moved_so_far() != before => {
+                Err(_) if self.moved.load(Ordering::Relaxed) != before => {
                     moved.file.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(_) => {}
