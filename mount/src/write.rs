@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use crate::backend::errors::Failure;
 use crate::dispatch::Mount;
-use crate::write::file::{FileState, Pause, SetAttributes, WritableFile};
+use crate::write::file::{Pause, SetAttributes, WritableFile};
 use crate::write::shared::Shared;
 
 /// The tasks of files that are open for writing.
@@ -96,24 +96,9 @@ impl Mount {
         {
             return Ok(file.clone());
         }
-        let shared = &self.writable.shared;
         let place = asked.place.clone().ok_or(Errno::STALE)?;
-        let (mount, node, first) = (Arc::downgrade(self), asked.node, asked.first);
-        let on_change = Box::new(move |state: FileState| {
-            if let Some(mount) = mount.upgrade() {
-                let FileState { found, is_named, must_reread } = state;
-                mount.report(Event::Written { node, first, found, is_named, must_reread });
-            }
-        });
-        let mount = Arc::downgrade(self);
-        let path_of = Box::new(move |place: &NameInDir| {
-            let Some(mount) = mount.upgrade() else { return String::new() };
-            let root = String::from_utf8_lossy(&mount.cluster.root);
-            format!("{}{}", root.trim_end_matches('/'), mount.names().path_at(place))
-        });
-        let file =
-            WritableFile::begin(shared, (node, place), asked.found.clone(), reader, (on_change, path_of));
-        files.insert(node, (first, file.clone()));
+        let file = WritableFile::begin(self, asked, place, reader);
+        files.insert(asked.node, (asked.first, file.clone()));
         Ok(file)
     }
 

@@ -8,7 +8,7 @@
 //! - Changes of attributes go through [`WritableFile::set_attributes`], so that the next version has them too.
 //! - A rename or removal of the name goes between [`WritableFile::pause`] and [`Pause::renamed`] or [`Pause::removed`]. A rename is
 //!   preceded by [`WritableFile::sync`], since it says that the file is ready.
-//! - [`OnChange`] is called with size and attributes as programs see them, before the request is answered that has changed them.
+//! - The names core gets size and attributes as programs see them, before the request is answered that has changed them.
 //!
 //! Until versions can share spans, a version is written as a whole: a change in the middle of a long file copies it. The copy passes
 //! through memory in windows of 4 MiB.
@@ -21,33 +21,19 @@ use bytes::Bytes;
 use eggs_client::{AttributeChanges, FileReader};
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::file::handles::Opener;
-use eggs_mount_core::request::NameInDir;
-use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId};
+use eggs_mount_core::request::{NameInDir, Writable};
+use eggs_mount_core::{Errno, HandleId, InodeInfo};
 use eggs_proto::InodeId;
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument as _;
 
-use crate::write::shared::{Activity, Shared, while_rising};
+use crate::dispatch::Mount;
+use crate::write::shared::{Activity, while_rising};
 use crate::write::task::Task;
 
 /// Requests of one file that its task has not taken yet. Each may be a write of 1 MiB; who has more waits.
 const REQUESTS_MAX: usize = 8;
-
-/// A file as programs of this host see it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FileState {
-    /// The inode is the last published version.
-    pub found: InodeInfo,
-    pub is_named: bool,
-    /// The kernel must forget the file's pages.
-    pub must_reread: bool,
-}
-
-/// Hears of each change of a file.
-pub(crate) type OnChange = Box<dyn Fn(FileState) + Send + Sync>;
-/// The path in the cluster of a name, for people.
-pub(crate) type PathOf = Box<dyn Fn(&NameInDir) -> String + Send + Sync>;
 
 /// A change of the name that is over.
 #[derive(Debug)]
@@ -115,19 +101,19 @@ pub(crate) struct WritableFile {
 }
 
 impl WritableFile {
-    /// `node`: the file's number, as programs see it. `found`: the version that has the name. `reader`: that version, if it is open.
+    /// `place`: the name of the file. `reader`: the version that has this name, if it is open.
     pub fn begin(
-        shared: &Arc<Shared>,
-        (node, place): (NodeId, NameInDir),
-        found: InodeInfo,
+        mount: &Arc<Mount>,
+        file: &Writable,
+        place: NameInDir,
         reader: Option<FileReader>,
-        (on_change, path_of): (OnChange, PathOf),
     ) -> WritableFile {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
+        let shared = &mount.writable.shared;
         let moved = shared.moved();
-        let task = Task::new(shared, (node, place), found, reader, (on_change, path_of, moved.clone()));
+        let task = Task::new(mount, file, place, reader, moved.clone());
         // The task outlives the request that opens the file.
-        let span = tracing::debug_span!(parent: None, "file", node = node.0);
+        let span = tracing::debug_span!(parent: None, "file", node = file.node.0);
         shared.tasks.spawn(Box::pin(task.run(received)).instrument(span));
         WritableFile { requests, moved, grace: shared.grace }
     }

@@ -5,7 +5,7 @@ mod contents;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use eggs_mount_core::file::draft::StageId;
 use eggs_mount_core::file::handles::{Closer, Look};
 use eggs_mount_core::file::publish::{Publication, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Output};
-use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::request::{NameInDir, Writable};
 use eggs_mount_core::{Errno, HandleId, InodeInfo, NodeId, RequestId};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
@@ -28,9 +28,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::contents::Blocked;
-use super::file::{Command, FileState, NameChange, OnChange, PathOf, ReplyTo, Write};
+use super::file::{Command, NameChange, ReplyTo, Write};
 use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;
+use crate::dispatch::Mount;
 use crate::write::closer::CloseQuery;
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Base, Settled, Sources};
@@ -70,6 +71,8 @@ async fn end_of(publication: &mut Option<Publishing>) -> Result<UploadOutcome, J
 pub(super) struct Task {
     core: FileCore,
     node: NodeId,
+    /// [`Writable::first`]
+    first: HandleId,
     place: NameInDir,
     /// Those of the next version. Inode and size are those of the one that was opened.
     attributes: Attributes,
@@ -90,33 +93,33 @@ pub(super) struct Task {
     asked: u64,
     /// Requests that wait for the end of the publication.
     later: Vec<Command>,
-    /// What was told last.
-    told: Option<FileState>,
+    /// What the names core was told last, and whether the file had a name then.
+    told: Option<(InodeInfo, bool)>,
     must_reread: bool,
     /// The mount has ended, and programs that still have the file get errors.
     is_cut_off: bool,
-    on_change: OnChange,
-    path_of: PathOf,
+    mount: Weak<Mount>,
     moved: Activity,
     shared: Arc<Shared>,
 }
 
 impl Task {
     pub fn new(
-        shared: &Arc<Shared>,
-        (node, place): (NodeId, NameInDir),
-        found: InodeInfo,
+        mount: &Arc<Mount>,
+        file: &Writable,
+        place: NameInDir,
         reader: Option<FileReader>,
-        (on_change, path_of, moved): (OnChange, PathOf, Activity),
+        moved: Activity,
     ) -> Task {
-        let attributes = found.attributes;
+        let (shared, attributes) = (&mount.writable.shared, file.found.attributes);
         let version = Version { inode: attributes.inode, size: attributes.size };
         Task {
             core: FileCore::new(Some(version), shared.rules),
-            node,
+            node: file.node,
+            first: file.first,
             place,
             attributes,
-            xattrs: found.xattrs,
+            xattrs: file.found.xattrs.clone(),
             is_touched: false,
             base: Arc::new(Base::new(&shared.client, version.inode, reader)),
             stages: BTreeMap::new(),
@@ -132,8 +135,7 @@ impl Task {
             told: None,
             must_reread: false,
             is_cut_off: false,
-            on_change,
-            path_of,
+            mount: Arc::downgrade(mount),
             moved,
             shared: Arc::clone(shared),
         }
@@ -281,10 +283,13 @@ impl Task {
         }
         let attributes = Attributes { inode: version, size: self.core.size(), ..self.attributes };
         let found = InodeInfo { attributes, xattrs: self.xattrs.clone() };
-        let state = FileState { found, is_named: self.core.is_named(), must_reread: false };
+        let state = (found, self.core.is_named());
         let must_reread = std::mem::take(&mut self.must_reread);
         if must_reread || self.told.as_ref() != Some(&state) {
-            (self.on_change)(FileState { must_reread, ..state.clone() });
+            if let Some(mount) = self.mount.upgrade() {
+                let (node, first, (found, is_named)) = (self.node, self.first, state.clone());
+                mount.report(eggs_mount_core::Event::Written { node, first, found, is_named, must_reread });
+            }
             self.told = Some(state);
         }
     }
@@ -302,7 +307,7 @@ impl Task {
             Output::Remove => self.remove().await,
             Output::Bury(contents) => {
                 let stream = if contents.is_stream() { self.stream.take() } else { None };
-                let directory = (self.path_of)(&NameInDir { name: Bytes::new(), ..self.place });
+                let directory = self.directory_path();
                 self.shared.tasks.spawn(Box::pin(self.upload().bury_all(contents, stream, directory)));
             }
             Output::Abandon => self.stream = None,
@@ -319,6 +324,13 @@ impl Task {
             }
         }
         None
+    }
+
+    /// The path of the file's directory in the cluster, with a slash at its end.
+    fn directory_path(&self) -> String {
+        let Some(mount) = self.mount.upgrade() else { return String::new() };
+        let below = mount.names().path_at(&NameInDir { name: Bytes::new(), ..self.place });
+        format!("{}{below}", String::from_utf8_lossy(&mount.cluster.root).trim_end_matches('/'))
     }
 
     /// What a version is made with that begins now.
