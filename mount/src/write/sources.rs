@@ -82,6 +82,15 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
+    pub fn of(base: Base) -> Sources {
+        Sources {
+            base: Arc::new(base),
+            stages: BTreeMap::new(),
+            settled: BTreeMap::new(),
+            reads_ahead: false,
+        }
+    }
+
     /// Keeps the versions from being collected for the next hour. They may have lost their names.
     pub async fn hold(self) {
         let settled = self.settled.values().map(|settled| settled.version.inode);

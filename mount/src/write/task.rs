@@ -35,7 +35,6 @@ use crate::dispatch::Mount;
 use crate::write::closer::CloseQuery;
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Base, Settled, Sources};
-use crate::write::staging::Stage;
 
 /// Others see this often how logs have grown.
 const LOGS_EVERY: Duration = Duration::from_secs(5);
@@ -79,9 +78,7 @@ pub(super) struct Task {
     xattrs: Xattrs,
     /// The contents have changed since the last publication was begun.
     is_touched: bool,
-    base: Arc<Base>,
-    stages: BTreeMap<StageId, Arc<Stage>>,
-    settled: BTreeMap<StageId, Arc<Settled>>,
+    sources: Sources,
     stream: Option<Stream>,
     blocked: Blocked,
     publication: Option<Publishing>,
@@ -121,9 +118,7 @@ impl Task {
             attributes,
             xattrs: file.found.xattrs.clone(),
             is_touched: false,
-            base: Arc::new(Base::new(&shared.client, version.inode, reader)),
-            stages: BTreeMap::new(),
-            settled: BTreeMap::new(),
+            sources: Sources::of(Base::new(&shared.client, version.inode, reader)),
             stream: None,
             blocked: Blocked::default(),
             publication: None,
@@ -159,7 +154,7 @@ impl Task {
                     Box::pin(self.step(Event::LogsDue { since })).await;
                 }
                 room = self.blocked.stream() => Box::pin(self.unblock(room)).await,
-                _ = holds.tick() => drop(self.shared.tasks.spawn(self.sources().hold())),
+                _ = holds.tick() => drop(self.shared.tasks.spawn(self.sources.clone().hold())),
                 request = requests.recv() => match request {
                     Some(request) => Box::pin(self.serve(request)).await,
                     None => break,
@@ -272,14 +267,14 @@ impl Task {
     }
 
     fn version(&self) -> InodeId {
-        self.core.version().map_or(self.base.inode, |version| version.inode)
+        self.core.version().map_or(self.sources.base.inode, |version| version.inode)
     }
 
     /// Takes over what the core has decided about version and size, and tells if something has changed.
     fn show(&mut self) {
         let version = self.version();
-        if version != self.base.inode {
-            self.base = Arc::new(Base::new(&self.shared.client, version, None));
+        if version != self.sources.base.inode {
+            self.sources.base = Arc::new(Base::new(&self.shared.client, version, None));
         }
         let attributes = Attributes { inode: version, size: self.core.size(), ..self.attributes };
         let found = InodeInfo { attributes, xattrs: self.xattrs.clone() };
@@ -312,8 +307,8 @@ impl Task {
             }
             Output::Abandon => self.stream = None,
             Output::Forget(stage) => {
-                self.stages.remove(&stage);
-                self.settled.remove(&stage);
+                self.sources.stages.remove(&stage);
+                self.sources.settled.remove(&stage);
             }
             // It was told with the step.
             Output::Reread => {}
@@ -337,7 +332,7 @@ impl Task {
     fn upload(&self) -> Upload {
         let &Attributes { mode, uid, gid, mtime, atime, born_at, identity, .. } = &self.attributes;
         // A shard does not know when a file of another shard was born.
-        let is_known = self.base.inode.shard() == self.place.directory.shard();
+        let is_known = self.sources.base.inode.shard() == self.place.directory.shard();
         let more = MoreAttributes {
             atime: Some(atime),
             born_at: (!is_known).then_some(born_at),
@@ -348,16 +343,10 @@ impl Task {
         Upload {
             shared: Arc::clone(&self.shared),
             place: self.place.clone(),
-            identity,
             given: VersionAttributes { new, more },
-            sources: Sources { reads_ahead: true, ..self.sources() },
+            sources: Sources { reads_ahead: true, ..self.sources.clone() },
             moved: self.moved.clone(),
         }
-    }
-
-    fn sources(&self) -> Sources {
-        let (base, stages, settled) = (self.base.clone(), self.stages.clone(), self.settled.clone());
-        Sources { base, stages, settled, reads_ahead: false }
     }
 
     fn publish(&mut self, publication: Publication) {
@@ -419,7 +408,7 @@ impl Task {
         match self.upload().bury(&mut stream).await {
             Ok(death) => {
                 let settled = Settled::new(&self.shared.client, death, &self.shared.tasks);
-                self.settled.insert(stage, Arc::new(settled));
+                self.sources.settled.insert(stage, Arc::new(settled));
                 Event::Settled(stage)
             }
             Err(error) => {
@@ -466,7 +455,7 @@ impl Task {
                 return reply(answer, Err(errno));
             }
         };
-        let (sources, file) = (self.sources(), self.place.name.clone());
+        let (sources, file) = (self.sources.clone(), self.place.name.clone());
         // Others need not wait for the cluster.
         self.shared.tasks.spawn(async move {
             let read = sources.read(&parts).await.map_err(|error| {
@@ -544,7 +533,7 @@ impl Task {
     async fn remove(&mut self) {
         let directory = self.shared.client.names_in(self.place.directory, "");
         let removed = match directory {
-            Ok(directory) => directory.unlink_expected(&self.place.name, self.base.inode).await,
+            Ok(directory) => directory.unlink_expected(&self.place.name, self.sources.base.inode).await,
             Err(error) => Err(error),
         };
         if let Err(error) = removed {

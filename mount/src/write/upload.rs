@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use crate::backend::errors::{Failure, errno, is_passing};
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::Sources;
-use crate::write::staging::{Staging, local};
+use crate::write::staging::local;
 
 /// Between tries to publish while the cluster is away. The client has tried for long before each.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -75,7 +75,6 @@ pub(super) struct Stream {
 pub(super) struct Upload {
     pub shared: Arc<Shared>,
     pub place: NameInDir,
-    pub identity: u64,
     pub given: VersionAttributes,
     pub sources: Sources,
     pub moved: Activity,
@@ -95,24 +94,6 @@ impl UploadOutcome {
     pub fn with(event: Event) -> UploadOutcome {
         UploadOutcome { event, published_at: None, stream: None }
     }
-}
-
-/// Writes zeros up to `end`.
-async fn write_zeros(
-    writer: &mut FileWriter,
-    end: u64,
-    staging: &Arc<Staging>,
-    moved: &Activity,
-) -> Result<(), Failure> {
-    let length = end.saturating_sub(writer.written());
-    if length > WINDOW_BYTES {
-        // Long holes are not sent.
-        let hole = staging.hole(end).await.map_err(local)?;
-        writer.write_file(hole, &mut |_| moved.note()).await?;
-    } else if length > 0 {
-        writer.write(&vec![0; length as usize]).await?;
-    }
-    Ok(())
 }
 
 impl Upload {
@@ -140,9 +121,7 @@ impl Upload {
     pub async fn extend(&self, stream: &mut Stream, plan: &Plan) -> Result<(), Failure> {
         for step in plan.steps() {
             match step {
-                PlanStep::Hole { end } => {
-                    write_zeros(&mut stream.writer, end, &self.shared.staging, &self.moved).await?;
-                }
+                PlanStep::Hole { end } => self.write_zeros(&mut stream.writer, end).await?,
                 PlanStep::Bytes(parts) => {
                     let bytes = self.sources.read(&parts).await?;
                     stream.writer.write(&bytes).await?;
@@ -150,6 +129,19 @@ impl Upload {
             }
             self.moved.note();
             self.shared.streamed.fetch_add(u64::from(stream.is_while_written), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Writes zeros up to `end`.
+    async fn write_zeros(&self, writer: &mut FileWriter, end: u64) -> Result<(), Failure> {
+        let length = end.saturating_sub(writer.written());
+        if length > WINDOW_BYTES {
+            // Long holes are not sent.
+            let hole = self.shared.staging.hole(end).await.map_err(local)?;
+            writer.write_file(hole, &mut |_| self.moved.note()).await?;
+        } else if length > 0 {
+            writer.write(&vec![0; length as usize]).await?;
         }
         Ok(())
     }
@@ -250,14 +242,13 @@ impl Upload {
     /// What the name leads to now.
     async fn newest(&self) -> Event {
         loop {
-            let found = match self.shared.directory(self.place.directory).await {
-                Ok(directory) => directory.lookup(&self.place.name).await,
-                Err(error) => Err(error),
-            };
-            return match found {
+            let found =
+                async { self.shared.directory(self.place.directory).await?.lookup(&self.place.name).await };
+            return match found.await {
                 Ok(found) => {
                     let version = Version { inode: found.inode, size: found.metadata.size };
-                    let is_same_file = found.metadata.is_file() && found.metadata.identity == self.identity;
+                    let is_same_file =
+                        found.metadata.is_file() && found.metadata.identity == self.given.more.identity;
                     Event::Changed(Some(Newest { version, is_same_file }))
                 }
                 Err(error) if error.is_not_found() => Event::Changed(None),

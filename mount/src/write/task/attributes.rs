@@ -28,14 +28,10 @@ impl Task {
             true => Err(Errno::FBIG),
             false => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
         };
+        let (client, version) = (&self.shared.client, self.sources.base.inode);
         let set = match self.core.is_unfinished() {
             true => later,
-            false => match self
-                .shared
-                .client
-                .set_attributes_if(self.base.inode, changes.clone(), with, without)
-                .await
-            {
+            false => match client.set_attributes_if(version, changes.clone(), with, without).await {
                 // It was a placeholder, which is gone with its name.
                 Err(error) if error.is_not_found() && (self.core.is_changed() || !self.core.is_named()) => {
                     later
@@ -48,7 +44,7 @@ impl Task {
         }
         self.attributes.changed_at = match self.core.is_changed() {
             true => now(),
-            false => self.shared.changed_at(self.base.inode).await,
+            false => self.shared.changed_at(version).await,
         };
         let attributes = &mut self.attributes;
         attributes.mode = changes.mode.unwrap_or(attributes.mode);

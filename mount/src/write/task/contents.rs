@@ -128,7 +128,7 @@ impl Task {
                 return Err(Unwritten::Blocked);
             }
             Target::Stage(stage) => {
-                let stage = self.stages.entry(stage).or_insert_with(|| self.shared.staging.stage());
+                let stage = self.sources.stages.entry(stage).or_insert_with(|| self.shared.staging.stage());
                 let written = Arc::clone(stage).write(to.range.start, data.clone()).await;
                 match written.map_err(|error| local(error).errno()) {
                     Err(Errno::NOSPC) if lacks_stream => return Err(Unwritten::Blocked),
