@@ -206,13 +206,9 @@ impl Task {
             Command::Resize { size, only_longer: true, answer, .. } if size <= self.core.size() => {
                 reply(answer, Ok(()));
             }
-            Command::Resize { handle, size, answer, .. } => {
-                let resized = self.resize(handle, size).await;
-                reply(answer, resized);
-            }
+            Command::Resize { handle, size, answer, .. } => reply(answer, self.resize(handle, size).await),
             Command::Zero { handle, range, keeps_size, answer } => {
-                let zeroed = self.zero(handle, range, keeps_size).await;
-                reply(answer, zeroed);
+                reply(answer, self.zero(handle, range, keeps_size).await);
             }
             Command::Close { handle, thread, answer } => self.close(handle, thread, answer).await,
             Command::Sync { answer } => {
@@ -419,41 +415,33 @@ impl Task {
         }
     }
 
-    /// Does what the core needs before it can answer a question.
-    async fn prepare(&mut self, unready: Unready) -> Result<(), Errno> {
-        match unready {
-            Unready::Settle(stage) => {
-                let event = self.settle(stage).await;
-                self.step(event).await;
-                Ok(())
-            }
-            // Only reads have to wait.
-            Unready::Later => Err(Errno::BUSY),
-            Unready::Failed(errno) => Err(errno),
+    /// Asks the core, and first settles the stream if that is needed. `None`: the question must wait for the publication.
+    async fn try_ask<T>(
+        &mut self,
+        question: impl Fn(&FileCore) -> Result<T, Unready>,
+    ) -> Result<Option<T>, Errno> {
+        loop {
+            let stage = match question(&self.core) {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(Unready::Later) => return Ok(None),
+                Err(Unready::Failed(errno)) => return Err(errno),
+                Err(Unready::Settle(stage)) => stage,
+            };
+            let event = self.settle(stage).await;
+            self.step(event).await;
         }
     }
 
-    /// Asks the core until it is ready.
+    /// As [`Task::try_ask`], for changes. Only reads have to wait.
     async fn ask<T>(&mut self, question: impl Fn(&FileCore) -> Result<T, Unready>) -> Result<T, Errno> {
-        loop {
-            let unready = match question(&self.core) {
-                Ok(answer) => return Ok(answer),
-                Err(unready) => unready,
-            };
-            self.prepare(unready).await?;
-        }
+        self.try_ask(question).await?.ok_or(Errno::BUSY)
     }
 
     async fn read(&mut self, range: Range<u64>, answer: ReplyTo<Bytes>) {
-        let parts = loop {
-            let unready = match self.core.read(range.clone()) {
-                Ok(parts) => break parts,
-                Err(Unready::Later) => return self.later.push(Command::Read { range, answer }),
-                Err(unready) => unready,
-            };
-            if let Err(errno) = self.prepare(unready).await {
-                return reply(answer, Err(errno));
-            }
+        let parts = match self.try_ask(|core| core.read(range.clone())).await {
+            Ok(Some(parts)) => parts,
+            Ok(None) => return self.later.push(Command::Read { range, answer }),
+            Err(errno) => return reply(answer, Err(errno)),
         };
         let (sources, file) = (self.sources.clone(), self.place.name.clone());
         // Others need not wait for the cluster.
@@ -532,11 +520,8 @@ impl Task {
     /// Removes an empty file whose program was killed before it had written it.
     async fn remove(&mut self) {
         let directory = self.shared.client.names_in(self.place.directory, "");
-        let removed = match directory {
-            Ok(directory) => directory.unlink_expected(&self.place.name, self.sources.base.inode).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = removed {
+        let removed = async { directory?.unlink_expected(&self.place.name, self.sources.base.inode).await };
+        if let Err(error) = removed.await {
             let file = String::from_utf8_lossy(&self.place.name);
             tracing::warn!(%file, %error, "cannot remove the empty file of a killed writer");
         }
