@@ -51,16 +51,13 @@ impl Mount {
                 FileRequest::Write { offset, data, kind, removes_setid } => {
                     // The kernel sends 1 MiB at a time.
                     let length = data.len() as u32;
-                    let ready = match removes_setid {
-                        true => mount.remove_setid(node, &file).await,
-                        false => Ok(()),
-                    };
-                    match ready {
-                        Ok(()) => {
-                            file.write(handle, offset, data, kind).await.map(|()| Reply::Written(length))
+                    let written = async {
+                        if removes_setid {
+                            mount.remove_setid(node, &file).await?;
                         }
-                        Err(errno) => Err(errno),
-                    }
+                        file.write(handle, offset, data, kind).await
+                    };
+                    written.await.map(|()| Reply::Written(length))
                 }
                 FileRequest::Resize { size, changes } => match file.resize(handle, size).await {
                     // The kernel wants the attributes that the file has now.
