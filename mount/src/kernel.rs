@@ -87,6 +87,10 @@ fn opening(header: &fuser::Request, flags: i32) -> Opening {
 }
 
 impl Kernel {
+    fn new(mount: Arc<Mount>, incarnation: Incarnation) -> Kernel {
+        Kernel { mount, ended: CancellationToken::new(), incarnation, offer: Arc::default() }
+    }
+
     fn ask(&self, request: Request, responder: Responder) {
         let _span = responder.span.clone().entered();
         match self.incarnation {

@@ -73,7 +73,8 @@ pub fn serve<'a>(
     stop: &'a CancellationToken,
     ready: &'a dyn Fn(),
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
-    serve_at(client, PendingMount::unmanaged(mountpoint), (options, MoreOptions::default()), stop, ready)
+    let pending = PendingMount::unchecked(mountpoint, manager::ServiceManager::none());
+    serve_at(client, pending, (options, MoreOptions::default()), stop, ready)
 }
 
 /// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and all its copies are

@@ -46,13 +46,8 @@ impl Session {
         terms: &str,
         options: &Options,
     ) -> io::Result<(Session, bool)> {
-        let (ended, offer) = (CancellationToken::new(), Arc::default());
-        let kernel = Kernel {
-            mount,
-            ended: ended.clone(),
-            incarnation: Incarnation::default(),
-            offer: Arc::clone(&offer),
-        };
+        let kernel = Kernel::new(mount, Incarnation::default());
+        let (ended, offer) = (kernel.ended.clone(), Arc::clone(&kernel.offer));
         let session = fuser::Session::new(kernel, mountpoint, &config(options))?;
         let mounted =
             Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted immediately"))?;
@@ -71,13 +66,8 @@ impl Session {
     /// # Errors
     /// The device cannot be cloned.
     pub fn resume(mount: Arc<Mount>, connection: Connection, options: &Options) -> io::Result<Session> {
-        let (ended, config) = (CancellationToken::new(), config(options));
-        let kernel = Kernel {
-            mount,
-            ended: ended.clone(),
-            incarnation: connection.incarnation,
-            offer: Arc::default(),
-        };
+        let kernel = Kernel::new(mount, connection.incarnation);
+        let (ended, config) = (kernel.ended.clone(), config(options));
         // `fuser` begins only with a handshake, and the kernel makes none again. So a socket repeats it.
         let (repeater, socket) = UnixDatagram::pair()?;
         repeater.send(&connection.offer.request())?;

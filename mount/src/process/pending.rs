@@ -47,16 +47,10 @@ impl PendingMount {
     /// Nothing can be mounted there.
     pub fn new(
         mountpoint: &Path,
-        mut manager: ServiceManager,
+        manager: ServiceManager,
         stop: &CancellationToken,
     ) -> Result<PendingMount, Unfit> {
-        let former = Connection::of(std::mem::take(&mut manager.kept));
-        let mut pending = PendingMount {
-            mountpoint: mountpoint.to_owned(),
-            manager: Arc::new(manager),
-            former,
-            record: None,
-        };
+        let mut pending = PendingMount::unchecked(mountpoint, manager);
         // The directory may have been removed after an unmount.
         pending.mountpoint = full(mountpoint).unwrap_or_else(|_| mountpoint.to_owned());
         match pending.former.as_ref().filter(|former| former.is_alive()) {
@@ -78,13 +72,10 @@ impl PendingMount {
         Ok(pending)
     }
 
-    pub(crate) fn unmanaged(mountpoint: &Path) -> PendingMount {
-        PendingMount {
-            mountpoint: mountpoint.to_owned(),
-            manager: Arc::new(ServiceManager::none()),
-            former: None,
-            record: None,
-        }
+    /// Takes what the service manager has kept, and does not look at the place.
+    pub(crate) fn unchecked(mountpoint: &Path, mut manager: ServiceManager) -> PendingMount {
+        let former = Connection::of(std::mem::take(&mut manager.kept));
+        PendingMount { mountpoint: mountpoint.to_owned(), manager: Arc::new(manager), former, record: None }
     }
 
     /// The full path.
