@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use eggs_chaos_core::{Asked, Call, Op, Reason, Record, Schedule};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, MappedMutexGuard, Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use crate::backing::DEAD;
-use crate::error::errno_name;
+use crate::error::{Error, Result, errno_name};
 use crate::filesystem::Filesystem;
 use crate::journal::Journal;
 use crate::kernel::Reply;
@@ -35,10 +35,17 @@ struct Kept {
     was_signalled: bool,
 }
 
+impl Kept {
+    fn new(request: Request<'_>, reply: Reply, latency: Duration) -> Kept {
+        let Request { caller, file, what, bytes } = request;
+        let request = Request { caller, file, what, bytes: bytes.into_owned().into() };
+        Kept { request, reply, due: Instant::now() + latency, was_signalled: false }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Engine {
-    /// `None` once the server has ended.
-    pub filesystem: Option<Filesystem>,
+    pub filesystem: Filesystem,
     pub journal: Journal,
     /// Where the program has left the trace that was replayed.
     pub departure: Option<String>,
@@ -57,7 +64,8 @@ pub(crate) struct Engine {
 /// An engine with the threads of its mounts and its timer around it.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    engine: Mutex<Engine>,
+    /// `None` once the server has ended.
+    engine: Mutex<Option<Engine>>,
     /// The timer may have to wake up earlier.
     changed: Condvar,
 }
@@ -67,7 +75,7 @@ impl Shared {
     pub fn new(filesystem: Filesystem, schedule: Option<Schedule>) -> Shared {
         let now = Instant::now();
         let engine = Engine {
-            filesystem: Some(filesystem),
+            filesystem,
             journal: Journal::default(),
             departure: None,
             schedule,
@@ -77,15 +85,15 @@ impl Shared {
             blocked: Vec::new(),
             signals_checked: now,
         };
-        Shared { engine: Mutex::new(engine), changed: Condvar::new() }
+        Shared { engine: Mutex::new(Some(engine)), changed: Condvar::new() }
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Engine> {
-        self.engine.lock()
+    pub fn lock(&self) -> Result<MappedMutexGuard<'_, Engine>> {
+        MutexGuard::try_map(self.engine.lock(), Option::as_mut).map_err(|_| Error::ended())
     }
 
     pub fn submit(&self, request: Request<'_>, reply: Reply) {
-        let mut engine = self.lock();
+        let Ok(mut engine) = self.lock() else { return reply.fail(Errno::NOTCONN) };
         let kept = engine.held.len() + engine.blocked.len();
         engine.submit(request, reply);
         if engine.held.len() + engine.blocked.len() > kept {
@@ -95,23 +103,22 @@ impl Shared {
 
     /// Does what is due, until [`Shared::close`].
     pub fn keep_time(&self) {
-        let mut engine = self.lock();
-        while engine.filesystem.is_some() {
-            let pause = engine.tick();
+        let mut engine = self.engine.lock();
+        while let Some(pause) = engine.as_mut().map(Engine::tick) {
             self.changed.wait_for(&mut engine, pause);
         }
     }
 
-    /// Lets go of the backing. Requests that are kept, and all later ones, fail.
-    pub fn close(&self) {
-        let mut engine = self.lock();
+    /// Takes the engine out, which has the backing open. Requests that are kept, and all later ones, fail.
+    pub fn close(&self) -> Option<Engine> {
+        let mut engine = self.engine.lock().take()?;
         engine.held.clear();
         engine.blocked.clear();
         while let Some(&mount) = engine.journal.logs.keys().next() {
             engine.unmounted(mount);
         }
-        engine.filesystem = None;
         self.changed.notify_one();
+        Some(engine)
     }
 }
 
@@ -128,20 +135,14 @@ impl Engine {
     }
 
     fn submit(&mut self, request: Request<'_>, reply: Reply) {
-        let keep = |request: Request<'_>, reply, due| Kept {
-            request: request.into_owned(),
-            reply,
-            due,
-            was_signalled: false,
-        };
         let has_room = self.held.len() < KEPT_MAX;
-        if let Some((schedule, filesystem)) = self.schedule.as_ref().zip(self.filesystem.as_ref()) {
-            let asked = asked(filesystem, &request, &paths(filesystem, &request));
+        if let Some(schedule) = &self.schedule {
+            let asked = self.asked(&request);
             if has_room && schedule.expects(&asked) {
                 if self.held.is_empty() {
                     self.last_turn = Instant::now();
                 }
-                self.held.push(keep(request, reply, Instant::now()));
+                self.held.push(Kept::new(request, reply, Duration::ZERO));
                 return self.take_turns();
             }
             // The recorded run may have ended before its last releases came.
@@ -149,33 +150,32 @@ impl Engine {
                 self.depart(request.caller.mount, &asked);
             }
         }
-        // No program waits for a release, so its next request would overtake it.
-        let latency = if has_room && request.what.op() != Op::Release {
-            self.latency(&request)
-        } else {
-            Duration::ZERO
-        };
+        let latency = if has_room { self.latency(&request) } else { Duration::ZERO };
         match latency {
             Duration::ZERO => self.serve(request, reply),
-            latency => self.held.push(keep(request, reply, Instant::now() + latency)),
+            latency => self.held.push(Kept::new(request, reply, latency)),
         }
     }
 
+    fn asked(&self, request: &Request<'_>) -> Asked {
+        asked(&self.filesystem, request, &paths(&self.filesystem, request))
+    }
+
     fn latency(&mut self, request: &Request<'_>) -> Duration {
-        let now = self.now();
-        let is_slow =
-            |filesystem: &&mut Filesystem| !filesystem.world.knobs(request.caller.client).latency.is_zero();
-        let Some(filesystem) = self.filesystem.as_mut().filter(is_slow) else { return Duration::ZERO };
+        let (now, filesystem) = (self.now(), &mut self.filesystem);
+        // No program waits for a release, so its next request would overtake it.
+        if request.what.op() == Op::Release || filesystem.world.knobs(request.caller.client).latency.is_zero()
+        {
+            return Duration::ZERO;
+        }
         let paths = paths(filesystem, request);
         filesystem.world.latency(&call(request, &paths.iter().map(PathBuf::as_path).collect::<Vec<_>>(), now))
     }
 
     /// Serves the held requests whose turn it is.
     fn take_turns(&mut self) {
-        while let Some((schedule, filesystem)) = self.schedule.as_ref().zip(self.filesystem.as_ref()) {
-            let is_next = |kept: &Kept| {
-                schedule.is_next(&asked(filesystem, &kept.request, &paths(filesystem, &kept.request)))
-            };
+        while let Some(schedule) = &self.schedule {
+            let is_next = |kept: &Kept| schedule.is_next(&self.asked(&kept.request));
             let Some(next) = self.held.iter().position(is_next) else { return };
             let Kept { request, reply, .. } = self.held.remove(next);
             self.serve(request, reply);
@@ -203,14 +203,7 @@ impl Engine {
         let op = request.what.op();
         match self.answer(&request, false) {
             Ok(Answer::Waits) if self.blocked.len() >= KEPT_MAX => reply.fail(Errno::NOLCK),
-            Ok(Answer::Waits) => {
-                self.blocked.push(Kept {
-                    request: request.into_owned(),
-                    reply,
-                    due: Instant::now(),
-                    was_signalled: false,
-                });
-            }
+            Ok(Answer::Waits) => self.blocked.push(Kept::new(request, reply, Duration::ZERO)),
             answer => {
                 reply.send(answer);
                 if matches!(op, Op::Lock | Op::Unlock | Op::Close | Op::Release) {
@@ -232,8 +225,7 @@ impl Engine {
 
     /// Asks the filesystem, and notes the answer. `woken`: the request has waited for a lock.
     fn answer(&mut self, request: &Request<'_>, woken: bool) -> rustix::io::Result<Answer> {
-        let now = self.now();
-        let filesystem = self.filesystem.as_mut().ok_or(Errno::NOTCONN)?;
+        let (now, filesystem) = (self.now(), &mut self.filesystem);
         filesystem.expire(now);
         let paths = paths(filesystem, request);
         let borrowed: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
@@ -271,10 +263,8 @@ impl Engine {
         let now = self.now();
         self.held.retain(|kept| kept.request.caller.mount != mount);
         self.blocked.retain(|kept| kept.request.caller.mount != mount);
-        if let Some(filesystem) = &mut self.filesystem {
-            filesystem.unmounted(mount, now);
-            filesystem.world.reasons();
-        }
+        self.filesystem.unmounted(mount, now);
+        self.filesystem.world.reasons();
         self.journal.logs.remove(&mount);
         self.wake();
     }
@@ -287,11 +277,11 @@ impl Engine {
             interrupt(&mut self.held, SIGKILL);
         }
         let pause = if self.held.is_empty() && self.blocked.is_empty() { IDLE_EVERY } else { SIGNALS_EVERY };
-        if let Some((schedule, filesystem)) = self.schedule.as_ref().zip(self.filesystem.as_ref()) {
+        if let Some(schedule) = &self.schedule {
             if let Some(Kept { request, .. }) =
                 self.held.first().filter(|_| self.last_turn.elapsed() > schedule.patience())
             {
-                self.depart(request.caller.mount, &asked(filesystem, request, &paths(filesystem, request)));
+                self.depart(request.caller.mount, &self.asked(request));
             }
             return pause;
         }
@@ -301,7 +291,7 @@ impl Engine {
         {
             self.serve(request, reply);
         }
-        self.filesystem.iter_mut().for_each(|filesystem| filesystem.expire(now));
+        self.filesystem.expire(now);
         self.held
             .iter()
             .map(|kept| kept.due.saturating_duration_since(Instant::now()))

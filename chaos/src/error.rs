@@ -19,6 +19,10 @@ impl Error {
         Error(format!("{}: {words}", subject.as_ref().display()))
     }
 
+    pub(crate) fn ended() -> Error {
+        Error("the server has ended".to_owned())
+    }
+
     pub(crate) fn interrupted() -> Error {
         Error("interrupted".to_owned())
     }

@@ -32,17 +32,6 @@ pub(crate) struct Request<'a> {
     pub bytes: Cow<'a, [u8]>,
 }
 
-impl Request<'_> {
-    pub fn into_owned(self) -> Request<'static> {
-        Request {
-            caller: self.caller,
-            file: self.file,
-            what: self.what,
-            bytes: self.bytes.into_owned().into(),
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) enum What {
     Lookup {

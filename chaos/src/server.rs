@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use eggs_chaos_core::{ClientId, Knobs, Line, Schedule, Settings, World};
 use eggs_mount_point::Mounted;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 use crate::backing::{Backing, DEAD};
@@ -80,11 +80,20 @@ struct Mounts {
     is_ending: bool,
 }
 
+impl Mounts {
+    /// `client`, `client-2` …: the first that has no mount.
+    fn free_name(&self, world: &World) -> String {
+        let name = |number| if number == 1 { UNNAMED.to_owned() } else { format!("{UNNAMED}-{number}") };
+        let is_free = |name: &String| self.live.values().all(|(client, _)| world.name(*client) != name);
+        (1..).map(name).find(is_free).unwrap_or_default()
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Server {
     name: String,
     listener: UnixListener,
-    engine: Arc<Shared>,
+    pub engine: Arc<Shared>,
     /// It is locked before the engine, never after.
     mounts: Mutex<Mounts>,
     left: Condvar,
@@ -115,11 +124,7 @@ impl Server {
         let accepting = Arc::clone(&server);
         let started = spawn("chaos-time", move || engine.keep_time())
             .and_then(|()| spawn("chaos-socket", move || accepting.accept()));
-        started.inspect_err(|_| server.close()).map(|()| server)
-    }
-
-    pub fn engine(&self) -> MutexGuard<'_, Engine> {
-        self.engine.lock()
+        started.inspect_err(|_| drop(server.close())).map(|()| server)
     }
 
     /// Waits until the mounts are as wanted, for `limit` at most. Returns whether they are.
@@ -163,18 +168,18 @@ impl Server {
         if mounts.live.len() >= MOUNTS_MAX {
             return Err(Error::at(mountpoint, format!("a backing has at most {MOUNTS_MAX} mounts")));
         }
-        if self.engine().filesystem.as_mut().is_some_and(|filesystem| filesystem.backing.is_dead()) {
+        if self.engine.lock()?.filesystem.backing.is_dead() {
             return Err(Error::at(mountpoint, DEAD));
         }
         let name = match &options.client {
             Some(name) => parse_client(name).at(name)?,
-            None => self.free_name(mounts)?,
+            None => mounts.free_name(&self.engine.lock()?.filesystem.world),
         };
         let log = Log::open(options.log.as_ref(), &name, terminal, options.debug)?;
-        let trace = options.trace.as_ref().map_or(Ok(None), |path| self.engine().journal.open_trace(path))?;
-        let client = world(&mut self.engine())?
-            .id_for(&name)
-            .ok_or_else(|| Error::at(&name, "the backing has had too many clients"))?;
+        let trace =
+            options.trace.as_ref().map_or(Ok(None), |path| self.engine.lock()?.journal.open_trace(path))?;
+        let client = self.engine.lock()?.filesystem.world.id_for(&name);
+        let client = client.ok_or_else(|| Error::at(&name, "the backing has had too many clients"))?;
         let mount = MountId(mounts.made);
         mounts.made += 1;
         let kernel =
@@ -183,8 +188,8 @@ impl Server {
         let mounted =
             mountpoints::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;
         // The client joins only now, so that a mount that fails changes nothing for the others.
-        let mut engine = self.engine();
-        join(&mut engine, &name, knobs, trace)?;
+        let mut engine = self.engine.lock()?;
+        join(&mut engine, &name, knobs, trace);
         engine.journal.logs.insert(mount, log);
         if options.log.is_some() {
             engine.journal.log(mount, &format!("{name}: mounted at {} ({knobs})", mountpoint.display()));
@@ -202,29 +207,19 @@ impl Server {
         Ok((mount, Joined { client: name, knobs: knobs.clone(), pid: std::process::id() }))
     }
 
-    /// `client`, `client-2` …: the first that has no mount.
-    fn free_name(&self, mounts: &Mounts) -> Result<String> {
-        let mut engine = self.engine();
-        let world = world(&mut engine)?;
-        let mut names =
-            (1..).map(|number| if number == 1 { UNNAMED.to_owned() } else { format!("{UNNAMED}-{number}") });
-        Ok(names
-            .find(|name| mounts.live.values().all(|(client, _)| world.name(*client) != name))
-            .unwrap_or_default())
-    }
-
     fn leave(&self, mount: MountId, farewell: Option<String>) {
         let mut mounts = self.mounts.lock();
-        let mut engine = self.engine();
-        farewell.iter().for_each(|text| engine.journal.log(mount, text));
-        engine.unmounted(mount);
+        if let Ok(mut engine) = self.engine.lock() {
+            farewell.iter().for_each(|text| engine.journal.log(mount, text));
+            engine.unmounted(mount);
+        }
         mounts.live.remove(&mount);
         mounts.is_ending |= mounts.live.is_empty();
         self.left.notify_all();
     }
 
-    /// Unmounts all mounts, and lets go of the socket and the backing. Programs that still use a mount get errors from then on.
-    pub fn close(&self) {
+    /// Unmounts all mounts, closes the socket and takes the engine out. Programs that still use a mount get errors from then on.
+    pub fn close(&self) -> Option<Engine> {
         let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
         let live: Vec<Mounted> = {
             let mut mounts = self.mounts.lock();
@@ -234,7 +229,7 @@ impl Server {
         // What cannot be unmounted is left to a sweep.
         live.iter().for_each(|mounted| drop(mountpoints::detach(mounted)));
         self.wait(LAST_REQUESTS, |mounts| mounts.live.is_empty());
-        self.engine.close();
+        self.engine.close()
     }
 
     fn accept(self: Arc<Server>) {
@@ -314,8 +309,8 @@ impl Server {
     fn set(&self, mountpoint: &Path, settings: &Settings) -> Result<Joined> {
         let (mount, client) =
             self.mount_at(mountpoint).ok_or_else(|| Error::at(mountpoint, "its server does not know it"))?;
-        let mut engine = self.engine();
-        let world = world(&mut engine)?;
+        let mut engine = self.engine.lock()?;
+        let world = &mut engine.filesystem.world;
         let (name, knobs) = (world.name(client).to_owned(), world.knobs(client).clone().with(settings));
         world.set(client, knobs.clone());
         engine.journal.log(mount, &format!("{name}: now {knobs}"));
@@ -324,35 +319,23 @@ impl Server {
     }
 
     fn settle(&self) -> Result<()> {
-        let mut engine = self.engine();
-        world(&mut engine)?.settle();
+        let mut engine = self.engine.lock()?;
+        engine.filesystem.world.settle();
         engine.journal.trace(&Line::Settle);
         Ok(())
     }
 }
 
 /// Adds a client, or gives it new knobs. A new trace begins with the clients that are there.
-fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) -> Result<()> {
+fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) {
+    let (world, journal) = (&mut engine.filesystem.world, &mut engine.journal);
+    let line = |name: &str, knobs: &Knobs| Line::Mount { client: name.to_owned(), knobs: knobs.clone() };
     if let Some(trace) = trace {
-        engine.journal.begin_trace(trace);
-        let world = world(engine)?;
-        let line = |client| Line::Mount {
-            client: world.name(client).to_owned(),
-            knobs: world.knobs(client).clone(),
-        };
-        world.clients().map(line).collect::<Vec<_>>().iter().for_each(|line| engine.journal.trace(line));
+        journal.begin_trace(trace);
+        world.clients().for_each(|client| journal.trace(&line(world.name(client), world.knobs(client))));
     }
-    world(engine)?.join(name, knobs.clone());
-    engine.journal.trace(&Line::Mount { client: name.to_owned(), knobs: knobs.clone() });
-    Ok(())
-}
-
-fn world(engine: &mut Engine) -> Result<&mut World> {
-    engine
-        .filesystem
-        .as_mut()
-        .map(|filesystem| &mut filesystem.world)
-        .ok_or_else(|| Error("the server has ended".to_owned()))
+    world.join(name, knobs.clone());
+    journal.trace(&line(name, knobs));
 }
 
 /// Sends the log of a mount until the mount or the connection has ended.

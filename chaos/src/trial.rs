@@ -14,6 +14,7 @@ use eggs_chaos_core::{FORMER_BYTES_MAX, Knobs, Line, Plan, Schedule, World};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use crate::backing::open_root;
+use crate::engine::Engine;
 use crate::error::{At as _, Error, Result};
 use crate::server::{LOG_LINES_MAX, Server};
 use crate::{LogPlace, MountOptions, Stop, mountpoints, random_seed, socket};
@@ -88,16 +89,11 @@ impl Trial<'_> {
             self.start(folder, &mountpoints, &mut children)?;
             self.wait(&children, stop, &lines, show)
         });
-        end(&mut children, &server);
+        let engine = end(&mut children, &server).ok_or_else(Error::ended)?;
         lines.try_iter().for_each(|line| show(&line));
-        let mut engine = server.engine();
-        engine.journal.broken.take().map_or(Ok(()), Err)?;
-        Ok(Ending {
-            verdict: verdict?,
-            stale: engine.journal.stale,
-            departure: engine.departure.take(),
-            is_early: engine.expects_more(),
-        })
+        let is_early = engine.expects_more();
+        engine.journal.broken.map_or(Ok(()), Err)?;
+        Ok(Ending { verdict: verdict?, stale: engine.journal.stale, departure: engine.departure, is_early })
     }
 
     fn mount(
@@ -106,9 +102,11 @@ impl Trial<'_> {
         folder: &Path,
         terminal: &mpsc::SyncSender<String>,
     ) -> Result<Vec<PathBuf>> {
-        let trace = server.engine().journal.open_trace(&folder.join(TRACE))?;
-        trace.into_iter().for_each(|trace| server.engine().journal.begin_trace(trace));
-        server.engine().journal.trace(&Line::Run(self.plan.clone()));
+        let mut engine = server.engine.lock()?;
+        let trace = engine.journal.open_trace(&folder.join(TRACE))?;
+        trace.into_iter().for_each(|trace| engine.journal.begin_trace(trace));
+        engine.journal.trace(&Line::Run(self.plan.clone()));
+        drop(engine);
         let mount = |((client, knobs), number): (&(String, Knobs), usize)| {
             let mountpoint = folder.join(format!("mount-{number}"));
             fs::create_dir(&mountpoint).at(&mountpoint)?;
@@ -200,16 +198,17 @@ fn verdict(child: &Child) -> Result<Option<Verdict>> {
 }
 
 /// Kills all that the command has left, and unmounts.
-fn end(children: &mut Vec<Child>, server: &Server) {
+fn end(children: &mut Vec<Child>, server: &Server) -> Option<Engine> {
     children.iter().for_each(|child| _ = kill_process_group(Pid::from_child(child), Signal::KILL));
     // A program that waits for an answer ends only when it has got one.
-    server.close();
+    let engine = server.close();
     let began = Instant::now();
     children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
     while !children.is_empty() && began.elapsed() < KILLED_WITHIN {
         std::thread::sleep(POLL);
         children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
     }
+    engine
 }
 
 fn copy(from: &Path, backing: &Path) -> Result<()> {
