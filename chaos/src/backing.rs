@@ -53,7 +53,7 @@ struct Node {
     kept_bytes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Backing {
     nodes: HashMap<FileId, Node>,
     by_identity: HashMap<(u64, u64), FileId>,
@@ -76,15 +76,8 @@ impl Backing {
     pub fn new(root: File) -> Result<Backing> {
         let metadata = root.metadata().map_err(errno_of)?;
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let mut backing = Backing {
-            nodes: HashMap::new(),
-            by_identity: HashMap::new(),
-            cached: VecDeque::new(),
-            unnamed: VecDeque::new(),
-            unnamed_max: descriptors.min(1 << 20) as usize / 4,
-            unnamed_bytes: 0,
-            made: HashMap::new(),
-        };
+        let unnamed_max = descriptors.min(1 << 20) as usize / 4;
+        let mut backing = Backing { unnamed_max, ..Backing::default() };
         backing.add(FileId::ROOT, &metadata, FileId::ROOT, OsStr::new(""));
         let node = backing.node(FileId::ROOT)?;
         (node.descriptor, node.opens) = (Some(Arc::new(root)), 1);

@@ -6,7 +6,8 @@ use std::path::Path;
 use rustix::io::Errno;
 
 /// Why something was not done, as one line for people.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Error(pub(crate) String);
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -27,14 +28,6 @@ impl Error {
         Error("interrupted".to_owned())
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Says what an error is about.
 pub(crate) trait At<T> {

@@ -102,14 +102,7 @@ impl Hunt {
         let run = |knobs: Knobs| {
             let mounts =
                 ('a'..='z').take(self.clients).map(|name| (name.to_string(), knobs.clone())).collect();
-            let trial = Trial {
-                command: &self.command,
-                plan: plan.clone(),
-                mounts,
-                schedule: None,
-                is_shown: false,
-                log: None,
-            };
+            let trial = Trial { command: &self.command, plan: plan.clone(), mounts, ..Trial::default() };
             remove(&folder).and_then(|()| trial.run(&folder, stop, &mut |_| {}))
         };
         match run(Knobs::of(Preset::None, self.knobs.seed))?.verdict {
@@ -222,14 +215,8 @@ pub fn replay(
 }
 
 fn replay_of(recording: Recording, command: &[OsString], is_shown: bool) -> Trial<'_> {
-    Trial {
-        command,
-        plan: recording.plan,
-        mounts: recording.mounts,
-        schedule: Some(recording.schedule),
-        is_shown,
-        log: None,
-    }
+    let Recording { plan, mounts, schedule, .. } = recording;
+    Trial { command, plan, mounts, schedule: Some(schedule), is_shown, log: None }
 }
 
 fn directory(typed: &Path) -> Result<PathBuf> {

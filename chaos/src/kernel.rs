@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use eggs_chaos_core::{ClientId, FileId, Lock};
+use eggs_chaos_core::{FileId, Lock};
 use fuser::{
     AccessFlags, BsdFileFlags, FileHandle, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption,
     OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock,
@@ -22,7 +22,7 @@ use rustix::fs::{
 
 use crate::engine::Shared;
 use crate::mountpoints::SUBTYPE;
-use crate::request::{Caller, MountId, New, Request, Wanted, What};
+use crate::request::{Caller, New, Request, Wanted, What};
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
 const READ_LOCK: i32 = 0;
@@ -35,9 +35,8 @@ const BACKGROUND_MAX: u16 = 1024;
 #[derive(Debug)]
 pub(crate) struct Kernel {
     pub engine: Arc<Shared>,
-    pub mount: MountId,
-    pub client: ClientId,
-    pub allow_other: bool,
+    /// Each request adds its own `pid`.
+    pub caller: Caller,
 }
 
 impl Kernel {
@@ -47,7 +46,7 @@ impl Kernel {
         config.mount_options =
             vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={SUBTYPE}"))];
         // With one user, the backing checks the rights.
-        if self.allow_other {
+        if self.caller.allow_other {
             config.mount_options.push(MountOption::DefaultPermissions);
             config.acl = SessionACL::All;
         }
@@ -67,12 +66,7 @@ impl Kernel {
     }
 
     fn ask_with(&self, header: &Header, file: INodeNo, what: What, bytes: &[u8], reply: Reply) {
-        let caller = Caller {
-            mount: self.mount,
-            client: self.client,
-            pid: header.pid(),
-            allow_other: self.allow_other,
-        };
+        let caller = Caller { pid: header.pid(), ..self.caller };
         self.engine.submit(Request { caller, file: FileId(file.0), what, bytes: bytes.into() }, reply);
     }
 
@@ -84,8 +78,8 @@ impl Kernel {
         kind: i32,
         pid: u32,
     ) -> Lock {
-        let owner = (self.mount.0, owner.0);
-        Lock { client: self.client, owner, handle: handle.0, pid, start, end, exclusive: kind == WRITE_LOCK }
+        let (client, owner) = (self.caller.client, (self.caller.mount.0, owner.0));
+        Lock { client, owner, handle: handle.0, pid, start, end, exclusive: kind == WRITE_LOCK }
     }
 }
 

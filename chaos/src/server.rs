@@ -23,7 +23,7 @@ use crate::filesystem::Filesystem;
 use crate::journal::{Log, LogPlace, Trace};
 use crate::kernel::Kernel;
 use crate::mountpoints;
-use crate::request::MountId;
+use crate::request::{Caller, MountId};
 use crate::socket::{Order, PATIENCE, POLL, Response, Wire};
 
 /// Lines of a log that wait for a terminal.
@@ -182,8 +182,8 @@ impl Server {
         let client = client.ok_or_else(|| Error::at(&name, "the backing has had too many clients"))?;
         let mount = MountId(mounts.made);
         mounts.made += 1;
-        let kernel =
-            Kernel { engine: Arc::clone(&self.engine), mount, client, allow_other: options.allow_other };
+        let caller = Caller { mount, client, pid: 0, allow_other: options.allow_other };
+        let kernel = Kernel { engine: Arc::clone(&self.engine), caller };
         let session = kernel.mount(&self.name, mountpoint).at(mountpoint)?;
         let mounted =
             mountpoints::at(mountpoint)?.ok_or_else(|| Error::at(mountpoint, "it was unmounted at once"))?;

@@ -60,7 +60,7 @@ pub struct Ending {
     pub is_early: bool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Default)]
 pub(crate) struct Trial<'a> {
     pub command: &'a [OsString],
     pub plan: Plan,

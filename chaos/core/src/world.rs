@@ -13,7 +13,7 @@ pub use names::NameChange;
 
 use crate::dice::{Dice, Purpose, fraction, hash, mix};
 use crate::locks::Locks;
-use crate::past::{Change, Overwritten, Past, Subject};
+use crate::past::{Change, Former, Overwritten, Past, Subject};
 use crate::{Cause, ClientId, FileId, Knobs, Op, Preset, Reason};
 
 /// The memory for what changes have replaced (CH-4).
@@ -32,6 +32,13 @@ pub struct Call<'a> {
     pub now: Duration,
 }
 
+impl Call<'_> {
+    /// The change that this call makes. Other clients can see it after `delay`.
+    fn change(&self, file: FileId, former: Former, delay: Duration) -> Change {
+        Change { by: self.client, op: self.op, file, at: self.now, visible: self.now + delay, former }
+    }
+}
+
 #[derive(Debug)]
 struct Client {
     name: String,
@@ -41,7 +48,7 @@ struct Client {
 }
 
 /// All clients of one backing.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct World {
     clients: Vec<Client>,
     past: Past,
@@ -58,16 +65,7 @@ pub struct World {
 impl World {
     /// A world without clients. With `causes`, no others make an answer stale or fail.
     pub fn new(former_bytes_max: usize, causes: Option<BTreeSet<Cause>>) -> World {
-        World {
-            clients: Vec::new(),
-            past: Past::default(),
-            locks: Locks::default(),
-            dice: Dice::default(),
-            removed: BTreeMap::new(),
-            former_bytes_max,
-            causes,
-            reasons: Vec::new(),
-        }
+        World { former_bytes_max, causes, ..World::default() }
     }
 
     /// The number that the client of this name has, or gets if it joins next. `None`: there are too many.

@@ -76,16 +76,8 @@ impl World {
                 "the former bytes cannot be kept: the changes of this file are visible early".to_owned(),
             );
         };
-        let visible = call.now + self.time(call, call.file, Purpose::Delay, self.write_delay(call));
-        let change = Change {
-            by: call.client,
-            op: call.op,
-            file: call.file,
-            at: call.now,
-            visible,
-            former: Former::File(former),
-        };
-        self.record(subject, change, overwritten);
+        let delay = self.time(call, call.file, Purpose::Delay, self.write_delay(call));
+        self.record(subject, call.change(call.file, Former::File(former), delay), overwritten);
         if call.op != Op::Write {
             self.flush(call);
         }

@@ -121,15 +121,7 @@ impl World {
         if self.clients.len() > 1
             && (!delay.is_zero() || is_listed || self.past.is_watched(&subject, call.client, call.now))
         {
-            let change = Change {
-                by: call.client,
-                op: call.op,
-                file,
-                at: call.now,
-                visible: call.now + delay,
-                former,
-            };
-            self.record(subject, change, Overwritten::default());
+            self.record(subject, call.change(file, former, delay), Overwritten::default());
         }
     }
 
