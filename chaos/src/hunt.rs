@@ -48,30 +48,20 @@ pub struct Hunt {
 pub enum Event<'a> {
     /// The command has passed on a plain mirror.
     MirrorPassed,
-    Passed {
-        seed: u64,
-    },
+    /// The command has passed with this seed.
+    Passed { seed: u64 },
     /// `causes`: how many there are to shrink. `output` is the end of what it has printed.
-    Failed {
-        seed: u64,
-        verdict: Verdict,
-        causes: usize,
-        output: &'a str,
-    },
+    Failed { seed: u64, verdict: Verdict, causes: usize, output: &'a str },
 }
 
 /// How a hunt has ended.
 #[derive(Debug, Clone)]
 pub enum Outcome {
     /// The command fails on a plain mirror too.
-    Broken {
-        verdict: Verdict,
-        output: String,
-    },
+    Broken { verdict: Verdict, output: String },
     /// All seeds have passed, with this many stale or failed answers.
-    Nothing {
-        stale: u64,
-    },
+    Nothing { stale: u64 },
+    /// The command has failed with one of the seeds.
     Found(Finding),
 }
 

@@ -34,89 +34,52 @@ pub(crate) struct Request<'a> {
 
 #[derive(Debug)]
 pub(crate) enum What {
-    Lookup {
-        name: OsString,
-    },
-    Make {
-        name: OsString,
-        new: New,
-        mode: u32,
-        owner: (u32, u32),
-    },
-    Link {
-        name: OsString,
-        target: FileId,
-    },
-    Remove {
-        name: OsString,
-        is_directory: bool,
-    },
-    Rename {
-        name: OsString,
-        to: FileId,
-        new_name: OsString,
-        flags: RenameFlags,
-    },
-    List {
-        handle: u64,
-        offset: u64,
-    },
-    Stat {
-        handle: Option<u64>,
-    },
-    SetAttr {
-        handle: Option<u64>,
-        wanted: Wanted,
-    },
+    /// Finds what a name leads to.
+    Lookup { name: OsString },
+    /// Makes a name. `owner`: user and group of the program.
+    Make { name: OsString, new: New, mode: u32, owner: (u32, u32) },
+    /// Gives `target` one more name.
+    Link { name: OsString, target: FileId },
+    /// unlink(2) or rmdir(2).
+    Remove { name: OsString, is_directory: bool },
+    /// `to`: the directory of the new name.
+    Rename { name: OsString, to: FileId, new_name: OsString, flags: RenameFlags },
+    /// `offset` counts names. At 0 the directory is read again.
+    List { handle: u64, offset: u64 },
+    /// With a handle, the kernel asks for an open file.
+    Stat { handle: Option<u64> },
+    /// With a size, it is a truncation.
+    SetAttr { handle: Option<u64>, wanted: Wanted },
+    /// access(2), which the backing answers.
     Access(rustix::fs::Access),
+    /// The target of a symbolic link.
     ReadLink,
+    /// The space of the backing.
     StatFs,
+    /// Opens a file or a directory.
     Open(OFlags),
-    Read {
-        handle: u64,
-        offset: u64,
-        size: usize,
-    },
+    /// Gets fewer than `size` bytes only at the end that the client sees.
+    Read { handle: u64, offset: u64, size: usize },
     /// Without an offset, it appends. `clears_set_id`: the writer is not root.
-    Write {
-        handle: u64,
-        offset: Option<u64>,
-        clears_set_id: bool,
-    },
-    Allocate {
-        handle: u64,
-        offset: u64,
-        length: u64,
-        flags: FallocateFlags,
-    },
-    Sync {
-        handle: u64,
-        only_data: bool,
-    },
+    Write { handle: u64, offset: Option<u64>, clears_set_id: bool },
+    /// fallocate(2).
+    Allocate { handle: u64, offset: u64, length: u64, flags: FallocateFlags },
+    /// fsync(2), or fdatasync(2) with `only_data`.
+    Sync { handle: u64, only_data: bool },
     /// One descriptor is closed.
-    Close {
-        handle: u64,
-        owner: u64,
-    },
+    Close { handle: u64, owner: u64 },
     /// The last descriptor is gone.
-    Release {
-        handle: u64,
-    },
+    Release { handle: u64 },
+    /// Asks for a lock that is in the way of this one.
     TestLock(Lock),
-    Lock {
-        lock: Lock,
-        waits: bool,
-    },
+    /// If another lock is in the way, it `waits` or fails with `EAGAIN`.
+    Lock { lock: Lock, waits: bool },
+    /// Takes a range out of the locks of its owner.
     Unlock(Lock),
     /// Without a name, the list of all names.
-    GetXattr {
-        name: Option<OsString>,
-    },
+    GetXattr { name: Option<OsString> },
     /// Without flags, it is removed.
-    SetXattr {
-        name: OsString,
-        flags: Option<XattrFlags>,
-    },
+    SetXattr { name: OsString, flags: Option<XattrFlags> },
 }
 
 /// What a new name leads to.

@@ -28,18 +28,12 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Order {
     /// In the foreground the log follows the answer, and the mount ends with the connection.
-    Mount {
-        options: Box<MountOptions>,
-        foreground: bool,
-    },
+    Mount { options: Box<MountOptions>, foreground: bool },
     /// The connection ends when this mount has ended, and the server too if it was the last.
-    Watch {
-        mountpoint: PathBuf,
-    },
-    Set {
-        mountpoint: PathBuf,
-        settings: Settings,
-    },
+    Watch { mountpoint: PathBuf },
+    /// Changes the knobs of the client that has this mount.
+    Set { mountpoint: PathBuf, settings: Settings },
+    /// Makes the views of all clients current.
     Settle,
 }
 

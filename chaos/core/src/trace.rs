@@ -16,17 +16,12 @@ pub enum Line {
     /// The first line, if `run` has made the trace.
     Run(Plan),
     /// A client has joined.
-    Mount {
-        client: String,
-        knobs: Knobs,
-    },
+    Mount { client: String, knobs: Knobs },
     /// The knobs of a client have changed.
-    Set {
-        client: String,
-        knobs: Knobs,
-    },
+    Set { client: String, knobs: Knobs },
     /// All views were made current.
     Settle,
+    /// A request was answered, or has begun to wait for a lock.
     Request(Record),
 }
 
