@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_blockd_core::Location;
 use eggs_blockd_core::record::{Record, pages};
 use eggs_blockd_core::recovery::VERIFY_BYTES;
-use eggs_blockd_core::{Location, WriteAdmission};
 use eggs_proto::BlockId;
 use rustix::fs::{self as rfs, AtFlags};
 
@@ -133,9 +133,9 @@ impl Store {
         }
         if !small.is_empty() {
             let (hold, places) = self.small.append(self, &small)?;
-            let placed: Vec<_> = small.iter().map(|whole| whole.admission.block).zip(places).collect();
+            let placed: Vec<_> = small.iter().map(|whole| whole.record.block).zip(places).collect();
             self.sync_whole(&hold.segment, &placed)?;
-            self.moved(&placed);
+            self.placed(&placed);
         }
         self.counters.compacted(bytes);
         Ok(bytes)
@@ -169,21 +169,8 @@ impl Store {
             Ok(sums) => copy.finish(&sums)?,
             Err(error) => return Ok(Err(error)),
         }
-        self.moved(&[(block, copy.place)]);
+        self.placed(&[(block, copy.place)]);
         Ok(Ok(()))
-    }
-
-    /// Switches the index to the copies. The originals keep their bytes for present readers, and are removed with their
-    /// segment.
-    fn moved(&self, placed: &[(BlockId, Location)]) {
-        let before = self.books.lock().put(placed);
-        for (&(block, _), before) in placed.iter().zip(before) {
-            if let Some(before) = before
-                && let Ok(Some(segment)) = self.segment_if_there(before.segment)
-            {
-                self.mark_erased(&segment, block, before);
-            }
-        }
     }
 }
 
@@ -193,8 +180,8 @@ fn read_whole(from: &Segment, block: BlockId, place: Location) -> Result<Whole, 
         from.file.read(u64::from(at), length as usize).map_err(io_error("read a block"))
     };
     Ok(Whole {
-        admission: WriteAdmission { block, size: place.size, crc: place.crc, proof: [0; 16] },
+        record: Record::block(block, place.size, place.crc),
         sums: read(extent.sums_at(), 4 * pages(place.size))?,
-        pieces: vec![Bytes::from(read(extent.data_at, place.size)?)],
+        data: Bytes::from(read(extent.data_at, place.size)?),
     })
 }

@@ -69,9 +69,8 @@ impl Store {
         let coming = if admission.size <= WHOLE_BYTES_MAX {
             Coming::Gathered(Vec::with_capacity(admission.size as usize), promise)
         } else {
-            let record = Record::block(admission.block, admission.size, admission.crc);
             // The room is allocated, so the promise of room has been kept.
-            Coming::Streamed(Streamed::begin(self, record)?)
+            Coming::Streamed(Streamed::begin(self, record_of(&admission))?)
         };
         Ok(Begun::Arriving(Box::new(Incoming {
             store: Arc::clone(self),
@@ -116,7 +115,7 @@ impl Store {
                 Ok(Some((claim, sums))) => {
                     claims.push(claim);
                     numbers.push(number);
-                    whole.push(Whole { admission, pieces: vec![data], sums });
+                    whole.push(Whole { record: record_of(&admission), data, sums });
                 }
                 Err(error) => results[number] = Err(error),
             }
@@ -152,7 +151,7 @@ impl Store {
         if blocks.is_empty() {
             return Ok(());
         }
-        let room = blocks.iter().map(|block| record_bytes_max(block.admission.size)).sum();
+        let room = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
         let promise = Promise::take(self, room, blocks.len())?;
         self.write_promised(blocks, promise)
     }
@@ -160,7 +159,7 @@ impl Store {
     fn write_promised(self: &Arc<Self>, blocks: &[Whole], promise: Promise) -> Result<(), StoreError> {
         let (hold, places) = self.small.append(self, blocks)?;
         drop(promise);
-        let placed: Vec<_> = blocks.iter().map(|block| block.admission.block).zip(places).collect();
+        let placed: Vec<_> = blocks.iter().map(|block| block.record.block).zip(places).collect();
         self.sync_whole(&hold.segment, &placed)?;
         self.placed(&placed);
         self.counters.batched(blocks.len());
@@ -181,15 +180,22 @@ impl Store {
         result
     }
 
-    /// Records that blocks are durable at their places, and gives up the copies that they replace.
+    /// Records that blocks are durable at their places, and gives up the copies that they replace. These keep their
+    /// bytes for present readers, and are removed with their segment.
     pub(super) fn placed(&self, placed: &[(BlockId, Location)]) {
         let before = self.books.lock().put(placed);
         for (&(block, _), before) in placed.iter().zip(before) {
-            if let Some(before) = before {
-                self.give_up(block, before);
+            if let Some(before) = before
+                && let Ok(Some(segment)) = self.segment_if_there(before.segment)
+            {
+                self.mark_erased(&segment, block, before);
             }
         }
     }
+}
+
+fn record_of(admission: &WriteAdmission) -> Record {
+    Record::block(admission.block, admission.size, admission.crc)
 }
 
 /// The same error for another block of the batch.
@@ -238,8 +244,8 @@ impl Incoming {
         let sums = sums.finish();
         match coming {
             Coming::Gathered(bytes, promise) => {
-                let pieces = vec![Bytes::from(bytes)];
-                store.write_promised(&[Whole { admission, pieces, sums }], promise)?;
+                let whole = Whole { record: record_of(&admission), data: bytes.into(), sums };
+                store.write_promised(&[whole], promise)?;
             }
             Coming::Streamed(mut streamed) => {
                 streamed.finish(&sums)?;

@@ -250,8 +250,7 @@ impl Store {
     /// What has happened to it, or that it cannot be checked now.
     pub fn check(&self) -> Result<(), CheckError> {
         let lost = |what: &str| Err(CheckError::Lost(what.to_owned()));
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let root = match rfs::open(&self.path, flags, Mode::empty()) {
+        let root = match rfs::open(&self.path, format::DIRECTORY, Mode::empty()) {
             Ok(root) => root,
             Err(Errno::NOENT | Errno::NOTDIR) => return lost("its folder is gone"),
             Err(error) => return Err(unseen("its folder cannot be opened")(error)),
@@ -422,14 +421,6 @@ impl Store {
         }
     }
 
-    /// Gives up a copy of a block, because another one is durable.
-    fn give_up(&self, block: BlockId, place: Location) {
-        if let Ok(Some(segment)) = self.segment_if_there(place.segment) {
-            self.mark_erased(&segment, block, place);
-            // Its room is freed with its segment, because it may be read at the moment.
-        }
-    }
-
     fn grow(&self, segment: u32, bytes: i64) {
         self.books.lock().index.grow(segment, bytes);
     }
@@ -452,10 +443,6 @@ impl Store {
 
     fn seal_key(&self) -> Seal<'_> {
         Seal::from(&self.identity)
-    }
-
-    fn segment_bytes(&self) -> u32 {
-        self.segment_bytes
     }
 
     fn file(&self, fd: OwnedFd, name: &str) -> DiskFile {

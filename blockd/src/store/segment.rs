@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use eggs_blockd_core::record::{ALIGNED_BYTES_MIN, SEGMENT_BYTES_MAX, record_bytes_max};
-use eggs_blockd_core::{Extent, Location, Record, WriteAdmission};
+use eggs_blockd_core::{Location, Record};
 use parking_lot::{Condvar, Mutex};
 
 use super::files::DiskFile;
@@ -144,8 +144,8 @@ impl Drop for Hold {
 /// A complete block in memory, with the checksums of its pages.
 #[derive(Debug)]
 pub struct Whole {
-    pub admission: WriteAdmission,
-    pub pieces: Vec<Bytes>,
+    pub record: Record,
+    pub data: Bytes,
     pub sums: Vec<u8>,
 }
 
@@ -173,27 +173,26 @@ impl Lane {
     /// # Errors
     /// Those of the disk; none of the blocks is stored then.
     pub fn append(&self, store: &Arc<Store>, blocks: &[Whole]) -> Result<(Hold, Vec<Location>), StoreError> {
-        let room = blocks.iter().map(|block| record_bytes_max(block.admission.size)).sum();
+        let room = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
         let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, room)?;
         let (segment, start) = (Arc::clone(&open.segment), open.end);
         let mut places = Vec::with_capacity(blocks.len());
         let mut bytes = Vec::with_capacity(room as usize);
         let mut end = start;
-        for Whole { admission, pieces, sums } in blocks {
-            let extent = Extent::new(end, admission.size);
-            let record = Record::block(admission.block, admission.size, admission.crc);
+        for Whole { record, data, sums } in blocks {
+            let extent = record.extent(end);
             let relative = |at: u32| (at - start) as usize;
             bytes.extend_from_slice(&record.encode(store.seal_key(), segment.number, u64::from(end)));
             bytes.extend_from_slice(sums);
             bytes.resize(relative(extent.data_at), 0);
-            pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
+            bytes.extend_from_slice(data);
             bytes.resize(relative(extent.end), 0);
             places.push(Location {
                 segment: segment.number,
-                offset: extent.offset,
-                size: admission.size,
-                crc: admission.crc,
+                offset: end,
+                size: record.size,
+                crc: record.crc,
             });
             end = extent.end;
         }
@@ -236,7 +235,7 @@ impl Lane {
     ) -> Result<&'a mut Open, StoreError> {
         let full = |open: &Open| {
             open.segment.group.has_failed()
-                || open.end >= store.segment_bytes()
+                || open.end >= store.segment_bytes
                 || u64::from(open.end) + room > u64::from(SEGMENT_BYTES_MAX)
         };
         if slot.as_ref().is_some_and(full) {
