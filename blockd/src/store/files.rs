@@ -1,8 +1,10 @@
 //! A file of a disk, with reads and writes at positions that are complete or fail, and with faults for tests.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -98,7 +100,7 @@ impl Underway {
 /// An open file.
 #[derive(Debug)]
 pub struct DiskFile {
-    fd: OwnedFd,
+    file: File,
     name: String,
     underway: Arc<Underway>,
     faults: Option<Arc<Faults>>,
@@ -107,7 +109,7 @@ pub struct DiskFile {
 impl DiskFile {
     /// A file of the disk whose writes and syncs `underway` counts.
     pub fn new(fd: OwnedFd, name: String, underway: Arc<Underway>, faults: Option<Arc<Faults>>) -> DiskFile {
-        DiskFile { fd, name, underway, faults }
+        DiskFile { file: fd.into(), name, underway, faults }
     }
 
     pub fn name(&self) -> &str {
@@ -122,17 +124,9 @@ impl DiskFile {
     ///
     /// # Errors
     /// `UnexpectedEof` when the file ends before, or the disk's.
-    pub fn read_exact(&self, mut bytes: &mut [u8], mut at: u64) -> io::Result<()> {
+    pub fn read_exact(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         self.meet(Doing::Read)?;
-        while !bytes.is_empty() {
-            let read = retry_on_intr(|| rustix::io::pread(&self.fd, &mut *bytes, at))?;
-            if read == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            bytes = &mut bytes[read..];
-            at += read as u64;
-        }
-        Ok(())
+        self.file.read_exact_at(bytes, at)
     }
 
     /// Exactly `length` bytes from `at`, without first filling them with zeros.
@@ -144,7 +138,7 @@ impl DiskFile {
         let mut bytes = Vec::with_capacity(length);
         while bytes.len() < length {
             let from = at + bytes.len() as u64;
-            let read = retry_on_intr(|| rustix::io::pread(&self.fd, spare_capacity(&mut bytes), from))?;
+            let read = retry_on_intr(|| rustix::io::pread(&self.file, spare_capacity(&mut bytes), from))?;
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -156,18 +150,10 @@ impl DiskFile {
 
     /// # Errors
     /// The disk's; a part may be written then.
-    pub fn write_all(&self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
+    pub fn write_all(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         self.underway.during(|| {
             self.meet(Doing::Write)?;
-            while !bytes.is_empty() {
-                let written = retry_on_intr(|| rustix::io::pwrite(&self.fd, bytes, at))?;
-                if written == 0 {
-                    return Err(io::ErrorKind::WriteZero.into());
-                }
-                bytes = &bytes[written..];
-                at += written as u64;
-            }
-            Ok(())
+            self.file.write_all_at(bytes, at)
         })
     }
 
@@ -178,7 +164,7 @@ impl DiskFile {
     pub fn sync(&self) -> io::Result<()> {
         self.underway.during(|| {
             self.meet(Doing::Sync)?;
-            Ok(retry_on_intr(|| rfs::fdatasync(&self.fd))?)
+            Ok(retry_on_intr(|| rfs::fdatasync(&self.file))?)
         })
     }
 
@@ -189,7 +175,7 @@ impl DiskFile {
     pub fn allocate(&self, at: u64, length: u64, keep_length: bool) -> io::Result<()> {
         self.meet(Doing::Allocate)?;
         let flags = if keep_length { FallocateFlags::KEEP_SIZE } else { FallocateFlags::empty() };
-        match rfs::fallocate(&self.fd, flags, at, length) {
+        match rfs::fallocate(&self.file, flags, at, length) {
             Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
             // The next write will show whether the disk fails.
             _ => Ok(()),
@@ -199,13 +185,13 @@ impl DiskFile {
     /// Frees room inside the file. Returns whether the file system can do that.
     pub fn punch(&self, at: u64, length: u64) -> bool {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        rfs::fallocate(&self.fd, flags, at, length).is_ok()
+        rfs::fallocate(&self.file, flags, at, length).is_ok()
     }
 
     /// # Errors
     /// The disk's.
     pub fn truncate(&self, length: u64) -> io::Result<()> {
-        Ok(rfs::ftruncate(&self.fd, length)?)
+        Ok(rfs::ftruncate(&self.file, length)?)
     }
 
     /// The length of the file, and the room that it takes on the disk.
@@ -213,13 +199,13 @@ impl DiskFile {
     /// # Errors
     /// Those of the disk.
     pub fn lengths(&self) -> io::Result<(u64, u64)> {
-        let stat = rfs::fstat(&self.fd)?;
+        let stat = rfs::fstat(&self.file)?;
         Ok((stat.st_size as u64, stat.st_blocks as u64 * 512))
     }
 
     /// Tells the kernel how a range will be used.
     pub fn advise(&self, at: u64, length: u64, advice: rfs::Advice) {
         // The kernel may refuse the advice.
-        let _ = rfs::fadvise(self.fd.as_fd(), at, std::num::NonZeroU64::new(length), advice);
+        let _ = rfs::fadvise(&self.file, at, std::num::NonZeroU64::new(length), advice);
     }
 }
