@@ -95,11 +95,7 @@ pub fn inspect(path: &Path) -> Result<Contents, OpenError> {
     };
     match identity(&root) {
         Ok((identity, _)) => Ok(Contents::Disk(identity)),
-        Err(OpenProblem::NotFormatted) => match blank(&root) {
-            Ok(true) => Ok(Contents::Empty),
-            Ok(false) => Err(problem(OpenProblem::NotEmpty)),
-            Err(error) => Err(problem(OpenProblem::io("read the folder")(error))),
-        },
+        Err(OpenProblem::NotFormatted) => check_blank(&root).map(|()| Contents::Empty).map_err(problem),
         Err(error) => Err(problem(error)),
     }
 }
@@ -116,11 +112,7 @@ pub fn format(path: &Path, identity: &Identity) -> Result<(), OpenError> {
     let root = rfs::open(path, DIRECTORY, Mode::empty())
         .map_err(|error| problem(OpenProblem::io("open the folder")(error)))?;
     lock(&root).map_err(problem)?;
-    match blank(&root) {
-        Ok(true) => {}
-        Ok(false) => return Err(problem(OpenProblem::NotEmpty)),
-        Err(error) => return Err(problem(OpenProblem::io("read the folder")(error))),
-    }
+    check_blank(&root).map_err(problem)?;
     write_new(&root, &encoded)
         .and_then(|()| parents_durable(path))
         .map_err(|source| problem(OpenProblem::Io { what: "format the folder", source }))
@@ -190,16 +182,17 @@ pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
     Ok(bytes)
 }
 
-/// Whether a folder may be formatted: it has nothing but files of mkfs or of an interrupted formatting.
-fn blank(root: &OwnedFd) -> Result<bool, Errno> {
-    for entry in Dir::read_from(root)? {
-        let entry = entry?;
+/// Checks that a folder may be formatted: it has nothing but files of mkfs or of an interrupted formatting.
+fn check_blank(root: &OwnedFd) -> Result<(), OpenProblem> {
+    let unreadable = |error| OpenProblem::io("read the folder")(error);
+    for entry in Dir::read_from(root).map_err(unreadable)? {
+        let entry = entry.map_err(unreadable)?;
         let usual = match entry.file_name().to_bytes() {
             b"." | b".." | b"lost+found" => true,
             name if name == IDENTITY_FILE_NEW.as_bytes() => true,
             name if name == SEGMENTS.as_bytes() => {
-                let folder = rfs::openat(root, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
-                let mut inside = Dir::read_from(&folder)?;
+                let folder = rfs::openat(root, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
+                let mut inside = folder.and_then(Dir::read_from).map_err(unreadable)?;
                 inside.all(|entry| {
                     entry.is_ok_and(|entry| matches!(entry.file_name().to_bytes(), b"." | b".."))
                 })
@@ -207,8 +200,8 @@ fn blank(root: &OwnedFd) -> Result<bool, Errno> {
             _ => false,
         };
         if !usual {
-            return Ok(false);
+            return Err(OpenProblem::NotEmpty);
         }
     }
-    Ok(true)
+    Ok(())
 }

@@ -191,11 +191,8 @@ impl Looking<'_> {
             let before = self.unreadable;
             let walk = self.walk(&segment);
             let walk = walk.map_err(|source| OpenProblem::Io { what: "look at a segment", source })?;
-            if self.unreadable > UNREADABLE_MAX {
-                return Err(OpenProblem::Io { what: "read its segments", source: Errno::IO.into() });
-            }
             let readable = self.unreadable == before;
-            if !readable && walk.records.is_empty() {
+            if self.unreadable > UNREADABLE_MAX || (!readable && walk.records.is_empty()) {
                 return Err(OpenProblem::Io { what: "read its segments", source: Errno::IO.into() });
             }
             if walk.gaps > 0 {
@@ -240,17 +237,13 @@ impl Looking<'_> {
             }
             self.store.options.progress.answered();
             let ahead = LOOK_BYTES.min((length - at) as usize).max(into.len());
-            match segment.file.read(u64::from(at), ahead) {
-                Ok(bytes) => seen = (at, bytes),
-                // The bad place may be after the requested bytes.
-                Err(_) => match segment.file.read(u64::from(at), into.len()) {
-                    Ok(bytes) => seen = (at, bytes),
-                    Err(_) => {
-                        self.unreadable += 1;
-                        return false;
-                    }
-                },
-            }
+            let read = |length| segment.file.read(u64::from(at), length);
+            // The bad place may be after the requested bytes.
+            let Ok(bytes) = read(ahead).or_else(|_| read(into.len())) else {
+                self.unreadable += 1;
+                return false;
+            };
+            seen = (at, bytes);
             into.copy_from_slice(&seen.1[..into.len()]);
             true
         }))

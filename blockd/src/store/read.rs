@@ -82,11 +82,8 @@ impl StoredBlock<'_> {
         let begin = first * PAGE_BYTES;
         let end = (u64::from(last) * u64::from(PAGE_BYTES)).min(u64::from(self.place.size)) as u32;
         let extent = self.place.extent();
-        let read = |at: u32, length: u32| match self.segment.file.read(u64::from(at), length as usize) {
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.corrupt("it is cut off"))
-            }
-            result => result.map_err(io_error("read a block")),
+        let read = |at: u32, length: u32| {
+            self.segment.file.read(u64::from(at), length as usize).map_err(|error| self.unread(error))
         };
         let sums = read(extent.sums_at() + 4 * first, 4 * (last - first))?;
         let bytes = read(extent.data_at + begin, end - begin)?;
@@ -104,12 +101,7 @@ impl StoredBlock<'_> {
     pub fn verify(&self) -> Result<(), StoreError> {
         let mut header = [0; RECORD_HEADER_BYTES];
         let offset = u64::from(self.place.offset);
-        match self.segment.file.read_exact(&mut header, offset) {
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                return Err(self.corrupt("it is cut off"));
-            }
-            result => result.map_err(io_error("read a block"))?,
-        }
+        self.segment.file.read_exact(&mut header, offset).map_err(|error| self.unread(error))?;
         let expected = Record::block(self.block, self.place.size, self.place.crc);
         let found = Record::decode(&header, self.store.seal_key(), self.place.segment, offset);
         match found {
@@ -157,6 +149,13 @@ impl StoredBlock<'_> {
             None => BlockError::UnknownBlock.into(),
             Some(place) if place != self.place => BlockError::Busy.into(),
             Some(_) => self.corrupt("its bytes are not those that were written"),
+        }
+    }
+
+    fn unread(&self, error: std::io::Error) -> StoreError {
+        match error.kind() {
+            std::io::ErrorKind::UnexpectedEof => self.corrupt("it is cut off"),
+            _ => io_error("read a block")(error),
         }
     }
 
