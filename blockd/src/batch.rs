@@ -18,7 +18,7 @@ use crate::disk::{Disk, Refusal};
 use crate::limits::{BATCH_BLOCKS_MAX, BATCH_BYTES_MAX, CHECK_REQUEST_MAX, TRANSFER_MAX, WAIT_MAX};
 use crate::service::{Service, reply_header};
 use crate::store::{Store, StoreError, Wanted};
-use crate::telemetry::{self, Operation};
+use crate::telemetry;
 use crate::transfer::outcome;
 
 /// The result for one of several blocks.
@@ -37,33 +37,23 @@ enum Work {
 impl Service {
     /// Writes several whole blocks; each is answered once it is durable (BL-1).
     pub async fn write_many(&self, request: pb::WriteBlocksRequest) -> pb::WriteBlocksReply {
-        let begun = Instant::now();
-        let bytes = request.blocks.iter().map(|block| block.data.len()).sum();
-        let checked = self.check_batch(request.header.as_ref(), request.blocks.len(), bytes);
-        let (error, results) = match checked.and_then(|()| self.batch_memory(bytes)) {
-            Err(refusal) => (Some(refusal), Vec::new()),
-            Ok(memory) => {
-                let blocks = request.blocks.into_iter().map(|block| (block.block_service, block));
-                // The memory is held as long as any disk works on it, since the request may be given up before.
-                let memory = Arc::new(memory);
-                let work = move |store: &Arc<Store>, blocks| {
-                    let _held = &memory;
-                    write_blocks(store, blocks)
-                };
-                (None, all(self.by_disk(blocks.collect(), Work::Write, work).await))
-            }
+        let answers = async {
+            let bytes = request.blocks.iter().map(|block| block.data.len()).sum();
+            self.check_batch(request.header.as_ref(), request.blocks.len(), bytes)?;
+            // The memory is held as long as any disk works on it, since the request may be given up before.
+            let memory = Arc::new(self.batch_memory(bytes)?);
+            let work = move |store: &Arc<Store>, blocks| {
+                let _held = &memory;
+                write_blocks(store, blocks)
+            };
+            Ok(all(self.by_disk(request.blocks, |block| block.block_service, Work::Write, work).await))
         };
-        finish(Operation::WriteMany, begun, error.as_ref(), &results);
-        pb::WriteBlocksReply {
-            header: Some(reply_header()),
-            error: error.map(Into::into),
-            results: results.into_iter().map(proven).collect(),
-        }
+        let (error, results) = measured("write_many", answers, proven).await;
+        pb::WriteBlocksReply { header: Some(reply_header()), error, results }
     }
 
     /// Reads ranges of several blocks (BL-8).
     pub async fn fetch_many(&self, request: pb::FetchBlocksRequest) -> pb::FetchBlocksReply {
-        let begun = Instant::now();
         // Each length is limited to that of a block, so the sum does not overflow.
         let length = |range: &pb::BlockRange| range.length.min(BLOCK_BYTES_MAX) as usize;
         let bytes = request.ranges.iter().map(length).sum();
@@ -72,77 +62,43 @@ impl Service {
         let held = bytes + request.ranges.len() * 3 * PAGE_BYTES as usize;
         // The memory is held until the reply is made, and as long as any disk works on it.
         let memory = checked.and_then(|()| self.batch_memory(held)).map(Arc::new);
-        let (error, results) = match &memory {
-            Err(refusal) => (Some(refusal.clone()), Vec::new()),
-            Ok(memory) => {
-                let memory = Arc::clone(memory);
-                let ranges = request.ranges.into_iter().map(|range| (range.block_service, range));
-                let work = move |store: &Arc<Store>, ranges| {
-                    let _held = &memory;
-                    read_ranges(store, ranges)
-                };
-                (None, all(self.by_disk(ranges.collect(), Work::Read, work).await))
-            }
+        let answers = async {
+            let memory = memory.clone()?;
+            let work = move |store: &Arc<Store>, ranges| {
+                let _held = &memory;
+                read_ranges(store, ranges)
+            };
+            Ok(all(self.by_disk(request.ranges, |range| range.block_service, Work::Read, work).await))
         };
-        finish(Operation::FetchMany, begun, error.as_ref(), &results);
-        let fetched = |answer: Answer<Bytes>| match answer {
-            Ok(data) => {
-                let crc = crc32fast::hash(&data);
-                pb::FetchedRange { result: Some(pb::fetched_range::Result::Data(data)), crc }
-            }
-            Err(refusal) => pb::FetchedRange {
-                result: Some(pb::fetched_range::Result::Error(Refusal::into(refusal))),
-                crc: 0,
-            },
-        };
-        pb::FetchBlocksReply {
-            header: Some(reply_header()),
-            error: error.map(Into::into),
-            results: results.into_iter().map(fetched).collect(),
-        }
+        let (error, results) = measured("fetch_many", answers, fetched).await;
+        pb::FetchBlocksReply { header: Some(reply_header()), error, results }
     }
 
     /// Removes blocks; answered once that is durable (BL-5).
     pub async fn erase(&self, request: pb::EraseBlocksRequest) -> pb::EraseBlocksReply {
-        let begun = Instant::now();
-        let checked = self.check_batch(request.header.as_ref(), request.blocks.len(), 0);
-        let (error, results) = match checked {
-            Err(refusal) => (Some(refusal), Vec::new()),
-            Ok(()) => {
-                let blocks = request.blocks.into_iter().map(|block| (block.block_service, block));
-                let work = |store: &Arc<Store>, blocks| erase_blocks(store, blocks);
-                (None, all(self.by_disk(blocks.collect(), Work::Write, work).await))
-            }
+        let answers = async {
+            self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
+            Ok(all(self
+                .by_disk(request.blocks, |block| block.block_service, Work::Write, erase_blocks)
+                .await))
         };
-        finish(Operation::Erase, begun, error.as_ref(), &results);
-        pb::EraseBlocksReply {
-            header: Some(reply_header()),
-            error: error.map(Into::into),
-            results: results.into_iter().map(proven).collect(),
-        }
+        let (error, results) = measured("erase", answers, proven).await;
+        pb::EraseBlocksReply { header: Some(reply_header()), error, results }
     }
 
     /// Reads blocks on their disks and compares them with what the caller expects. Answers for as many, from the first
     /// on, as it could read in its time.
     pub async fn check(&self, request: pb::CheckBlocksRequest) -> pb::CheckBlocksReply {
-        let begun = Instant::now();
-        let (error, results) = match self.check_batch(request.header.as_ref(), request.blocks.len(), 0) {
-            Err(refusal) => (Some(refusal), Vec::new()),
-            Ok(()) => {
-                let blocks = request.blocks.into_iter().map(|block| (block.block_service, block));
-                let work =
-                    move |store: &Arc<Store>, blocks| check_blocks(store, blocks, begun + CHECK_REQUEST_MAX);
-                let answers = self.by_disk(blocks.collect(), Work::Check, work).await;
-                (None, answers.into_iter().map_while(|answer| answer).collect())
-            }
+        let deadline = Instant::now() + CHECK_REQUEST_MAX;
+        let answers = async {
+            self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
+            let work = move |store: &Arc<Store>, blocks| check_blocks(store, blocks, deadline);
+            let answers = self.by_disk(request.blocks, |block| block.block_service, Work::Check, work).await;
+            Ok(answers.into_iter().map_while(|answer| answer).collect())
         };
-        finish(Operation::Check, begun, error.as_ref(), &results);
         let checked = |answer: Answer<()>| pb::CheckedBlock { error: answer.err().map(Into::into) };
-        pb::CheckBlocksReply {
-            header: Some(reply_header()),
-            error: error.map(Into::into),
-            results: results.into_iter().map(checked).collect(),
-        }
+        let (error, results) = measured("check", answers, checked).await;
+        pb::CheckBlocksReply { header: Some(reply_header()), error, results }
     }
 
     /// Checks the limits of a request about several blocks.
@@ -164,14 +120,15 @@ impl Service {
     /// Runs the work of each disk on a thread of its own. The answers have the order of the items.
     async fn by_disk<I: Send + 'static, T: Send + 'static>(
         &self,
-        items: Vec<(u64, I)>,
+        items: Vec<I>,
+        disk_of: fn(&I) -> u64,
         kind: Work,
         work: impl Fn(&Arc<Store>, Vec<I>) -> Answers<T> + Clone + Send + 'static,
     ) -> Vec<Option<Answer<T>>> {
         let count = items.len();
         let mut groups: BTreeMap<u64, (Vec<usize>, Vec<I>)> = BTreeMap::new();
-        for (number, (service, item)) in items.into_iter().enumerate() {
-            let group = groups.entry(service).or_default();
+        for (number, item) in items.into_iter().enumerate() {
+            let group = groups.entry(disk_of(&item)).or_default();
             group.0.push(number);
             group.1.push(item);
         }
@@ -325,7 +282,26 @@ fn proven(answer: Answer<mac::Mac>) -> pb::ProvenBlock {
     pb::ProvenBlock { result: Some(result) }
 }
 
-fn finish<T>(operation: Operation, begun: Instant, error: Option<&Refusal>, answers: &[Answer<T>]) {
-    let first = error.or_else(|| answers.iter().find_map(|answer| answer.as_ref().err()));
-    telemetry::done(operation, begun, first.map_or(Ok(()), Err));
+fn fetched(answer: Answer<Bytes>) -> pb::FetchedRange {
+    use pb::fetched_range::Result::{Data, Error};
+    match answer {
+        Ok(data) => pb::FetchedRange { crc: crc32fast::hash(&data), result: Some(Data(data)) },
+        Err(refusal) => pb::FetchedRange { crc: 0, result: Some(Error(refusal.into())) },
+    }
+}
+
+/// Runs a request and counts it. Returns the parts of its reply: the refusal of the whole, or a result for each block.
+async fn measured<T, R>(
+    operation: &'static str,
+    answers: impl Future<Output = Result<Vec<Answer<T>>, Refusal>>,
+    result: impl Fn(Answer<T>) -> R,
+) -> (Option<pb::Error>, Vec<R>) {
+    let begun = Instant::now();
+    let (error, answers) = match answers.await {
+        Ok(answers) => (None, answers),
+        Err(refusal) => (Some(refusal), Vec::new()),
+    };
+    let first = error.as_ref().or_else(|| answers.iter().find_map(|answer| answer.as_ref().err()));
+    telemetry::done(operation, begun, first);
+    (error.map(Into::into), answers.into_iter().map(result).collect())
 }

@@ -25,7 +25,7 @@ use crate::limits::{
 };
 use crate::opening::open_all;
 use crate::store::{OpenError, segment_path};
-use crate::telemetry::{self, Operation};
+use crate::telemetry;
 use crate::transfer::{forward, give, next_part, outcome, receive, send};
 
 /// The pause before the next check whether the threads have closed the disks.
@@ -173,7 +173,7 @@ impl Service {
     {
         let begun = Instant::now();
         let result = self.try_write(messages).await;
-        telemetry::done(Operation::Write, begun, result.as_ref().map(|_| ()));
+        telemetry::done("write", begun, result.as_ref().err());
         use pb::write_block_reply::Result::{Error, Proof};
         let result = match result {
             Ok(proof) => Proof(Bytes::copy_from_slice(&proof)),
@@ -230,7 +230,7 @@ impl Service {
         tokio::spawn(async move {
             let begun = Instant::now();
             let result = service.try_fetch(&request, &pieces).await;
-            telemetry::done(Operation::Fetch, begun, result.as_ref().map(|_| ()));
+            telemetry::done("fetch", begun, result.as_ref().err());
             use pb::fetch_block_reply::Part;
             let last = match result {
                 Ok(crc) => Part::Crc(crc),

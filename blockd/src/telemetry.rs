@@ -9,34 +9,10 @@ use metrics::{counter, gauge, histogram};
 use crate::disk::Refusal;
 use crate::store::Counters;
 
-#[derive(Debug, Clone, Copy)]
-pub enum Operation {
-    Write,
-    Fetch,
-    Erase,
-    WriteMany,
-    FetchMany,
-    Check,
-}
-
-impl Operation {
-    fn name(self) -> &'static str {
-        match self {
-            Operation::Write => "write",
-            Operation::Fetch => "fetch",
-            Operation::Erase => "erase",
-            Operation::WriteMany => "write_many",
-            Operation::FetchMany => "fetch_many",
-            Operation::Check => "check",
-        }
-    }
-}
-
-/// A request was answered.
-pub fn done(operation: Operation, begun: Instant, result: Result<(), &Refusal>) {
-    let name = operation.name();
+/// A request was answered. `name`: its operation.
+pub fn done(name: &'static str, begun: Instant, refusal: Option<&Refusal>) {
     histogram!("eggs_block_seconds", "operation" => name).record(begun.elapsed().as_secs_f64());
-    if let Err(refusal) = result {
+    if let Some(refusal) = refusal {
         // The names of the variants are few and fixed, so they can be a label.
         counter!("eggs_block_errors_total", "operation" => name, "error" => format!("{:?}", refusal.code))
             .increment(1);
