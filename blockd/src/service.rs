@@ -60,7 +60,7 @@ struct Inner {
     /// Bytes that requests of several blocks hold.
     batches: Arc<Semaphore>,
     closing: CancellationToken,
-    monitors: tokio::sync::Mutex<JoinSet<()>>,
+    monitors: tokio::sync::Mutex<JoinSet<Option<()>>>,
     _close_on_drop: DropGuard,
 }
 
@@ -83,8 +83,10 @@ impl Service {
         let disks = open_all(disks, cluster)?;
         let (closing, mut monitors) = (CancellationToken::new(), JoinSet::new());
         for disk in &disks {
-            monitors.spawn(monitor(Arc::clone(disk), closing.clone()));
-            monitors.spawn(maintain(Arc::clone(disk), closing.clone()));
+            // These end when the service closes, and do not wait for a hung disk then.
+            let maintenance = maintain(Arc::clone(disk), closing.clone());
+            monitors.spawn(closing.clone().run_until_cancelled_owned(monitor(Arc::clone(disk))));
+            monitors.spawn(closing.clone().run_until_cancelled_owned(maintenance));
         }
         Ok(Service {
             inner: Arc::new(Inner {
@@ -111,13 +113,12 @@ impl Service {
 
     /// The number of blocks that are being written to a disk; for tests.
     pub fn arriving(&self, service: BlockServiceId) -> usize {
-        let disk = self.inner.disks.iter().find(|disk| disk.id() == Some(service));
-        disk.map_or(0, |disk| WRITES_PER_DISK_MAX - disk.writes.available_permits())
+        self.disk(service.0).map_or(0, |disk| WRITES_PER_DISK_MAX - disk.writes.available_permits())
     }
 
     /// The file of a block, and its place there; for tests.
     pub fn place_of(&self, service: BlockServiceId, block: BlockId) -> Option<(PathBuf, Extent)> {
-        let disk = self.inner.disks.iter().find(|disk| disk.id() == Some(service))?;
+        let disk = self.disk(service.0).ok()?;
         let place = disk.store().ok()?.read(block).ok()?.place();
         Some((segment_path(disk.path(), place.segment), place.extent()))
     }
@@ -361,31 +362,20 @@ fn stats_of(report: pb::BlockServiceReport) -> pb::BlockServiceStats {
     }
 }
 
-/// Checks a disk every second, until the service closes.
-async fn monitor(disk: Arc<Disk>, closing: CancellationToken) {
+/// Checks a disk every second.
+async fn monitor(disk: Arc<Disk>) {
     loop {
-        tokio::select! {
-            () = closing.cancelled() => return,
-            () = sleep(CHECK_INTERVAL) => {}
-        }
-        let looking = Arc::clone(&disk);
-        let look = tokio::task::spawn_blocking(move || looking.look());
-        tokio::select! {
-            // This does not wait for a hung disk.
-            () = closing.cancelled() => return,
-            _ = look => {}
-        }
+        sleep(CHECK_INTERVAL).await;
+        let disk = Arc::clone(&disk);
+        let _ = tokio::task::spawn_blocking(move || disk.look()).await;
     }
 }
 
-/// Frees the space of erased blocks on a disk, until the service closes.
+/// Frees the space of erased blocks on a disk. `closing` ends a compaction that is under way.
 async fn maintain(disk: Arc<Disk>, closing: CancellationToken) {
     let mut pause = MAINTENANCE_INTERVAL;
     loop {
-        tokio::select! {
-            () = closing.cancelled() => return,
-            () = sleep(pause) => {}
-        }
+        sleep(pause).await;
         let (disk, stop) = (Arc::clone(&disk), closing.clone());
         let done = tokio::task::spawn_blocking(move || {
             let Ok(store) = disk.store() else { return true };
@@ -395,11 +385,6 @@ async fn maintain(disk: Arc<Disk>, closing: CancellationToken) {
             }
             result.is_ok()
         });
-        tokio::select! {
-            () = closing.cancelled() => return,
-            done = done => {
-                pause = if matches!(done, Ok(true)) { MAINTENANCE_INTERVAL } else { MAINTENANCE_PAUSE };
-            }
-        }
+        pause = if matches!(done.await, Ok(true)) { MAINTENANCE_INTERVAL } else { MAINTENANCE_PAUSE };
     }
 }
