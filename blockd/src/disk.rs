@@ -72,7 +72,6 @@ pub struct Disk {
     pub writes: Arc<Semaphore>,
     pub reads: Arc<Semaphore>,
     pub checks: Arc<Semaphore>,
-    options: Options,
     io_errors: AtomicU64,
 }
 
@@ -142,7 +141,6 @@ impl Disk {
             writes: Arc::new(Semaphore::new(WRITES_PER_DISK_MAX)),
             reads: Arc::new(Semaphore::new(READS_PER_DISK_MAX)),
             checks: Arc::new(Semaphore::new(CHECKS_PER_DISK_MAX)),
-            options: config.options.clone(),
             io_errors: AtomicU64::new(0),
             config,
         }
@@ -180,7 +178,7 @@ impl Disk {
     }
 
     fn looked(&self) {
-        self.options.progress.end();
+        self.config.options.progress.end();
         self.state.lock().looking_since = None;
     }
 
@@ -206,7 +204,7 @@ impl Disk {
                         let why = error.problem.to_string();
                         tracing::warn!(path = %self.path().display(), why, "disk cannot be opened for now");
                     }
-                    self.options.progress.answered();
+                    self.config.options.progress.answered();
                     std::thread::sleep(SHORTAGE_PAUSE);
                 }
                 opened => return opened,
@@ -244,22 +242,18 @@ impl Disk {
     }
 
     fn new_identity(&self) -> Result<Identity, OpenError> {
-        let mut random = [0; 40];
-        getrandom::fill(&mut random).map_err(|error| OpenError {
+        let (mut id, mut key) = ([0; 8], [0; 32]);
+        getrandom::fill(&mut id).and_then(|()| getrandom::fill(&mut key)).map_err(|error| OpenError {
             path: self.config.path.clone(),
             problem: OpenProblem::Io {
                 what: "get random bytes for its key",
                 source: std::io::Error::other(error.to_string()),
             },
         })?;
-        let (id, key) = random.split_at(8);
-        let (mut id_bytes, mut key_bytes) = ([0; 8], [0; 32]);
-        id_bytes.copy_from_slice(id);
-        key_bytes.copy_from_slice(key);
         Ok(Identity {
             cluster: self.cluster,
-            service: BlockServiceId(u64::from_le_bytes(id_bytes).max(1)),
-            key: key_bytes,
+            service: BlockServiceId(u64::from_le_bytes(id).max(1)),
+            key,
             formatted_at: eggs_daemon::clock::wall(),
             storage_class: self.config.storage_class,
             failure_domain: self.config.failure_domain.clone(),
@@ -275,7 +269,7 @@ impl Disk {
             self.claim(&identity).map_err(error)?;
             claimed = Some(identity.service);
         }
-        let opened = Store::open(&self.config.path, self.cluster, self.options.clone())
+        let opened = Store::open(&self.config.path, self.cluster, self.config.options.clone())
             .and_then(|store| self.claim(store.identity()).map_err(error).map(|()| store));
         let mut state = self.state.lock();
         match &opened {
@@ -511,7 +505,8 @@ impl Disk {
 
     /// Its id and key, while it is being opened and answers.
     fn opening(&self, state: &State) -> Option<(BlockServiceId, mac::Key)> {
-        self.options.progress.opening(self.underway_max()).filter(|_| state.store.is_err() && !state.closed)
+        let opening = self.config.options.progress.opening(self.underway_max());
+        opening.filter(|_| state.store.is_err() && !state.closed)
     }
 
     /// Names a check, write or sync that has been running for too long, if there is one.
@@ -523,6 +518,6 @@ impl Disk {
     }
 
     fn underway_max(&self) -> Duration {
-        self.options.underway_max.unwrap_or(UNDERWAY_MAX)
+        self.config.options.underway_max.unwrap_or(UNDERWAY_MAX)
     }
 }
