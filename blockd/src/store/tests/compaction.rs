@@ -14,8 +14,7 @@ fn segments(folder: &Path) -> usize {
 
 /// A disk with some sealed segments of small and large blocks.
 fn filled() -> (TempDir, Arc<Store>, Blocks) {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let store = open_small(folder.path());
     let mut all = Vec::new();
     for n in 0..120 {

@@ -10,9 +10,7 @@ fn journal(folder: &Path) -> PathBuf {
 fn without_a_journal_the_segments_tell_everything() {
     let (folder, store) = disk();
     let mut all = blocks(&LENGTHS);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     for n in [7, 4, 1] {
         store.erase(all.remove(n).0).unwrap();
     }
@@ -40,9 +38,7 @@ fn without_a_journal_the_segments_tell_everything() {
 fn a_torn_end_of_the_journal_loses_nothing() {
     let (folder, store) = disk();
     let mut all = blocks(&LENGTHS);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     store.erase(all.remove(3).0).unwrap();
     let length = fs::metadata(journal(folder.path())).unwrap().len();
     for cut in [0, 31, 32, 33, 100, 160, length - 33, length - 1] {
@@ -57,15 +53,11 @@ fn a_torn_end_of_the_journal_loses_nothing() {
 fn what_was_not_durable_is_whole_or_not_there() {
     let (folder, store) = disk();
     let kept = blocks(&[5000, 70_000, 300_000]);
-    for (id, bytes) in &kept {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &kept);
     let known = fs::read(journal(folder.path())).unwrap();
     let late = [100, 9000, 66_000].into_iter().enumerate();
     let late: Vec<_> = late.map(|(n, length)| (block(100 + n as u64), contents(9, length))).collect();
-    for (id, bytes) in &late {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &late);
     let lies: Vec<_> = late.iter().map(|(id, _)| place(&store, *id)).collect();
     // Of the late ones any pages may be missing, and the journal does not know them.
     for torn in 0..late.len() {
@@ -120,8 +112,7 @@ fn what_is_arriving_when_it_stops_is_gone_and_hides_nothing() {
 /// Without compaction: a copy of many files is not of one instant, and a block that moves may be in neither.
 #[test]
 fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let store = open_small(folder.path());
     let done = Mutex::new(HashSet::new());
     let erased = Mutex::new(HashSet::new());
@@ -162,15 +153,12 @@ fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
 
 #[test]
 fn a_failed_sync_is_not_believed_again() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     for length in [300, 300_000] {
         let first = block(length as u64);
         write(&store, first, &contents(1, length)).unwrap();
-        let fault =
-            Fault { on: Doing::Sync, file: ".seg", delay: Duration::ZERO, error: Some(Errno::IO), times: 1 };
-        faults.set(vec![fault]);
+        faults.set(vec![fault(Doing::Sync, ".seg", Some(Errno::IO), 1)]);
         let id = block(length as u64 + 1);
         assert_eq!(code(write(&store, id, &contents(2, length))), Some(BlockError::Io));
         assert_eq!(code(store.read(id)), Some(BlockError::UnknownBlock));
@@ -186,14 +174,12 @@ fn a_failed_sync_is_not_believed_again() {
 
 #[test]
 fn a_failing_journal_erases_nothing_and_is_written_anew() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     for on in [Doing::Write, Doing::Sync] {
         let (store, faults) = open_faulty(folder.path());
         write(&store, block(1), b"one").unwrap();
         write(&store, block(2), b"two").unwrap();
-        let fault = Fault { on, file: "journal", delay: Duration::ZERO, error: Some(Errno::IO), times: 1 };
-        faults.set(vec![fault]);
+        faults.set(vec![fault(on, "journal", Some(Errno::IO), 1)]);
         assert_eq!(code(store.erase(block(1))), Some(BlockError::Io));
         assert_eq!(code(store.erase(block(1))), Some(BlockError::Io));
         assert_eq!(read_bytes(&store, block(2)), b"two");
@@ -214,26 +200,20 @@ fn read_bytes(store: &Store, id: BlockId) -> Vec<u8> {
 
 #[test]
 fn places_that_cannot_be_read_cost_only_their_blocks() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let bytes = contents(1, 5000);
     for n in 1..4 {
         write(&store, block(n), &bytes).unwrap();
     }
-    let eio = |times| {
-        let error = Some(Errno::IO);
-        vec![Fault { on: Doing::Read, file: ".seg", delay: Duration::ZERO, error, times }]
-    };
+    let eio = |times| vec![fault(Doing::Read, ".seg", Some(Errno::IO), times)];
     faults.set(eio(1));
     assert_eq!(code(read(&store, block(1))), Some(BlockError::Io));
     assert_eq!(read(&store, block(1)).unwrap(), bytes);
     drop(store);
     // A disk of which nothing can be read does not open as an empty one.
-    let faults = Arc::new(Faults::default());
-    faults.set(eio(u32::MAX));
     fs::remove_file(journal(folder.path())).unwrap();
-    let options = Options { faults: Some(faults), ..Options::default() };
+    let (options, _) = faulty(eio(u32::MAX));
     let refused = Store::open(folder.path(), CLUSTER, options);
     assert!(refused.unwrap_err().problem.is_loss());
     assert_eq!(listed(&open(folder.path())).len(), 3);
@@ -258,9 +238,7 @@ fn a_segment_that_is_gone_takes_only_its_blocks_along() {
 fn rotten_headers_cost_nothing_while_the_journal_knows_their_blocks() {
     let (folder, store) = disk();
     let all = blocks(&[100, 5000, 400_000]);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     for (id, _) in &all {
         let lies = place(&store, *id);
         segment_of(folder.path(), lies).write_all_at(b"rot", lies.offset.into()).unwrap();
@@ -276,9 +254,7 @@ fn rotten_headers_cost_nothing_while_the_journal_knows_their_blocks() {
         }
     }
     let store = open(folder.path());
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     drop(store);
     holds_still(&open(folder.path()), &all);
 }

@@ -50,12 +50,10 @@ fn a_disk_that_fills_in_spite_of_its_reserve_leaves_nothing_behind() {
         let Some(tmpfs) = Tmpfs::mount("size=8m") else { return };
         format(tmpfs.0.path(), &identity()).unwrap();
         let (store, faults) = open_faulty(tmpfs.0.path());
-        let full =
-            |on, times| Fault { on, file: ".seg", delay: Duration::ZERO, error: Some(Errno::NOSPC), times };
         let bytes = contents(1, size);
         write(&store, block(1), &bytes).unwrap();
         for on in [Doing::Write, Doing::Allocate] {
-            faults.set(vec![full(on, 1)]);
+            faults.set(vec![fault(on, ".seg", Some(Errno::NOSPC), 1)]);
             let result = code(write(&store, block(2), &bytes));
             // Small blocks do not take their room beforehand.
             if result.is_some() {

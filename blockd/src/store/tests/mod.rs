@@ -38,6 +38,11 @@ fn disk() -> (TempDir, Arc<Store>) {
     (folder, store)
 }
 
+/// A disk that was opened once, so it has a journal.
+fn closed_disk() -> TempDir {
+    disk().0
+}
+
 fn open(path: &Path) -> Arc<Store> {
     open_with(path, Options::default())
 }
@@ -60,9 +65,19 @@ fn open_small(path: &Path) -> Arc<Store> {
     open_with(path, Options { segment_bytes: Some(1 << 20), ..Options::default() })
 }
 
-fn open_faulty(path: &Path) -> (Arc<Store>, Arc<Faults>) {
+fn fault(on: Doing, file: &'static str, error: Option<Errno>, times: u32) -> Fault {
+    Fault { on, file, delay: Duration::ZERO, error, times }
+}
+
+/// Options for a disk that begins with these faults.
+fn faulty(first: Vec<Fault>) -> (Options, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
-    let options = Options { faults: Some(Arc::clone(&faults)), ..Options::default() };
+    faults.set(first);
+    (Options { faults: Some(Arc::clone(&faults)), ..Options::default() }, faults)
+}
+
+fn open_faulty(path: &Path) -> (Arc<Store>, Arc<Faults>) {
+    let (options, faults) = faulty(Vec::new());
     (open_with(path, options), faults)
 }
 
@@ -105,6 +120,12 @@ fn write(store: &Arc<Store>, id: BlockId, bytes: &[u8]) -> Result<mac::Mac, Stor
             }
             incoming.finish()
         }
+    }
+}
+
+fn write_all(store: &Arc<Store>, all: &[(BlockId, Vec<u8>)]) {
+    for (id, bytes) in all {
+        write(store, *id, bytes).unwrap();
     }
 }
 

@@ -4,15 +4,8 @@
 use super::incoming::Streamed;
 use super::*;
 
-fn fault(on: Doing, file: &'static str, error: Option<Errno>, times: u32) -> Fault {
-    Fault { on, file, delay: Duration::ZERO, error, times }
-}
-
 fn try_open(path: &Path, faults: Vec<Fault>) -> Result<Arc<Store>, OpenError> {
-    let ordered = Arc::new(Faults::default());
-    ordered.set(faults);
-    let options = Options { segment_bytes: Some(1 << 20), faults: Some(ordered), ..Options::default() };
-    Store::open(path, CLUSTER, options)
+    Store::open(path, CLUSTER, Options { segment_bytes: Some(1 << 20), ..faulty(faults).0 })
 }
 
 /// A disk with the journal it had at some time before.
@@ -29,13 +22,10 @@ fn journal(folder: &Path) -> Vec<u8> {
 /// A large block as a crash finds it after it was moved: marked where it lay, and the journal does not know of its
 /// copy. And where it lay.
 fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Location) {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let store = open_small(folder.path());
     let all = blocks(&[700_000, 900_000, 300_000]);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     let lay = place(&store, all[0].0);
     let known = journal(folder.path());
     let (file, kept) = (segment_path(folder.path(), lay.segment), folder.path().join("kept"));
@@ -51,9 +41,7 @@ fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Location) {
 fn a_copy_without_its_checksums_does_not_take_the_place_of_the_original() {
     let (folder, store) = disk();
     let all = blocks(&[300_000, 700_000]);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     let (id, bytes) = &all[1];
     let lies = place(&store, *id);
     let mut copy = Streamed::begin(&store, Record::block(*id, lies.size, lies.crc)).unwrap();
@@ -92,8 +80,7 @@ fn a_copy_is_durable_before_the_original_is_given_up() {
 
 #[test]
 fn a_copy_that_was_never_durable_is_not_preferred() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     for (n, length) in [300, 300_000].into_iter().enumerate() {
         let (id, bytes) = (block(n as u64), contents(2, length));
@@ -114,15 +101,12 @@ fn a_copy_that_was_never_durable_is_not_preferred() {
 
 #[test]
 fn an_opening_that_stops_half_way_tells_the_old_journal_nothing() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let store = open_small(folder.path());
     let known = journal(folder.path());
     // More than half of a segment, so that the opening seals it.
     let all = blocks(&[200_000, 200_000, 200_000, 700_000]);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     let copy = copied_with(folder.path(), &known);
     let refused = try_open(copy.path(), vec![fault(Doing::Write, "journal.new", Some(Errno::IO), 1)]);
     assert!(refused.unwrap_err().problem.is_loss());
@@ -136,25 +120,20 @@ fn a_read_that_fails_while_a_disk_opens_erases_nothing() {
     let (folder, store) = disk();
     let known = journal(folder.path());
     let all = blocks(&[100, 5000, 300_000]);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     let mut opened = 0;
     for reads in 0.. {
         let copy = copied_with(folder.path(), &known);
         // The first ones go well.
         let fine = fault(Doing::Read, ".seg", None, reads);
-        let faults = Arc::new(Faults::default());
-        faults.set(vec![fine, fault(Doing::Read, ".seg", Some(Errno::IO), 1)]);
-        let options = Options { faults: Some(Arc::clone(&faults)), ..Options::default() };
+        let (options, faults) = faulty(vec![fine, fault(Doing::Read, ".seg", Some(Errno::IO), 1)]);
         let result = Store::open(copy.path(), CLUSTER, options);
         opened += u32::from(result.is_ok());
         drop(result);
         holds_still(&open(copy.path()), &all);
-        if !faults.are_left() {
-            continue;
+        if faults.are_left() {
+            break;
         }
-        break;
     }
     assert!(opened > 5, "{opened}");
 }
@@ -164,9 +143,7 @@ fn a_full_disk_opens_and_goes_on_when_there_is_room() {
     let (folder, store) = disk();
     let all = blocks(&[100, 5000, 300_000]);
     let known = journal(folder.path());
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     let copy = copied_with(folder.path(), &known);
     let store =
         try_open(copy.path(), vec![fault(Doing::Write, "journal.new", Some(Errno::NOSPC), 1)]).unwrap();
@@ -180,8 +157,7 @@ fn a_full_disk_opens_and_goes_on_when_there_is_room() {
 
 #[test]
 fn a_journal_without_a_durable_name_is_written_again() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let all = blocks(&[100, 5000]);
     write(&store, all[0].0, &all[0].1).unwrap();
@@ -197,8 +173,7 @@ fn a_journal_without_a_durable_name_is_written_again() {
 
 #[test]
 fn a_journal_is_rewritten_in_spite_of_a_failed_segment() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let all = blocks(&[100, 5000, 7000]);
     write(&store, all[0].0, &all[0].1).unwrap();
@@ -220,16 +195,11 @@ fn a_journal_is_rewritten_in_spite_of_a_failed_segment() {
 
 #[test]
 fn a_large_block_that_cannot_be_read_does_not_keep_the_others_from_being_moved() {
-    let (folder, store) = disk();
-    drop(store);
-    let faults = Arc::new(Faults::default());
-    let options =
-        Options { segment_bytes: Some(1 << 20), faults: Some(Arc::clone(&faults)), ..Options::default() };
-    let store = open_with(folder.path(), options);
+    let folder = closed_disk();
+    let (options, faults) = faulty(Vec::new());
+    let store = open_with(folder.path(), Options { segment_bytes: Some(1 << 20), ..options });
     let all = blocks(&[500_000, 600_000, 300_000]);
-    for (id, bytes) in &all {
-        write(&store, *id, bytes).unwrap();
-    }
+    write_all(&store, &all);
     let lay = place(&store, all[0].0);
     assert_eq!(place(&store, all[1].0).segment, lay.segment);
     faults.set(vec![fault(Doing::Read, ".seg", Some(Errno::IO), 1)]);
@@ -241,8 +211,7 @@ fn a_large_block_that_cannot_be_read_does_not_keep_the_others_from_being_moved()
 
 #[test]
 fn a_block_named_twice_is_erased_once_and_not_before() {
-    let (folder, store) = disk();
-    drop(store);
+    let folder = closed_disk();
     let (store, faults) = open_faulty(folder.path());
     let named = [block(1), block(1), block(2), block(1)];
     for id in &named {
@@ -289,9 +258,7 @@ fn a_dying_disk_is_given_up_soon() {
     write(&store, block(1), &contents(1, 6_000_000)).unwrap();
     let copy = copied(folder.path());
     fs::remove_file(copy.path().join("journal")).unwrap();
-    let faults = Arc::new(Faults::default());
-    faults.set(vec![fault(Doing::Read, ".seg", Some(Errno::IO), 1000)]);
-    let options = Options { faults: Some(Arc::clone(&faults)), ..Options::default() };
+    let (options, faults) = faulty(vec![fault(Doing::Read, ".seg", Some(Errno::IO), 1000)]);
     assert!(Store::open(copy.path(), CLUSTER, options).unwrap_err().problem.is_loss());
     assert!(faults.are_left());
 }
