@@ -47,14 +47,8 @@ pub enum LastHostError {
 #[derive(Debug)]
 pub struct LastHost {
     stores: Vec<Store>,
-    known: BTreeMap<StoreId, Known>,
-}
-
-/// What the registry last knew of a store.
-#[derive(Debug)]
-struct Known {
-    host: String,
-    address: String,
+    /// What the registry last knew of each store.
+    known: BTreeMap<StoreId, pb::StoreInfo>,
 }
 
 #[derive(Debug)]
@@ -66,17 +60,12 @@ struct Store {
 
 impl Store {
     fn options(&self) -> Options {
-        options(&self.directory, self.name)
+        let (directory, store) = (self.directory.path().to_owned(), self.directory.store());
+        Options { name: self.name, directory, store, lease: false, snapshot_bytes_per_second: 0 }
     }
-}
 
-fn options(directory: &DataDirectory, name: &'static str) -> Options {
-    Options {
-        name,
-        directory: directory.path().to_owned(),
-        store: directory.store(),
-        lease: false,
-        snapshot_bytes_per_second: 0,
+    fn failed(&self, error: ConsensusError) -> LastHostError {
+        LastHostError::Consensus { path: self.directory.path().to_owned(), error }
     }
 }
 
@@ -112,20 +101,23 @@ impl LastHost {
             if DataDirectory::peek_store(&path, name)?.is_none() {
                 continue;
             }
-            let directory = DataDirectory::open(&path, name)?;
-            let survivors = eggs_consensus::survivors(&options(&directory, name), None)
+            let mut store =
+                Store { directory: DataDirectory::open(&path, name)?, name, survivors: Vec::new() };
+            store.survivors = eggs_consensus::survivors(&store.options(), None)
                 .map_err(|error| LastHostError::Consensus { path, error })?;
-            stores.push(Store { directory, name, survivors });
+            stores.push(store);
         }
         if stores.is_empty() {
             let first = folder.join("host-1");
             return Err(if first.is_dir() { LastHostError::Hosts(first) } else { LastHostError::NoHost });
         }
         let known = match stores.iter().find(|store| store.name == "shuckle") {
-            Some(store) => known(store).await?,
-            None => BTreeMap::new(),
+            Some(store) => {
+                eggs_shuckle::last_known_stores(store.options()).await.map_err(|error| store.failed(error))?
+            }
+            None => Vec::new(),
         };
-        Ok(LastHost { stores, known })
+        Ok(LastHost { stores, known: known.into_iter().map(|info| (StoreId(info.id), info)).collect() })
     }
 
     /// The host of a store, or the store's id when the registry is elsewhere.
@@ -164,7 +156,7 @@ impl LastHost {
     /// A host that is said to be lost, and the address where it answers all the same.
     pub async fn answering(&self, lost: &BTreeSet<String>) -> Option<(String, String)> {
         let known = self.lost_stores(lost).into_iter().filter_map(|store| self.known.get(&store));
-        let asked = known.map(|Known { host, address }| async move {
+        let asked = known.map(|pb::StoreInfo { host, address, .. }| async move {
             let connected = tokio::time::timeout(ANSWER_MAX, TcpStream::connect(address)).await;
             matches!(connected, Ok(Ok(_))).then(|| (host.clone(), address.clone()))
         });
@@ -207,9 +199,7 @@ impl LastHost {
         let lost = self.lost_stores(lost);
         for store in &self.stores {
             let alone = Alone { lost: &lost, command: first_command };
-            eggs_consensus::survivors(&store.options(), Some(&alone)).map_err(|error| {
-                LastHostError::Consensus { path: store.directory.path().to_owned(), error }
-            })?;
+            eggs_consensus::survivors(&store.options(), Some(&alone)).map_err(|error| store.failed(error))?;
         }
         Ok(())
     }
@@ -228,14 +218,4 @@ fn first_command(group: GroupId) -> Option<Bytes> {
         return None;
     };
     Some(command.into())
-}
-
-/// Where each store is, as the registry last knew.
-async fn known(shuckle: &Store) -> Result<BTreeMap<StoreId, Known>, LastHostError> {
-    let failed = |error| LastHostError::Consensus { path: shuckle.directory.path().to_owned(), error };
-    let stores = eggs_shuckle::last_known_stores(shuckle.options()).await.map_err(failed)?;
-    let known = stores
-        .into_iter()
-        .map(|pb::StoreInfo { id, host, address, .. }| (StoreId(id), Known { host, address }));
-    Ok(known.collect())
 }
