@@ -92,21 +92,17 @@ impl Cluster {
                 Common { layout, secret, addresses, read_lease: config.read_lease, janitor: config.janitor };
             let mut cluster = Cluster::open(common, listeners, directory).await?;
             let manifest = Manifest::new(cluster.common.layout.hosts, cluster.common.layout.disks);
-            if let Err(error) = manifest.write(&data).map_err(io_error) {
+            let ready = async {
+                manifest.write(&data).map_err(io_error)?;
+                cluster.wait_until_ready().await
+            };
+            if let Err(error) = ready.await {
                 cluster.stop().await;
                 return Err(error);
             }
-            match cluster.wait_until_ready().await {
-                Ok(()) => {
-                    cluster.took = started.elapsed();
-                    cluster.note_free_places().await;
-                    Ok(cluster)
-                }
-                Err(error) => {
-                    cluster.stop().await;
-                    Err(error)
-                }
-            }
+            cluster.took = started.elapsed();
+            cluster.note_free_places().await;
+            Ok(cluster)
         })
     }
 
@@ -164,7 +160,7 @@ impl Cluster {
         if self.took.is_zero() || layout.vacant().is_empty() {
             return;
         }
-        let addresses: Vec<String> = self.common.addresses.iter().map(ToString::to_string).collect();
+        let addresses = self.common.shuckles();
         let map = async {
             let secret = Some(self.common.secret.clone());
             let registry = Registry::join(&addresses, secret, Some(self.id), &self.stop).await.ok()?;
@@ -181,7 +177,7 @@ impl Cluster {
 
     /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was opened.
     async fn wait_until_ready(&mut self) -> Result<(), StartError> {
-        let addresses: Vec<String> = self.common.addresses.iter().map(ToString::to_string).collect();
+        let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
         let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
         let ready = async move {

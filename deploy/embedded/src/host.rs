@@ -51,7 +51,7 @@ pub(crate) struct RunningHost {
 }
 
 impl Common {
-    fn shuckles(&self) -> Vec<String> {
+    pub fn shuckles(&self) -> Vec<String> {
         self.addresses.iter().map(ToString::to_string).collect()
     }
 
