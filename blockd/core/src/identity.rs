@@ -272,7 +272,7 @@ mod tests {
         ) {
             let mut bytes = Vec::new();
             if prefix > 0 { bytes.extend_from_slice(&MAGIC); }
-            if prefix > 1 { bytes.extend_from_slice(&1u32.to_le_bytes()); }
+            if prefix > 1 { bytes.extend_from_slice(&DISK_FORMAT.to_le_bytes()); }
             if prefix > 2 { bytes.extend_from_slice(&((20 + tail.len()) as u32).to_le_bytes()); }
             bytes.extend_from_slice(&tail);
             if fix_crc { let crc = crc32fast::hash(&bytes); bytes.extend_from_slice(&crc.to_le_bytes()); }
