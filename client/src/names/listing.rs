@@ -29,7 +29,6 @@ pub struct Listing {
     after_name: Bytes,
     after_died_at: u64,
     ready: VecDeque<Entry>,
-    has_begun: bool,
     ended: bool,
     locked_are_there: bool,
     only_near: bool,
@@ -65,7 +64,6 @@ impl Listing {
             after_name,
             after_died_at,
             ready: VecDeque::new(),
-            has_begun: false,
             ended: false,
             locked_are_there: false,
             only_near: false,
@@ -94,7 +92,7 @@ impl Listing {
     }
 
     /// Names that a move has locked are listed as they were before it, without [`Entry::metadata`]. Otherwise the coordinator is asked
-    /// whether the move has happened.
+    /// whether the move has happened, and a listing of the dead map waits until it has the names that were moved.
     #[must_use]
     pub fn without_asking_about_moves(self) -> Listing {
         Listing { only_settled: true, ..self }
@@ -210,12 +208,14 @@ impl Listing {
                 prefix: options.prefix.clone(),
                 goes_on: true,
             };
-            let reply = self.client.shared.shard_read(self.directory.shard(), op).await?;
-            let reply = reply.map_err(|error| ClientError::from_shard(&error, &self.what))?;
-            let is_first = !std::mem::replace(&mut self.has_begun, true);
-            if reply.may_lack_moves && is_first && !self.locked_are_there && !self.only_settled {
-                self.await_moves().await?;
-                return self.fetch_listed().await;
+            let ask = || async {
+                let reply = self.client.shared.shard_read(self.directory.shard(), op.clone()).await?;
+                reply.map_err(|error| ClientError::from_shard(&error, &self.what))
+            };
+            let mut reply = ask().await?;
+            if reply.may_lack_moves && !self.locked_are_there && !self.only_settled {
+                self.await_moves(&reply).await?;
+                reply = ask().await?;
             }
             self.go_on(&reply)?;
             if let Some(first) = reply.unknown.first() {
@@ -244,13 +244,17 @@ impl Listing {
         })
     }
 
-    /// Waits until the dead map has the names that were moved away. A move is answered while its old name is still a locked entry of
-    /// the living map (XD-12).
-    async fn await_moves(&self) -> Result<()> {
-        let options = ListOptions { prefix: self.options.prefix.clone(), ..ListOptions::default() };
+    /// Waits until the names that were moved away, and belong in this page of the dead map, have arrived there. A move is answered
+    /// while its old name is still a locked entry of the living map (XD-12).
+    async fn await_moves(&self, page: &pb::ListReply) -> Result<()> {
+        let last = page.entries.last().map_or(&page.looked_at, |entry| (&entry.name).max(&page.looked_at));
+        let prefix = self.options.prefix.clone();
+        // A listing that begins among the deaths of one name includes that name.
+        let after = if self.after_name == prefix { Bytes::new() } else { self.after_name.clone() };
+        let options = ListOptions { prefix, after, ..ListOptions::default() };
         let mut living =
             Listing::new(&self.client, self.directory, options, self.what.clone()).with_what_is_locked();
-        while !living.ended {
+        while !living.ended && (!page.more || living.after_name < last) {
             let page = match living.fetch_listed().await {
                 // A removed directory has only a dead map.
                 Err(error) if error.is_not_found() => break,
