@@ -181,7 +181,7 @@ impl Client {
                 }
                 for _ in 0..path.extend(&target) {
                     if start.inode != InodeId::ROOT {
-                        start = Cow::Owned(self.parent_start(start.inode, what).await?);
+                        start = Cow::Owned(self.parent_start(start.inode, want.at, what).await?);
                     }
                 }
                 path.names.extend(rest);
@@ -190,8 +190,12 @@ impl Client {
         })
     }
 
-    /// The directory in which `directory` is now.
-    async fn parent_start(&self, directory: InodeId, what: &str) -> Result<Start> {
+    /// The directory above `directory`. Shards may have forgotten where it was at an earlier instant.
+    async fn parent_start(&self, directory: InodeId, at: Time, what: &str) -> Result<Start> {
+        if !at.is_unset() {
+            let reason = "in the past, a link that leaves its directory needs the full path";
+            return Err(ClientError::refused(Refusal::Invalid, reason, what));
+        }
         let parent = self.stat_inode(directory).await?.parent.filter(|parent| !parent.is_null());
         Ok(self.directory_inode(parent.ok_or_else(|| ClientError::not_found(what))?).await?.start())
     }

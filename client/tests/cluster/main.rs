@@ -659,6 +659,7 @@ async fn a_link_leads_to_the_same_file_from_its_directory_as_by_its_path() {
             assert_eq!(reader.read_at(0, 100).await.unwrap(), file, "{target}");
         }
     }
+    assert_eq!(kind(directory.at(client.now()).open("1").await), Refusal::Invalid);
     client.make("/a/b/loop").symlink("../b/loop").await.unwrap();
     assert_eq!(kind(directory.open("loop").await), Refusal::TooDeep);
     world.stop().await;

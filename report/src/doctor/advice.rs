@@ -21,7 +21,7 @@ pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the p
 const QUORUM_ADVICE: &str = "if hosts are down, start them: the cluster works while more than half of its replicas do. If most \
                              hosts are lost for good, `eggsctl recover` lets the last one continue (docs/operating.md, \"Lose a host\")";
 
-/// What to do about a cluster that serves no request. If a registry runs at one of its addresses, it most likely lacks a quorum.
+/// What to do about a cluster that serves no request. If EggsFS answers at an address of the registry, that most likely lacks a quorum.
 pub async fn advice_without_answer(shuckle: &[String]) -> Option<&'static str> {
     let answers = join_all(shuckle.iter().map(|address| probe::ask_in_time(address))).await;
     answers.iter().any(Result::is_ok).then_some(QUORUM_ADVICE)
