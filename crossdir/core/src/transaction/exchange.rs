@@ -14,10 +14,10 @@
 //!
 //! The exchange happens at the time of step 3. Step 5 records that time for the locked name too, and a reader that
 //! finds the name locked before that asks the coordinator. So at any time each inode has one name, and each name leads
-//! to one inode. An exchange is answered before step 5, like a move ([`super::move_file`]); a refused one after the
+//! to one inode. An exchange is answered before step 5, like a move ([`super::move_inode`]); a refused one after the
 //! name is unlocked.
 //!
-//! An exchange of directories is cleared between steps 1 and 2, like a move of a directory ([`super::move_directory`]):
+//! An exchange of directories is cleared between steps 1 and 2, like a move of a directory ([`super::move_inode`]):
 //! it is two such moves at once ([`crate::moves`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -119,7 +119,7 @@ impl Exchange {
             (None, Some(next)) if !check.read.contains(&next) => {
                 self.look_at(Check { from: next, at: next, height: 0, ..check })
             }
-            // As in a move of one directory ([`super::move_directory`]).
+            // As in a move of one directory ([`super::move_inode`]).
             (Some(refusal), _) if check.height > 0 && !owner.is_none_or(InodeId::is_null) => {
                 self.state = State::LookingAgain(check.read, check.from, refusal);
                 Next::Step(Request::Stat(check.from))

@@ -7,8 +7,7 @@
 mod exchange;
 mod mkdir;
 mod mkdir_path;
-mod move_directory;
-mod move_file;
+mod move_inode;
 mod purge_directory;
 mod purge_file;
 mod rmdir;
@@ -104,10 +103,7 @@ pub(crate) fn steps_of(
     match begin.op.clone()? {
         Intent::Mkdir(op) => Some(Box::new(mkdir::Mkdir::new(transaction, op, ShardId(begin.shard as u8)))),
         Intent::Rmdir(op) => Some(Box::new(rmdir::Rmdir::new(transaction, op))),
-        Intent::Move(op) if InodeId(op.target).is_directory() => {
-            Some(Box::new(move_directory::MoveDirectory::new(transaction, op)))
-        }
-        Intent::Move(op) => Some(Box::new(move_file::MoveFile::new(transaction, op))),
+        Intent::Move(op) => Some(Box::new(move_inode::Move::new(transaction, op))),
         Intent::MkdirPath(op) => {
             Some(Box::new(mkdir_path::MkdirPath::new(transaction, op, ShardId(begin.shard as u8))))
         }

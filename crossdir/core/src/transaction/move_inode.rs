@@ -1,4 +1,22 @@
-//! Moves a directory to another parent.
+//! Moves a file, symlink or directory to another directory.
+//!
+//! # A file or symlink
+//!
+//! | step | shard | undo |
+//! |---|---|---|
+//! | 1. LockEdge old/name → target (it exists, and stays) | old directory's | 3. |
+//! | 2. LinkEdge new/name → target; this decides | new directory's | |
+//! | 3. if 2 was refused: UnlockEdge old/name | old directory's | |
+//! | 3. else: UnlinkEdge old/name (not owned: the file lives on) | old directory's | |
+//!
+//! Locks: both edges exclusive, both directories shared.
+//!
+//! The move happens at the time of step 2. Step 3 records that time as the death of the old name, and a reader that
+//! finds the old name locked before that asks the coordinator. So no reader ever sees the file twice, or nowhere. That
+//! is why a successful move is answered before step 3. A refused one is answered after it, so that the caller finds the
+//! old name unlocked.
+//!
+//! # A directory
 //!
 //! | step | shard | undo |
 //! |---|---|---|
@@ -25,7 +43,7 @@
 //! does not read the ancestors again, but continues with what it found. If step 1 refuses the move, the caller is
 //! answered after that is recorded.
 //!
-//! The move happens at the time of step 3, and is answered before step 5, like that of a file ([`super::move_file`]).
+//! The move happens at the time of step 3, and is answered before step 5, like that of a file.
 
 use std::collections::BTreeSet;
 
@@ -33,14 +51,17 @@ use eggs_proto::limits::DEPTH_MAX;
 use eggs_proto::{CrossdirError, InodeId, ShardId, Time, TransactionId, pb};
 use pb::write_op::Op;
 
-use super::move_file::Edges;
-use super::{Moved, Next, Outcome, Request, Steps, impossible, refusal, refused, reply};
+use super::{
+    Moved, Next, Outcome, Request, Steps, impossible, link_edge, lock_edge, other_name, refusal, refused,
+    reply, unlock_edge,
+};
 use crate::locks::{LockSet, Mode, Resource};
 use crate::moves::Claim;
 
 #[derive(Debug)]
-pub(super) struct MoveDirectory {
-    edges: Edges,
+pub(super) struct Move {
+    transaction: TransactionId,
+    op: pb::Move,
     state: State,
 }
 
@@ -59,23 +80,63 @@ enum State {
     Unlocking(pb::CrossdirReply),
 }
 
-impl MoveDirectory {
+impl Move {
     pub(super) fn new(transaction: TransactionId, op: pb::Move) -> Self {
-        let at = InodeId(op.new_directory);
-        let edges = Edges { transaction, op, replace: pb::Replace::Refuse };
-        MoveDirectory { edges, state: State::Checking(Vec::new(), at) }
+        Move { transaction, op, state: State::Locking }
+    }
+
+    fn old_directory(&self) -> InodeId {
+        InodeId(self.op.old_directory)
+    }
+
+    fn new_directory(&self) -> InodeId {
+        InodeId(self.op.new_directory)
+    }
+
+    fn target(&self) -> InodeId {
+        InodeId(self.op.target)
+    }
+
+    fn lock(&self) -> Request {
+        lock_edge(self.transaction, self.old_directory(), &self.op.old_name, self.op.target)
+    }
+
+    fn unlock(&self) -> Request {
+        unlock_edge(self.transaction, self.old_directory(), &self.op.old_name)
+    }
+
+    fn link(&self) -> Request {
+        let name = (self.new_directory(), &self.op.new_name);
+        let came_from = other_name(self.op.old_directory, &self.op.old_name);
+        let replace = if self.target().is_directory() { pb::Replace::Refuse } else { self.op.replace() };
+        link_edge(self.transaction, name, self.target(), replace, came_from)
+    }
+
+    /// Ends the old name, at the time the new one appeared.
+    fn answer_then_unlink(&mut self, answer: pb::CrossdirReply, moved_at: Time) -> Next {
+        let step = pb::UnlinkEdge {
+            transaction: self.transaction.0,
+            directory: self.op.old_directory,
+            name: self.op.old_name.clone(),
+            target: self.op.target,
+            owned: false,
+            died_at: moved_at.0,
+            went_to: other_name(self.op.new_directory, &self.op.new_name),
+        };
+        self.state = State::Unlinking(answer.clone(), moved_at);
+        Next::AnswerThen(answer, Request::Write(self.old_directory().shard(), Op::UnlinkEdge(step)))
     }
 
     /// Continues with the owner of the directory just read, or ends the check.
     fn climb(&mut self, mut read: Vec<InodeId>, at: InodeId, owner: Option<InodeId>) -> Next {
         read.push(at);
-        let (target, root) = (self.edges.target(), InodeId::ROOT);
+        let (target, root) = (self.target(), InodeId::ROOT);
         match owner {
             None => self.checked(read, Some(refusal(CrossdirError::NotDirectory, at))),
             Some(owner) if owner.is_null() => self.checked(read, Some(refusal(CrossdirError::NotFound, at))),
             Some(owner) if owner == target => self.look_again(read, refusal(CrossdirError::Loop, target)),
             _ if read.len() >= DEPTH_MAX => {
-                let refusal = refusal(CrossdirError::TooDeep, self.edges.new_directory());
+                let refusal = refusal(CrossdirError::TooDeep, self.new_directory());
                 self.look_again(read, refusal)
             }
             Some(owner) if owner == root || at == root => {
@@ -93,7 +154,7 @@ impl MoveDirectory {
 
     /// Ends the check, with a reply if the move is refused.
     fn checked(&self, ancestors: Vec<InodeId>, reply: Option<pb::CrossdirReply>) -> Next {
-        Next::Clear(Claim { targets: vec![self.edges.target()], ancestors }, reply)
+        Next::Clear(Claim { targets: vec![self.target()], ancestors }, reply)
     }
 
     /// Reads the new parent again, unless it was the last that was read.
@@ -102,47 +163,55 @@ impl MoveDirectory {
             return self.checked(read, Some(reply));
         }
         self.state = State::LookingAgain(read, reply);
-        Next::Step(Request::Stat(self.edges.new_directory()))
+        Next::Step(Request::Stat(self.new_directory()))
     }
 
     fn set_owner(&self) -> Request {
         let step = pb::SetOwner {
-            transaction: self.edges.transaction.0,
-            directory: self.edges.op.target,
-            owner: self.edges.op.new_directory,
+            transaction: self.transaction.0,
+            directory: self.op.target,
+            owner: self.op.new_directory,
         };
-        Request::Write(self.edges.target().shard(), Op::SetOwner(step))
+        Request::Write(self.target().shard(), Op::SetOwner(step))
     }
 }
 
-impl Steps for MoveDirectory {
+impl Steps for Move {
     fn kind(&self) -> &'static str {
-        "move directory"
+        if self.target().is_directory() { "move directory" } else { "move file" }
     }
 
     fn locks(&self) -> LockSet {
-        self.edges.locks().with(Resource::Directory(self.edges.target()), Mode::Shared)
+        let locks = LockSet::default()
+            .with_name(self.old_directory(), &self.op.old_name)
+            .with_name(self.new_directory(), &self.op.new_name);
+        match self.target().is_directory() {
+            true => locks.with(Resource::Directory(self.target()), Mode::Shared),
+            false => locks,
+        }
     }
 
     fn shards(&self) -> BTreeSet<ShardId> {
-        let mut shards = self.edges.shards();
-        shards.insert(self.edges.target().shard());
-        shards
+        let edges = [self.old_directory().shard(), self.new_directory().shard()];
+        edges.into_iter().chain(self.target().is_directory().then(|| self.target().shard())).collect()
     }
 
     fn first(&mut self) -> Request {
-        let at = self.edges.new_directory();
+        if !self.target().is_directory() {
+            return self.lock();
+        }
+        let at = self.new_directory();
         self.state = State::Checking(Vec::new(), at);
         Request::Stat(at)
     }
 
     fn clear(&mut self) -> Option<Request> {
         self.state = State::Locking;
-        Some(self.edges.lock())
+        self.target().is_directory().then(|| self.lock())
     }
 
     fn owned(&self) -> Vec<InodeId> {
-        vec![self.edges.target()]
+        if self.target().is_directory() { vec![self.target()] } else { Vec::new() }
     }
 
     fn next(&mut self, outcome: Outcome) -> Next {
@@ -159,7 +228,7 @@ impl Steps for MoveDirectory {
             (State::LookingAgain(read, reply), Outcome::Attributes(attributes)) => {
                 let (read, reply) = (std::mem::take(read), reply.clone());
                 let gone = attributes.parent.is_some_and(|owner| InodeId(owner).is_null());
-                let not_found = || refusal(CrossdirError::NotFound, self.edges.new_directory());
+                let not_found = || refusal(CrossdirError::NotFound, self.new_directory());
                 self.checked(read, Some(if gone { not_found() } else { reply }))
             }
             (State::LookingAgain(read, _), Outcome::Refused(error, message)) => {
@@ -169,32 +238,32 @@ impl Steps for MoveDirectory {
             (State::Locking, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
             (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
                 self.state = State::Linking;
-                Next::Step(self.edges.link())
+                Next::Step(self.link())
             }
             (State::Linking, Outcome::Linked { link, .. }) => {
+                if !self.target().is_directory() {
+                    return self.answer_then_unlink(moved(link.replaced), Time(link.created_at));
+                }
                 self.state = State::SettingOwner(Time(link.created_at));
                 Next::Step(self.set_owner())
             }
             (State::Linking, Outcome::Refused(error, message)) => {
                 self.state = State::Unlocking(refused(error, message));
-                Next::Step(self.edges.unlock())
+                Next::Step(self.unlock())
             }
             (&mut State::SettingOwner(moved_at), outcome) => {
                 let answer = match outcome {
-                    Outcome::Done { .. } | Outcome::Linked { .. } => {
-                        reply(pb::crossdir_reply::Result::Move(pb::MoveReply { replaced: 0 }))
-                    }
+                    Outcome::Done { .. } | Outcome::Linked { .. } => moved(0),
                     // Continue, so that one edge is left and not two. fsck finds the wrong owner.
-                    other => impossible(self.edges.transaction, self.step(), &other),
+                    other => impossible(self.transaction, self.step(), &other),
                 };
-                self.state = State::Unlinking(answer.clone(), moved_at);
-                Next::AnswerThen(answer, self.edges.unlink(moved_at))
+                self.answer_then_unlink(answer, moved_at)
             }
             (
                 State::Unlinking(answer, _) | State::Unlocking(answer),
                 Outcome::Done { .. } | Outcome::Linked { .. },
             ) => Next::Finish(answer.clone()),
-            (_, outcome) => Next::Finish(impossible(self.edges.transaction, self.step(), &outcome)),
+            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
         }
     }
 
@@ -217,4 +286,8 @@ impl Steps for MoveDirectory {
             State::Unlocking(_) => "unlocking the old name",
         }
     }
+}
+
+fn moved(replaced: u64) -> pb::CrossdirReply {
+    reply(pb::crossdir_reply::Result::Move(pb::MoveReply { replaced }))
 }
