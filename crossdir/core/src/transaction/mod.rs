@@ -11,8 +11,7 @@ mod move_inode;
 mod purge_directory;
 mod purge_file;
 mod rmdir;
-mod undelete_directory;
-mod undelete_file;
+mod undelete;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -108,10 +107,7 @@ pub(crate) fn steps_of(
             Some(Box::new(mkdir_path::MkdirPath::new(transaction, op, ShardId(begin.shard as u8))))
         }
         Intent::Exchange(op) => Some(Box::new(exchange::Exchange::new(transaction, op))),
-        Intent::UndeleteInode(op) if InodeId(op.target).is_directory() => {
-            Some(Box::new(undelete_directory::UndeleteDirectory::new(transaction, op)))
-        }
-        Intent::UndeleteInode(op) => Some(Box::new(undelete_file::UndeleteFile::new(transaction, op))),
+        Intent::UndeleteInode(op) => Some(Box::new(undelete::Undelete::new(transaction, op))),
         Intent::PurgeInode(op) if InodeId(op.target).is_directory() => {
             Some(Box::new(purge_directory::PurgeDirectory::new(transaction, op)))
         }
