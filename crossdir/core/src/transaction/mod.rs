@@ -8,8 +8,7 @@ mod exchange;
 mod mkdir;
 mod mkdir_path;
 mod move_inode;
-mod purge_directory;
-mod purge_file;
+mod purge;
 mod rmdir;
 mod undelete;
 
@@ -108,10 +107,7 @@ pub(crate) fn steps_of(
         }
         Intent::Exchange(op) => Some(Box::new(exchange::Exchange::new(transaction, op))),
         Intent::UndeleteInode(op) => Some(Box::new(undelete::Undelete::new(transaction, op))),
-        Intent::PurgeInode(op) if InodeId(op.target).is_directory() => {
-            Some(Box::new(purge_directory::PurgeDirectory::new(transaction, op)))
-        }
-        Intent::PurgeInode(op) => Some(Box::new(purge_file::PurgeFile::new(transaction, op))),
+        Intent::PurgeInode(op) => Some(Box::new(purge::Purge::new(transaction, op))),
     }
 }
 

@@ -1,0 +1,154 @@
+//! Purges a dead edge together with what it owns: a file or symlink of another shard, or a removed directory that has
+//! no entries any more, living or dead.
+//!
+//! # A file or symlink
+//!
+//! | step | shard | undo |
+//! |---|---|---|
+//! | 1. PurgeDeadEdge directory/name → target (it died there, and owns it); this decides | directory's | |
+//! | 2. PurgeFile: its blocks may be erased | target's | |
+//!
+//! Locks: the edge exclusive, the directory shared.
+//!
+//! After step 1 the file cannot be found any more, living or dead, nor undeleted. That step 2 must follow is recorded.
+//! If directory and file are on one shard, that shard purges them alone.
+//!
+//! # A directory
+//!
+//! | step | shard | undo |
+//! |---|---|---|
+//! | 1. LockDirectory (it is removed and has no entries; it cannot be undeleted from here on) | target's | 3. |
+//! | 2. PurgeDeadEdge parent/name → target (it died there, and owns it); this decides | parent's | |
+//! | 3. if 2 was refused: UnlockDirectory | target's | |
+//! | 3. else: PurgeDirectory | target's | |
+//!
+//! Locks: the edge exclusive, the parent shared, the target exclusive.
+//!
+//! The steps are like those of rmdir ([`super::rmdir`]), which removed the directory before. The caller is answered
+//! after step 3, when nothing of the directory is left.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::{InodeId, ShardId, TransactionId, pb};
+use pb::write_op::Op;
+
+use super::{Next, Outcome, Request, Steps, impossible, refused, reply};
+use crate::locks::{LockSet, Mode, Resource};
+
+#[derive(Debug)]
+pub(super) struct Purge {
+    transaction: TransactionId,
+    op: pb::PurgeInode,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    Locking,
+    PurgingEdge,
+    Purging,
+    Unlocking(pb::CrossdirReply),
+}
+
+impl Purge {
+    pub(super) fn new(transaction: TransactionId, op: pb::PurgeInode) -> Self {
+        let state = if InodeId(op.target).is_directory() { State::Locking } else { State::PurgingEdge };
+        Purge { transaction, op, state }
+    }
+
+    fn directory(&self) -> InodeId {
+        InodeId(self.op.directory)
+    }
+
+    fn target(&self) -> InodeId {
+        InodeId(self.op.target)
+    }
+
+    fn purge_edge(&self) -> Request {
+        let step = pb::PurgeDeadEdge {
+            transaction: self.transaction.0,
+            directory: self.op.directory,
+            name: self.op.name.clone(),
+            died_at: self.op.died_at,
+            target: self.op.target,
+            removal: self.op.removal.clone(),
+        };
+        Request::Write(self.directory().shard(), Op::PurgeDeadEdge(step))
+    }
+
+    fn on_target(&self, op: Op) -> Next {
+        Next::Step(Request::Write(self.target().shard(), op))
+    }
+}
+
+impl Steps for Purge {
+    fn kind(&self) -> &'static str {
+        if self.target().is_directory() { "purge directory" } else { "purge file" }
+    }
+
+    fn locks(&self) -> LockSet {
+        let locks = LockSet::default().with_name(self.directory(), &self.op.name);
+        match self.target().is_directory() {
+            true => locks.with(Resource::Directory(self.target()), Mode::Exclusive),
+            false => locks,
+        }
+    }
+
+    fn shards(&self) -> BTreeSet<ShardId> {
+        BTreeSet::from([self.directory().shard(), self.target().shard()])
+    }
+
+    fn first(&mut self) -> Request {
+        if !self.target().is_directory() {
+            return self.purge_edge();
+        }
+        let step = pb::LockDirectory {
+            transaction: self.transaction.0,
+            directory: self.op.target,
+            owner: 0,
+            removed: true,
+        };
+        Request::Write(self.target().shard(), Op::LockDirectory(step))
+    }
+
+    fn next(&mut self, outcome: Outcome) -> Next {
+        let (transaction, directory) = (self.transaction.0, self.op.target);
+        match (&self.state, outcome) {
+            (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
+                self.state = State::PurgingEdge;
+                Next::Step(self.purge_edge())
+            }
+            (State::PurgingEdge, Outcome::Done { .. } | Outcome::Linked { .. }) => {
+                self.state = State::Purging;
+                self.on_target(match self.target().is_directory() {
+                    true => Op::PurgeDirectory(pb::PurgeDirectory { transaction, directory }),
+                    false => Op::PurgeFile(pb::PurgeFile { transaction, file: self.op.target }),
+                })
+            }
+            (State::PurgingEdge, Outcome::Refused(error, message)) if self.target().is_directory() => {
+                self.state = State::Unlocking(refused(error, message));
+                self.on_target(Op::UnlockDirectory(pb::UnlockDirectory { transaction, directory }))
+            }
+            (State::Locking | State::PurgingEdge, Outcome::Refused(error, message)) => {
+                Next::Finish(refused(error, message))
+            }
+            (State::Purging, Outcome::Done { .. } | Outcome::Linked { .. }) => {
+                Next::Finish(reply(pb::crossdir_reply::Result::PurgeInode(pb::PurgeInodeReply {})))
+            }
+            (State::Unlocking(answer), Outcome::Done { .. } | Outcome::Linked { .. }) => {
+                Next::Finish(answer.clone())
+            }
+            (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
+        }
+    }
+
+    fn step(&self) -> &'static str {
+        match self.state {
+            State::Locking => "locking the directory",
+            State::PurgingEdge => "purging the dead name",
+            State::Purging if self.target().is_directory() => "purging the directory",
+            State::Purging => "purging the file",
+            State::Unlocking(_) => "unlocking the directory",
+        }
+    }
+}
