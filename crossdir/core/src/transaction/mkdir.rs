@@ -8,21 +8,38 @@
 //!
 //! Locks: the edge exclusive, the parent shared. If step 2 is refused, the caller is answered before step 3: the
 //! left-over directory has no name, and no client knows its id.
+//!
+//! Several directories, each in the one before (`mkdir -p`), take the same steps with CreateDirectories and
+//! DiscardDirectories. Step 2 links the first, so they all become visible at once, at the cost of one mkdir. They share a
+//! shard, so that one host can walk the whole path. Directories made in them later are spread over the shards as usual.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-use eggs_proto::{InodeId, ShardId, TransactionId, pb};
+use bytes::Bytes;
+use eggs_proto::{InodeId, ShardError, ShardId, TransactionId, pb};
+use pb::crossdir_reply::Result as Reply;
 use pb::write_op::Op;
 
-use super::{Next, Outcome, Request, Steps, impossible, link_edge, no_parent, refused, reply};
+use super::{Next, Outcome, Request, Steps, impossible, link_edge, refused, reply};
 use crate::locks::LockSet;
 
 #[derive(Debug)]
 pub(super) struct Mkdir {
     transaction: TransactionId,
-    op: pb::Mkdir,
+    new: New,
+    parent: InodeId,
+    /// The name of the first new directory.
+    name: Bytes,
     shard: ShardId,
     state: State,
+}
+
+/// The directories to make.
+#[derive(Debug)]
+pub(super) enum New {
+    One(pb::Mkdir),
+    Path(pb::MkdirPath),
 }
 
 #[derive(Debug)]
@@ -33,54 +50,78 @@ enum State {
 }
 
 impl Mkdir {
-    pub(super) fn new(transaction: TransactionId, op: pb::Mkdir, shard: ShardId) -> Self {
-        Mkdir { transaction, op, shard, state: State::Creating }
+    pub(super) fn new(transaction: TransactionId, new: New, shard: ShardId) -> Self {
+        let (parent, name) = match &new {
+            New::One(op) => (op.parent, op.name.clone()),
+            New::Path(op) => (op.parent, op.names.first().cloned().unwrap_or_default()),
+        };
+        Mkdir { transaction, new, parent: InodeId(parent), name, shard, state: State::Creating }
     }
 
-    fn parent(&self) -> InodeId {
-        InodeId(self.op.parent)
+    /// The ids of the new directories, which follow each other.
+    fn inodes(&self, first: InodeId) -> Range<u64> {
+        match &self.new {
+            New::One(_) => first.0..first.0 + 1,
+            New::Path(op) => first.0..first.0 + op.names.len() as u64,
+        }
     }
 
-    fn link(&self, directory: InodeId) -> Request {
-        let name = (self.parent(), &self.op.name);
-        link_edge(self.transaction, name, directory, pb::Replace::Refuse, None)
+    fn link(&self, first: InodeId) -> Request {
+        link_edge(self.transaction, (self.parent, &self.name), first, pb::Replace::Refuse, None)
     }
 
-    fn discard(&self, directory: InodeId) -> Request {
-        let step = pb::DiscardDirectory { transaction: self.transaction.0, directory: directory.0 };
-        Request::Write(self.shard, Op::DiscardDirectory(step))
+    fn discard(&self, first: InodeId) -> Request {
+        let (transaction, directory) = (self.transaction.0, first.0);
+        let step = match &self.new {
+            New::One(_) => Op::DiscardDirectory(pb::DiscardDirectory { transaction, directory }),
+            New::Path(op) => {
+                Op::DiscardDirectories(pb::DiscardDirectories { transaction, directory, names: below(op) })
+            }
+        };
+        Request::Write(self.shard, step)
     }
 }
 
 impl Steps for Mkdir {
     fn kind(&self) -> &'static str {
-        "mkdir"
+        match self.new {
+            New::One(_) => "mkdir",
+            New::Path(_) => "mkdir path",
+        }
     }
 
     fn locks(&self) -> LockSet {
-        LockSet::default().with_name(self.parent(), &self.op.name)
+        LockSet::default().with_name(self.parent, &self.name)
     }
 
     fn shards(&self) -> BTreeSet<ShardId> {
-        BTreeSet::from([self.shard, self.parent().shard()])
+        BTreeSet::from([self.shard, self.parent.shard()])
     }
 
     fn first(&mut self) -> Request {
-        let step = pb::CreateDirectory {
-            transaction: self.transaction.0,
-            owner: self.op.parent,
-            attributes: self.op.attributes,
-            more: self.op.more.clone(),
+        let (transaction, owner) = (self.transaction.0, self.parent.0);
+        let step = match &self.new {
+            New::One(op) => {
+                let (attributes, more) = (op.attributes, op.more.clone());
+                Op::CreateDirectory(pb::CreateDirectory { transaction, owner, attributes, more })
+            }
+            New::Path(op) => Op::CreateDirectories(pb::CreateDirectories {
+                transaction,
+                owner,
+                names: below(op),
+                on_the_way: op.on_the_way,
+                attributes: op.attributes,
+            }),
         };
-        Request::Write(self.shard, Op::CreateDirectory(step))
+        Request::Write(self.shard, step)
     }
 
     fn next(&mut self, outcome: Outcome) -> Next {
         match (&self.state, outcome) {
             (State::Creating, Outcome::Linked { link, .. }) if InodeId(link.inode).is_directory() => {
                 let directory = InodeId(link.inode);
-                if directory == self.parent() {
-                    let answer = no_parent(directory);
+                if self.inodes(directory).contains(&self.parent.0) {
+                    let answer = no_parent(self.parent);
                     self.state = State::Discarding(answer.clone());
                     return Next::AnswerThen(answer, self.discard(directory));
                 }
@@ -89,8 +130,13 @@ impl Steps for Mkdir {
             }
             (State::Creating, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
             (State::Linking(directory), Outcome::Linked { link, .. }) => {
-                let made = pb::MkdirReply { inode: directory.0, created_at: link.created_at };
-                Next::Finish(reply(pb::crossdir_reply::Result::Mkdir(made)))
+                let (inodes, created_at) = (self.inodes(*directory), link.created_at);
+                Next::Finish(reply(match self.new {
+                    New::One(_) => Reply::Mkdir(pb::MkdirReply { inode: directory.0, created_at }),
+                    New::Path(_) => {
+                        Reply::MkdirPath(pb::MkdirPathReply { inodes: inodes.collect(), created_at })
+                    }
+                }))
             }
             (State::Linking(directory), Outcome::Refused(error, message)) => {
                 let discard = self.discard(*directory);
@@ -105,12 +151,24 @@ impl Steps for Mkdir {
     }
 
     fn step(&self) -> &'static str {
-        match self.state {
-            State::Creating => "creating the directory",
-            State::Linking(_) => "linking the name",
-            State::Discarding(_) => "discarding the directory",
+        match (&self.state, &self.new) {
+            (State::Creating, New::One(_)) => "creating the directory",
+            (State::Creating, New::Path(_)) => "creating the directories",
+            (State::Linking(_), _) => "linking the name",
+            (State::Discarding(_), New::One(_)) => "discarding the directory",
+            (State::Discarding(_), New::Path(_)) => "discarding the directories",
         }
     }
+}
+
+/// The answer if the parent of a new directory is one that the first step has made: it was not there when it was asked for.
+fn no_parent(parent: InodeId) -> pb::CrossdirReply {
+    refused(ShardError::NotFound, format!("directory {parent}"))
+}
+
+/// The names of the directories below the first.
+fn below(op: &pb::MkdirPath) -> Vec<Bytes> {
+    op.names.iter().skip(1).cloned().collect()
 }
 
 #[cfg(test)]
@@ -124,7 +182,7 @@ mod tests {
     fn a_directory_is_not_its_own_parent() {
         let made = InodeId::new(InodeType::Directory, ShardId(5), 1);
         let op = pb::Mkdir { parent: made.0, name: "n".into(), ..pb::Mkdir::default() };
-        let mut mkdir = Mkdir::new(TransactionId(1), op, ShardId(5));
+        let mut mkdir = Mkdir::new(TransactionId(1), New::One(op), ShardId(5));
         mkdir.first();
         let link = pb::LinkReply { inode: made.0, ..pb::LinkReply::default() };
         let next = mkdir.next(Outcome::Linked { link, time: Time(1) });

@@ -6,7 +6,6 @@
 
 mod exchange;
 mod mkdir;
-mod mkdir_path;
 mod move_inode;
 mod purge;
 mod rmdir;
@@ -98,17 +97,16 @@ pub(crate) fn steps_of(
     begin: &pb::BeginTransaction,
 ) -> Option<Box<dyn Steps + Send>> {
     use pb::begin_transaction::Op as Intent;
-    match begin.op.clone()? {
-        Intent::Mkdir(op) => Some(Box::new(mkdir::Mkdir::new(transaction, op, ShardId(begin.shard as u8)))),
-        Intent::Rmdir(op) => Some(Box::new(rmdir::Rmdir::new(transaction, op))),
-        Intent::Move(op) => Some(Box::new(move_inode::Move::new(transaction, op))),
-        Intent::MkdirPath(op) => {
-            Some(Box::new(mkdir_path::MkdirPath::new(transaction, op, ShardId(begin.shard as u8))))
-        }
-        Intent::Exchange(op) => Some(Box::new(exchange::Exchange::new(transaction, op))),
-        Intent::UndeleteInode(op) => Some(Box::new(undelete::Undelete::new(transaction, op))),
-        Intent::PurgeInode(op) => Some(Box::new(purge::Purge::new(transaction, op))),
-    }
+    let shard = ShardId(begin.shard as u8);
+    Some(match begin.op.clone()? {
+        Intent::Mkdir(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::New::One(op), shard)),
+        Intent::MkdirPath(op) => Box::new(mkdir::Mkdir::new(transaction, mkdir::New::Path(op), shard)),
+        Intent::Rmdir(op) => Box::new(rmdir::Rmdir::new(transaction, op)),
+        Intent::Move(op) => Box::new(move_inode::Move::new(transaction, op)),
+        Intent::Exchange(op) => Box::new(exchange::Exchange::new(transaction, op)),
+        Intent::UndeleteInode(op) => Box::new(undelete::Undelete::new(transaction, op)),
+        Intent::PurgeInode(op) => Box::new(purge::Purge::new(transaction, op)),
+    })
 }
 
 /// One name of a moved inode, as it is stored with the other.
@@ -153,11 +151,6 @@ fn reply(result: pb::crossdir_reply::Result) -> pb::CrossdirReply {
 
 fn refused(error: ShardError, message: String) -> pb::CrossdirReply {
     reply(pb::crossdir_reply::Result::Error(pb::Error { message, ..crossdir_error(error).bare() }))
-}
-
-/// The answer if the parent of a new directory is one that the first step has made: it was not there when it was asked for.
-fn no_parent(parent: InodeId) -> pb::CrossdirReply {
-    refused(ShardError::NotFound, format!("directory {parent}"))
 }
 
 fn refusal(error: CrossdirError, what: impl std::fmt::Display) -> pb::CrossdirReply {
