@@ -330,12 +330,8 @@ impl Driver {
                 // Older transactions were in the view that this driver was made from.
                 if transaction > self.newest {
                     self.newest = transaction;
-                    self.begin(
-                        Pending { transaction, begin, started_at, cleared: false },
-                        false,
-                        now,
-                        &mut out,
-                    );
+                    let pending = Pending { transaction, begin, started_at, cleared: false };
+                    self.begin(pending, false, now, &mut out);
                 }
             }
             Input::Effect(Effect::Finished(finished)) => self.finished(&finished, now, &mut out),
@@ -443,14 +439,9 @@ impl Driver {
     fn start(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
         debug_assert!(self.locks.holds(transaction), "XD-6");
         let Some(running) = self.running.get_mut(&transaction) else { return };
-        match running.cleared.then(|| running.steps.clear()).flatten() {
-            Some(request) => self.ask(transaction, request, now, out),
-            None => self.begin_steps(transaction, now, out),
+        if let Some(request) = running.cleared.then(|| running.steps.clear()).flatten() {
+            return self.ask(transaction, request, now, out);
         }
-    }
-
-    fn begin_steps(&mut self, transaction: TransactionId, now: Time, out: &mut Vec<Output>) {
-        let Some(running) = self.running.get_mut(&transaction) else { return };
         if !running.steps.owned().is_empty() {
             self.moves.read(transaction);
         }
@@ -669,6 +660,10 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
             Err("a reply of another kind".to_owned())
         }
     }
+}
+
+fn propose(command: pb::crossdir_command::Command) -> Output {
+    Output::Propose(pb::CrossdirCommand { command: Some(command) })
 }
 
 #[cfg(test)]

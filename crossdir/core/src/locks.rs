@@ -115,9 +115,8 @@ impl Locks {
     ///
     /// Only a transaction that has all its locks can release them. One that still waits keeps its place.
     pub fn release(&mut self, transaction: TransactionId) -> Vec<TransactionId> {
-        match self.holders.get(&transaction) {
-            Some(holder) if holder.missing == 0 => {}
-            _ => return Vec::new(),
+        if !self.holds(transaction) {
+            return Vec::new();
         }
         let Some(holder) = self.holders.remove(&transaction) else { return Vec::new() };
         let mut ready = Vec::new();
@@ -242,20 +241,12 @@ mod tests {
             let mut arrived = 0;
             while left > 0 {
                 let choice = choices.next().unwrap();
-                let ready = if running.is_empty() || choice.index(2) == 0 {
-                    match coming.next() {
-                        Some((id, set)) => {
-                            arrived += 1;
-                            if locks.acquire(id, set) { vec![id] } else { Vec::new() }
-                        }
-                        None => {
-                            prop_assert!(!running.is_empty(), "deadlock: nobody runs, {left} are left");
-                            let done = running.remove(choice.index(running.len()));
-                            left -= 1;
-                            locks.release(done)
-                        }
-                    }
+                let arrival = if running.is_empty() || choice.index(2) == 0 { coming.next() } else { None };
+                let ready = if let Some((id, set)) = arrival {
+                    arrived += 1;
+                    if locks.acquire(id, set) { vec![id] } else { Vec::new() }
                 } else {
+                    prop_assert!(!running.is_empty(), "deadlock: nobody runs, {left} are left");
                     let done = running.remove(choice.index(running.len()));
                     left -= 1;
                     locks.release(done)

@@ -23,18 +23,11 @@ pub(crate) const SESSIONS_END: &[u8] = b"T";
 pub(crate) const SWEEP: &[u8] = b"W";
 
 pub(crate) fn transaction_key(transaction: TransactionId) -> Vec<u8> {
-    key(b'T', transaction.0)
+    [TRANSACTIONS, &transaction.0.to_be_bytes()].concat()
 }
 
 pub(crate) fn session_key(session: SessionId) -> Vec<u8> {
-    key(b'S', session.0)
-}
-
-fn key(tag: u8, id: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(9);
-    key.push(tag);
-    key.extend_from_slice(&id.to_be_bytes());
-    key
+    [SESSIONS, &session.0.to_be_bytes()].concat()
 }
 
 /// The transaction that a key of `T` names.

@@ -2,7 +2,7 @@
 
 use eggs_proto::{Time, TransactionId, pb};
 
-use super::{Driver, Output, Phase, RECORD_TIMEOUT, Running, Timer};
+use super::{Driver, Output, Phase, RECORD_TIMEOUT, Running, Timer, propose};
 use crate::moves::{Claim, Leave};
 
 impl Driver {
@@ -55,8 +55,7 @@ impl Driver {
         }
         if !transactions.is_empty() {
             let clear = pb::ClearMoves { driver: self.id, transactions };
-            let command = Some(pb::crossdir_command::Command::Clear(clear));
-            out.push(Output::Propose(pb::CrossdirCommand { command }));
+            out.push(propose(pb::crossdir_command::Command::Clear(clear)));
         }
     }
 

@@ -8,6 +8,7 @@ use eggs_proto::{ShardId, Time, TransactionId, pb};
 
 use super::{
     Asked, Driver, Output, Phase, RECORD_BATCH, RECORD_DELAY, RECORD_TIMEOUT, STEP_TIMEOUT, Timer, backoff,
+    propose,
 };
 use crate::transaction::Outcome;
 
@@ -388,8 +389,4 @@ impl Driver {
             }
         }
     }
-}
-
-fn propose(command: pb::crossdir_command::Command) -> Output {
-    Output::Propose(pb::CrossdirCommand { command: Some(command) })
 }

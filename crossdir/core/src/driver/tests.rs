@@ -80,12 +80,7 @@ impl Rig {
 
 fn mkdir(name: &'static [u8]) -> pb::begin_transaction::Op {
     let name = Bytes::from_static(name);
-    pb::begin_transaction::Op::Mkdir(pb::Mkdir {
-        parent: PARENT.0,
-        name,
-        attributes: None,
-        ..Default::default()
-    })
+    pb::begin_transaction::Op::Mkdir(pb::Mkdir { parent: PARENT.0, name, ..Default::default() })
 }
 
 fn move_directory(target: InodeId) -> pb::begin_transaction::Op {
@@ -281,11 +276,8 @@ fn read(rig: &mut Rig, out: Vec<Output>, ancestors: &[InodeId]) -> Vec<Output> {
     let mut out = out;
     let mut above = ancestors[1..].iter().copied().chain([PARENT]);
     for &ancestor in ancestors {
-        let Some(&Output::SendStat { inode, tag }) = out.last() else { panic!("{out:?}") };
-        assert_eq!(inode, ancestor);
-        let attributes = pb::Attributes { parent: above.next().map(|inode| inode.0), ..Default::default() };
-        let received = Received::Answer(pb::StatReply { attributes: Some(attributes) });
-        out = rig.step(Input::Stat { tag, received });
+        assert!(matches!(out.last(), Some(Output::SendStat { inode, .. }) if *inode == ancestor), "{out:?}");
+        out = owned_by(rig, &out, above.next().unwrap().0);
     }
     out
 }
@@ -523,7 +515,7 @@ fn ends_wait_for_a_batch_and_a_batch_does_not_wait_when_full() {
     let mut tags = Vec::new();
     for n in 0..=RECORD_BATCH {
         let name = Bytes::copy_from_slice(format!("n{n}").as_bytes());
-        let op = pb::Mkdir { parent: PARENT.0, name, attributes: None, ..Default::default() };
+        let op = pb::Mkdir { parent: PARENT.0, name, ..Default::default() };
         tags.push(write(&rig.begin(pb::begin_transaction::Op::Mkdir(op))).2);
     }
     let mut proposals = Vec::new();
