@@ -69,18 +69,11 @@ eggs_proto::shard_writes!(steps);
 
 /// `tag id`, the prefix of most keys.
 pub fn id_key(tag: u8, id: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(9);
-    key.push(tag);
-    key.extend_from_slice(&id.to_be_bytes());
-    key
+    [&[tag][..], &id.to_be_bytes()].concat()
 }
 
 fn two_ids(tag: u8, first: u64, second: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(17);
-    key.push(tag);
-    key.extend_from_slice(&first.to_be_bytes());
-    key.extend_from_slice(&second.to_be_bytes());
-    key
+    [&[tag][..], &first.to_be_bytes(), &second.to_be_bytes()].concat()
 }
 
 pub fn directory_key(directory: InodeId) -> Vec<u8> {
@@ -88,31 +81,16 @@ pub fn directory_key(directory: InodeId) -> Vec<u8> {
 }
 
 pub fn living_key(directory: InodeId, name: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(9 + name.len());
-    key.push(LIVING);
-    key.extend_from_slice(&directory.0.to_be_bytes());
-    key.extend_from_slice(name);
-    key
+    [&[LIVING][..], &directory.0.to_be_bytes(), name].concat()
 }
 
 pub fn dead_key(directory: InodeId, name: &[u8], died_at: Time) -> Vec<u8> {
-    let mut key = Vec::with_capacity(18 + name.len());
-    key.push(DEAD);
-    key.extend_from_slice(&directory.0.to_be_bytes());
-    key.extend_from_slice(name);
-    key.push(0);
-    key.extend_from_slice(&died_at.0.to_be_bytes());
-    key
+    [&[DEAD][..], &directory.0.to_be_bytes(), name, &[0], &died_at.0.to_be_bytes()].concat()
 }
 
 /// After every death of `name`, before those of the next name.
 pub fn dead_name_end(directory: InodeId, name: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(10 + name.len());
-    key.push(DEAD);
-    key.extend_from_slice(&directory.0.to_be_bytes());
-    key.extend_from_slice(name);
-    key.push(1);
-    key
+    [&[DEAD][..], &directory.0.to_be_bytes(), name, &[1]].concat()
 }
 
 pub fn file_key(file: InodeId) -> Vec<u8> {
