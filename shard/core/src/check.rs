@@ -8,13 +8,13 @@ mod shapes;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use eggs_machine::table::{after, prefix_end, scan};
+use eggs_machine::table::{after, scan};
 use eggs_machine::{Table, TableError, group};
 use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, LEVEL_PLACEHOLDERS, PAST_ATTRIBUTES_MAX};
 use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId, names, pb};
 
 use crate::context::{next_inode, read_meta};
-use crate::schema::{self, Key, Step};
+use crate::schema::{self, Key, ShardTable, Step};
 use crate::shapes::is_counted;
 use crate::{counts, span};
 
@@ -405,10 +405,9 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
 
     /// SH-7 (when there are sums) and SH-8 from the file's side.
     fn contents(&mut self, file: InodeId, sums: Option<&FileSums>) -> Result<(), TableError> {
-        let prefix = schema::id_key(schema::SPAN, file.0);
         let (mut end, mut crc, mut gap) = (0u64, 0, None);
         let mut counts: BTreeMap<BlockServiceId, u32> = BTreeMap::new();
-        scan(self.view, &prefix, &prefix_end(&prefix), |_, value| {
+        self.view.scan_spans(file, |_, value| {
             // A span that does not decode is found when its turn comes; here it leaves a gap.
             let Ok(span) = pb::Span::decode(value.clone()) else { return Ok(true) };
             if span.offset != end {
@@ -550,9 +549,8 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
     fn blocks(&mut self, service: BlockServiceId, file: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("count of blocks of {file} on {service}");
         let Some(row) = self.decode::<pb::BlockCountRow>(&what, value) else { return Ok(()) };
-        let prefix = schema::id_key(schema::SPAN, file.0);
         let mut found = false;
-        scan(self.view, &prefix, &prefix_end(&prefix), |_, value| {
+        self.view.scan_spans(file, |_, value| {
             let span = pb::Span::decode(value.clone()).unwrap_or_default();
             found |= counts::blocks(&span).iter().any(|block| block.block_service == service.0);
             Ok(!found)

@@ -5,8 +5,9 @@ use eggs_proto::limits::{EDEN_DEADLINE, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop};
+use crate::counts;
+use crate::schema::{self, ShardTable};
 use crate::span;
-use crate::{counts, schema};
 
 /// Replaced blocks one file in writing may leave behind.
 pub(crate) const GARBAGE_BLOCKS_MAX: usize = 256;
@@ -117,8 +118,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// The writer is gone. What may be in blocks stays listed until it is erased; a file that left
     /// nothing behind goes at once.
     pub fn expire(&mut self, file: InodeId, mut row: pb::EdenRow) -> Result<(), TableError> {
-        let spans = schema::id_key(schema::SPAN, file.0);
-        let spans = self.tx.page(&spans, &eggs_machine::table::prefix_end(&spans), 1)?;
+        let spans = self.tx.first_rows(schema::SPAN, file.0, 1)?;
         if spans.is_empty() && row.pending.is_none() && row.garbage.is_empty() {
             self.count_gone(file);
             return self.tx.delete(schema::eden_key(file));

@@ -16,7 +16,7 @@ use eggs_proto::{InodeId, pb};
 
 use crate::context::{Context, Stop};
 use crate::read::page_limit;
-use crate::schema::{self, Key};
+use crate::schema::{self, Key, ShardTable};
 use crate::{counts, eden};
 
 /// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are found by it.
@@ -60,8 +60,7 @@ fn of_file<T: Table + ?Sized>(
 ) -> Result<Vec<pb::GarbageBlock>, TableError> {
     let mut blocks = row.garbage;
     blocks.extend(row.pending.iter().flat_map(counts::blocks).map(eden::garbage));
-    let prefix = schema::id_key(schema::SPAN, file.0);
-    scan(view, &prefix, &prefix_end(&prefix), |_, value| {
+    view.scan_spans(file, |_, value| {
         if *spans == 0 {
             return Ok(false);
         }
@@ -101,8 +100,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             }
         }
         let (mut gone, mut changed, mut left) = (Vec::new(), Vec::new(), false);
-        let prefix = schema::id_key(schema::SPAN, file.0);
-        scan(&*self.tx, &prefix, &prefix_end(&prefix), |key, value| {
+        self.tx.scan_spans(file, |key, value| {
             // All are found: what follows is left as it is.
             if *spans == 0 || found + gone.len() >= erased.len() {
                 left = true;

@@ -10,7 +10,8 @@ use eggs_proto::limits::PAST_ATTRIBUTES_MAX;
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::context::Context;
-use crate::{schema, xattrs};
+use crate::schema::{self, ShardTable};
+use crate::xattrs;
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// Keeps what a change of attributes has replaced, in the place of the oldest when there are many.
@@ -19,8 +20,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         inode: InodeId,
         replaced: &pb::PastAttributesRow,
     ) -> Result<(), TableError> {
-        let prefix = schema::id_key(schema::PAST_ATTRIBUTES, inode.0);
-        let kept = self.tx.page(&prefix, &prefix_end(&prefix), PAST_ATTRIBUTES_MAX)?;
+        let kept = self.tx.first_rows(schema::PAST_ATTRIBUTES, inode.0, PAST_ATTRIBUTES_MAX)?;
         if kept.len() == PAST_ATTRIBUTES_MAX {
             self.tx.delete(kept[0].0.clone())?;
         }
@@ -29,8 +29,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 
     /// The inode goes for good.
     pub fn forget_attributes(&mut self, inode: InodeId) -> Result<(), TableError> {
-        let prefix = schema::id_key(schema::PAST_ATTRIBUTES, inode.0);
-        for (key, _) in self.tx.page(&prefix, &prefix_end(&prefix), PAST_ATTRIBUTES_MAX)? {
+        for (key, _) in self.tx.first_rows(schema::PAST_ATTRIBUTES, inode.0, PAST_ATTRIBUTES_MAX)? {
             self.tx.delete(key)?;
         }
         Ok(())

@@ -6,9 +6,8 @@ use eggs_proto::limits::{LEVEL_PLACEHOLDERS, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb, retention};
 
 use crate::context::{Context, Stop, local_directory, read_meta};
-use crate::schema::{self, Key};
+use crate::schema::{self, Key, ShardTable};
 use crate::shapes::ALL;
-use crate::visits::has_no_dead;
 
 /// Directories that one page of [`list_policies`] looks at: a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
@@ -58,7 +57,7 @@ pub(crate) fn list_policies<T: Table + ?Sized>(
         };
         let place = of(directory, row);
         let is_meant = match op.with_dead {
-            true => !has_no_dead(view, directory)?,
+            true => view.has_rows(schema::DEAD, directory.0)?,
             false => place.retention.is_some() || place.keeps_all,
         };
         if is_meant {

@@ -25,7 +25,8 @@
 //! ```
 
 use bytes::Bytes;
-use eggs_machine::{Table, TableError};
+use eggs_machine::table::{prefix_end, scan};
+use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{BlockServiceId, InodeId, Message, Time, TransactionId, pb};
 
 pub const DIRECTORY: u8 = b'D';
@@ -262,6 +263,31 @@ pub fn decode<R: Message>(value: Bytes) -> Result<R, TableError> {
 pub fn get<R: Message, T: Table + ?Sized>(table: &T, key: &[u8]) -> Result<Option<R>, TableError> {
     table.get(key)?.map(decode).transpose()
 }
+
+/// Reads the rows that belong to one id.
+pub(crate) trait ShardTable: Table {
+    /// The first `limit` rows whose keys begin with `tag id`.
+    fn first_rows(&self, tag: u8, id: u64, limit: usize) -> Result<Vec<Row>, TableError> {
+        let prefix = id_key(tag, id);
+        self.page(&prefix, &prefix_end(&prefix), limit)
+    }
+
+    fn has_rows(&self, tag: u8, id: u64) -> Result<bool, TableError> {
+        Ok(!self.first_rows(tag, id, 1)?.is_empty())
+    }
+
+    /// Calls `each` for the S rows of a file until it returns false.
+    fn scan_spans(
+        &self,
+        file: InodeId,
+        each: impl FnMut(&Bytes, &Bytes) -> Result<bool, TableError>,
+    ) -> Result<(), TableError> {
+        let prefix = id_key(SPAN, file.0);
+        scan(self, &prefix, &prefix_end(&prefix), each)
+    }
+}
+
+impl<T: Table + ?Sized> ShardTable for T {}
 
 #[cfg(test)]
 mod tests {

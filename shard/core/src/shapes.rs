@@ -16,7 +16,7 @@ use eggs_proto::{InodeId, pb, spread};
 use crate::cluster::Cluster;
 use crate::context::{Context, Stop, read_meta};
 use crate::read::page_limit;
-use crate::schema::{self, Key, Subject};
+use crate::schema::{self, Key, ShardTable, Subject};
 
 /// [`pb::ShardMetaRow::counted_until`] once the spans of all files are counted.
 pub(crate) const ALL: u64 = u64::MAX;
@@ -63,8 +63,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(());
         }
         let (domains, mut tally) = (self.domains()?, Tally::default());
-        let prefix = schema::id_key(schema::SPAN, file.0);
-        scan(&*self.tx, &prefix, &prefix_end(&prefix), |_, value| {
+        self.tx.scan_spans(file, |_, value| {
             tally.add(&schema::decode(value.clone())?, &domains, sign);
             Ok(true)
         })?;
@@ -124,26 +123,18 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         }
         let (known, mut all) = (self.domains()?, logged.iter().collect::<BTreeMap<u64, u64>>());
         for (disk, domain) in known.iter() {
-            if !all.contains_key(&disk) && self.has_blocks_on(disk)? {
+            if !all.contains_key(&disk) && self.tx.has_rows(schema::BLOCKS, disk)? {
                 all.insert(disk, domain);
             }
         }
         for (&disk, &domain) in &all {
-            if known.get(disk) != Some(domain) && self.has_blocks_on(disk)? {
+            if known.get(disk) != Some(domain) && self.tx.has_rows(schema::BLOCKS, disk)? {
                 self.change_meta().counted_until = None;
             }
         }
         self.change_meta().domains_hash = hash;
         self.put(schema::DOMAINS_KEY.to_vec(), &all.into_iter().collect::<pb::DiskDomains>())
     }
-
-    fn has_blocks_on(&self, disk: u64) -> Result<bool, TableError> {
-        has_rows(&*self.tx, &schema::id_key(schema::BLOCKS, disk))
-    }
-}
-
-fn has_rows<T: Table + ?Sized>(view: &T, prefix: &[u8]) -> Result<bool, TableError> {
-    Ok(!view.page(prefix, &prefix_end(prefix), 1)?.is_empty())
 }
 
 /// Whether a shard counts, and goes by other domains than those with this hash.
@@ -166,7 +157,8 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
         return Ok(None);
     }
     let is_whole = meta.counted_until == Some(ALL);
-    if is_whole && !(lacks(&meta, cluster.domains_hash) && has_rows(view, &[schema::COUNT])?) {
+    let first_count = || view.page(&[schema::COUNT], &prefix_end(&[schema::COUNT]), 1);
+    if is_whole && (!lacks(&meta, cluster.domains_hash) || first_count()?.is_empty()) {
         return Ok(None);
     }
     let op = Some(pb::WriteOp { op: Some(Op::CountSpans(pb::CountSpans {})) });

@@ -3,7 +3,7 @@
 //! A directory with dead entries has one row there, under the instant in `DirectoryRow.visit`. The first death writes it, further
 //! deaths write nothing. So what is due is found without a look at any entry.
 
-use eggs_machine::table::{after, prefix_end, scan};
+use eggs_machine::table::{after, scan};
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{InodeId, ShardId, Time, pb};
@@ -89,10 +89,4 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     let [first_visit, last_visit] = [due.first(), due.last()].map(|due| due.map_or(0, |(at, _)| at.0));
     let directories = due.into_iter().map(|(_, directory)| directory.0).collect();
     Ok(pb::ListDueReply { directories, more, last_visit, first_visit })
-}
-
-/// Whether nothing is left in the dead map of a directory.
-pub(crate) fn has_no_dead<T: Table + ?Sized>(view: &T, directory: InodeId) -> Result<bool, TableError> {
-    let dead = schema::id_key(schema::DEAD, directory.0);
-    Ok(view.page(&dead, &prefix_end(&dead), 1)?.is_empty())
 }

@@ -1,12 +1,12 @@
 //! fsck of the counts of spans (SH-24).
 
 use bytes::Bytes;
-use eggs_machine::table::{prefix_end, scan};
+use eggs_machine::table::scan;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, Message, pb};
 
 use super::Checker;
-use crate::schema::{self, Subject};
+use crate::schema::{self, ShardTable, Subject};
 use crate::shapes::{Tally, is_counted, is_published_or_writing};
 
 /// The most U rows that are added up for one N row, since the shard waits for it.
@@ -17,8 +17,7 @@ impl<T: Table + ?Sized> Checker<'_, T> {
     fn tally(&self, file: InodeId) -> Result<Tally, TableError> {
         let mut tally = Tally::default();
         if is_counted(&self.meta, file) {
-            let prefix = schema::id_key(schema::SPAN, file.0);
-            scan(self.view, &prefix, &prefix_end(&prefix), |_, value| {
+            self.view.scan_spans(file, |_, value| {
                 tally.add(&pb::Span::decode(value.clone()).unwrap_or_default(), &self.domains, 1);
                 Ok(true)
             })?;

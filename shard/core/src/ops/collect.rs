@@ -11,7 +11,8 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 use crate::context::{Answer, Context, Stop, local_directory};
 use crate::dead_edges::Death;
 use crate::ops::purge_file;
-use crate::{removal, schema, visits};
+use crate::removal;
+use crate::schema::{self, ShardTable};
 
 /// What became of an entry.
 enum Collected {
@@ -85,5 +86,5 @@ fn may_collect_directory<T: Table + ?Sized>(
     }
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(directory))?;
     let is_free = row.is_some_and(|row| row.owner == 0 && row.transaction == 0);
-    Ok(is_free && visits::has_no_dead(&*context.tx, directory)?)
+    Ok(is_free && !context.tx.has_rows(schema::DEAD, directory.0)?)
 }

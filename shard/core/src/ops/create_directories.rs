@@ -4,14 +4,13 @@
 
 use bytes::Bytes;
 use eggs_machine::Table;
-use eggs_machine::table::prefix_end;
 use eggs_proto::limits::MKDIR_NAMES_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
 use super::create_directory::make;
 use crate::context::{Answer, Context, Stop, check_name, done, local_directory};
 use crate::machine::outcome;
-use crate::schema::{self, Step};
+use crate::schema::{self, ShardTable, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -97,10 +96,7 @@ fn only_holds<T: Table + ?Sized>(
     entry: Option<(&[u8], InodeId)>,
 ) -> Result<(), Stop> {
     let not_empty = || ShardError::NotEmpty.with(format_args!("directory {directory}"));
-    let page = |tag: u8| {
-        let prefix = schema::id_key(tag, directory.0);
-        context.tx.page(&prefix, &prefix_end(&prefix), 2)
-    };
+    let page = |tag: u8| context.tx.first_rows(tag, directory.0, 2);
     if !page(schema::DEAD)?.is_empty() || page(schema::LIVING)?.len() != usize::from(entry.is_some()) {
         return Err(not_empty().into());
     }

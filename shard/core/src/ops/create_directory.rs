@@ -1,13 +1,12 @@
 //! CreateDirectory, a step: a directory that no edge leads to yet.
 //! Undo, DiscardDirectory: it goes, as if it had never been.
 
-use eggs_machine::table::prefix_end;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, done, local_directory, permissions};
 use crate::machine::outcome;
-use crate::schema::{self, Step};
+use crate::schema::{self, ShardTable, Step};
 use crate::xattrs;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CreateDirectory) -> Answer {
@@ -58,8 +57,7 @@ pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb:
         return Err(ShardError::Changed.with("this transaction did not make the directory").into());
     }
     for tag in [schema::LIVING, schema::DEAD] {
-        let prefix = schema::id_key(tag, directory.0);
-        if !context.tx.page(&prefix, &prefix_end(&prefix), 1)?.is_empty() {
+        if context.tx.has_rows(tag, directory.0)? {
             return Err(ShardError::NotEmpty.with(format_args!("directory {directory}")).into());
         }
     }

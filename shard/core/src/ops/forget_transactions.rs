@@ -2,11 +2,10 @@
 //! is older than `floor` has ended everywhere: a late duplicate of one of its steps is refused (SH-13).
 
 use eggs_machine::Table;
-use eggs_machine::table::prefix_end;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
-use crate::schema;
+use crate::schema::{self, ShardTable};
 
 /// A transaction has at most one outcome for each kind of step.
 const OUTCOMES_MAX: usize = 256;
@@ -21,8 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         return Err(ShardError::Malformed.with("too many transactions to forget").into());
     }
     for &transaction in &op.transactions {
-        let prefix = schema::id_key(schema::TRANSACTION, transaction);
-        for (key, _) in context.tx.page(&prefix, &prefix_end(&prefix), OUTCOMES_MAX)? {
+        for (key, _) in context.tx.first_rows(schema::TRANSACTION, transaction, OUTCOMES_MAX)? {
             context.tx.delete(key)?;
         }
     }

@@ -7,13 +7,12 @@
 //! - Another directory owns it. It was moved here, and that is still to be set.
 
 use eggs_machine::Table;
-use eggs_machine::table::prefix_end;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use super::set_owner::leave;
 use crate::context::{Answer, Context, Stop, done, local_directory};
 use crate::publish::expect;
-use crate::schema;
+use crate::schema::{self, ShardTable};
 
 /// So many entries are read to find one that is not locked.
 const ENTRIES_READ: usize = 64;
@@ -37,8 +36,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 fn check_empty<T: Table + ?Sized>(context: &Context<'_, '_, T>, directory: InodeId) -> Result<(), Stop> {
-    let entries = schema::id_key(schema::LIVING, directory.0);
-    let page = context.tx.page(&entries, &prefix_end(&entries), ENTRIES_READ)?;
+    let page = context.tx.first_rows(schema::LIVING, directory.0, ENTRIES_READ)?;
     if page.is_empty() {
         return Ok(());
     }

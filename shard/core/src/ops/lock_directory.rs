@@ -3,12 +3,11 @@
 //! Undo, UnlockDirectory. That also ends the lock of a directory that was revived.
 
 use eggs_machine::Table;
-use eggs_machine::table::prefix_end;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, done, local_directory};
 use crate::machine::{forbid, outcome};
-use crate::schema::{self, Step};
+use crate::schema::{self, ShardTable, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockDirectory) -> Answer {
     if InodeId(op.directory) == InodeId::ROOT {
@@ -21,8 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     }
     let maps: &[u8] = if op.removed { &[schema::LIVING, schema::DEAD] } else { &[schema::LIVING] };
     for &tag in maps {
-        let entries = schema::id_key(tag, directory.0);
-        if !context.tx.page(&entries, &prefix_end(&entries), 1)?.is_empty() {
+        if context.tx.has_rows(tag, directory.0)? {
             return Err(ShardError::NotEmpty.with(format_args!("directory {directory}")).into());
         }
     }

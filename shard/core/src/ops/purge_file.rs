@@ -3,12 +3,11 @@
 //! It becomes what a writer who died leaves behind: an expired eden file, which lists its blocks until they are erased.
 //! One without blocks is gone at once.
 
-use eggs_machine::table::prefix_end;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
-use crate::schema;
+use crate::schema::{self, ShardTable};
 
 /// Spans without blocks that go at once; with more of them a file is left for the eraser.
 const SPANS_AT_ONCE: usize = 64;
@@ -31,8 +30,7 @@ pub(crate) fn purge<T: Table + ?Sized>(
 ) -> Result<(), TableError> {
     let key = schema::file_key(file);
     let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else { return Ok(()) };
-    let prefix = schema::id_key(schema::SPAN, file.0);
-    let spans = context.tx.page(&prefix, &prefix_end(&prefix), SPANS_AT_ONCE + 1)?;
+    let spans = context.tx.first_rows(schema::SPAN, file.0, SPANS_AT_ONCE + 1)?;
     let mut left = spans.len() > SPANS_AT_ONCE;
     for (_, span) in &spans {
         left |= schema::decode::<pb::Span>(span.clone())?.blocks.is_some();

@@ -1,14 +1,13 @@
 //! SwapContents: the spans of an eden file take the place of a published file's, whose contents are the same. What the file
 //! had becomes the eden file's, which has no writer any more: its blocks are garbage.
 
-use eggs_machine::table::prefix_end;
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::limits::SWAP_SPANS_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done};
 use crate::machine::Choices;
-use crate::schema::{self, Key};
+use crate::schema::{self, Key, ShardTable};
 use crate::{counts, span};
 
 pub(crate) fn apply<T: Table + ?Sized>(
@@ -64,8 +63,7 @@ fn spans<T: Table + ?Sized>(
     file: InodeId,
     more: usize,
 ) -> Result<Vec<Row>, Stop> {
-    let prefix = schema::id_key(schema::SPAN, file.0);
-    let rows = context.tx.page(&prefix, &prefix_end(&prefix), SWAP_SPANS_MAX + 1)?;
+    let rows = context.tx.first_rows(schema::SPAN, file.0, SWAP_SPANS_MAX + 1)?;
     if rows.len() + more > SWAP_SPANS_MAX {
         let what =
             format_args!("{file} has more than {SWAP_SPANS_MAX} spans, which is what can be swapped at once");

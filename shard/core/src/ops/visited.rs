@@ -5,7 +5,7 @@ use eggs_machine::Table;
 use eggs_proto::{Time, pb};
 
 use crate::context::{Answer, Context, done, local_directory};
-use crate::{schema, visits};
+use crate::schema::{self, ShardTable};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Visited) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
@@ -16,12 +16,12 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if row.owner != 0 && row.transaction == 0 {
         row.was_in.retain(|was| !op.over.contains(was));
     }
-    let next = match (visits::has_no_dead(&*context.tx, directory)?, op.next) {
-        (true, _) => Time::ZERO,
-        (false, 0) if row.visit != 0 => Time(row.visit),
+    let next = match (context.tx.has_rows(schema::DEAD, directory.0)?, op.next) {
+        (false, _) => Time::ZERO,
+        (true, 0) if row.visit != 0 => Time(row.visit),
         // What died before the group had the level was never planned.
-        (false, 0) => context.time,
-        (false, next) => Time(next),
+        (true, 0) => context.time,
+        (true, next) => Time(next),
     };
     context.plan_visit(directory, &mut row, next)?;
     context.put(key, &row)?;
