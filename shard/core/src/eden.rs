@@ -16,14 +16,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// The file in writing, for its writer and before its deadline.
     pub fn eden(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
         let file = self.local(file)?;
-        let row: Option<pb::EdenRow> = schema::get(&*self.tx, &schema::eden_key(file))?;
-        let row = row
-            .filter(|row| cookie != 0 && row.cookie == cookie)
-            .ok_or_else(|| ShardError::NotWriter.with(format_args!("file {file}")))?;
-        if row.expired || row.deadline < self.time.0 {
-            return Err(ShardError::Expired.with(format_args!("file {file}")).into());
-        }
-        Ok((file, row))
+        Ok((file, of_writer(&*self.tx, file, cookie, self.time)?))
     }
 
     /// As [`Context::eden`], and it is to become a file: it does not hold copies of blocks.
@@ -56,9 +49,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         &mut self,
         file: InodeId,
         row: &mut pb::EdenRow,
-        new: pb::NewSpan,
+        new: Option<pb::NewSpan>,
         services: &[u64],
     ) -> Result<Vec<pb::PlacedBlock>, Stop> {
+        let Some(new) = new else { return Ok(Vec::new()) };
         let mut span = span::stored(new);
         let Some(blocks) = &mut span.blocks else {
             self.append(file, row, span)?;
@@ -87,9 +81,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         &self,
         file: InodeId,
         row: &mut pb::EdenRow,
-        certify: &pb::CertifySpan,
+        certify: Option<&pb::CertifySpan>,
         proven: &[u64],
     ) -> Result<Option<pb::Span>, Stop> {
+        let Some(certify) = certify else { return Ok(None) };
         let bad = || ShardError::BadSpan.with(format_args!("certified span at {}", certify.offset));
         let Some(pending) = row.pending.take() else {
             // A span without blocks was appended as it came, so its certification says nothing new. From level 3 on, a span with
@@ -109,8 +104,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if pending.offset != certify.offset {
             return Err(bad().into());
         }
-        let blocks = pending.blocks.as_ref().map_or(&[][..], |blocks| &blocks.blocks[..]);
-        check_proven(blocks, proven, &row.moved)?;
+        check_proven(counts::blocks(&pending), proven, &row.moved)?;
         row.moved.clear();
         Ok(Some(pending))
     }
@@ -201,4 +195,29 @@ pub(crate) fn overdue(row: &pb::EdenRow, now: Time) -> bool {
 /// A replaced block as garbage: where it may be, without its CRCs.
 pub(crate) fn garbage(block: &pb::Block) -> pb::Block {
     pb::Block { block_service: block.block_service, block: block.block, crc: 0, cell_crcs: Vec::new() }
+}
+
+/// The row of a file in writing, for its writer and before its deadline.
+pub(crate) fn of_writer<T: Table + ?Sized>(
+    view: &T,
+    file: InodeId,
+    cookie: u64,
+    now: Time,
+) -> Result<pb::EdenRow, Stop> {
+    let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
+    let row = row.filter(|row| cookie != 0 && row.cookie == cookie);
+    let row = row.ok_or_else(|| ShardError::NotWriter.with(format_args!("file {file}")))?;
+    if row.expired || row.deadline < now.0 {
+        return Err(ShardError::Expired.with(format_args!("file {file}")).into());
+    }
+    Ok(row)
+}
+
+/// The size and CRC of a file with its `certified` span. Refuses a file that has a span in progress.
+pub(crate) fn sums(row: &pb::EdenRow, certified: Option<&pb::Span>) -> Result<(u64, u32), pb::Error> {
+    if row.pending.is_some() {
+        return Err(ShardError::BadSpan.with("a span is still in progress"));
+    }
+    let Some(last) = certified else { return Ok((row.size, row.crc)) };
+    Ok((row.size + u64::from(last.size), span::combine(row.crc, last.crc, u64::from(last.size))))
 }

@@ -6,17 +6,15 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::layout_name;
-use eggs_proto::{
-    BlockId, BlockServiceId, InodeId, Message, ServiceError, ShardError, ShardId, Time, mac, pb,
-};
+use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, ShardId, Time, mac, pb};
 
 use crate::cluster::Cluster;
 use crate::context::{Stop, local, read_meta};
-use crate::eden::cut_note;
+use crate::eden::{cut_note, of_writer};
 use crate::ops::place_replacements::{Meant, meant};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
-use crate::{level, schema, shapes, span};
+use crate::{level, shapes, span};
 
 /// Makes the choices for a write on the leader's current state.
 ///
@@ -311,14 +309,6 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
 
     /// As [`crate::context::Context::eden`], but on the leader's view.
     fn eden(&self, file: u64, cookie: u64) -> Result<pb::EdenRow, Stop> {
-        let file: InodeId = local(self.shard, file)?;
-        let row: Option<pb::EdenRow> = schema::get(self.view, &schema::eden_key(file))?;
-        let row = row
-            .filter(|row| cookie != 0 && row.cookie == cookie)
-            .ok_or_else(|| ShardError::NotWriter.with(format_args!("file {file}")))?;
-        if row.expired || row.deadline < self.now.0 {
-            return Err(ShardError::Expired.with(format_args!("file {file}")).into());
-        }
-        Ok(row)
+        of_writer(self.view, local(self.shard, file)?, cookie, self.now)
     }
 }

@@ -14,10 +14,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     choices: &Choices,
 ) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
-    let certified = match &op.certify {
-        Some(certify) => context.certified(file, &mut row, certify, &choices.proven_blocks)?,
-        None => None,
-    };
+    let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     if let Some(new) = &op.span {
         if row.pending.is_some() {
             return Err(ShardError::BadSpan.with("a span is still in progress").into());
@@ -28,10 +25,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     if let Some(span) = certified {
         context.append(file, &mut row, span)?;
     }
-    let blocks = match op.span {
-        Some(span) => context.place(file, &mut row, span, &choices.block_services)?,
-        None => Vec::new(),
-    };
+    let blocks = context.place(file, &mut row, op.span, &choices.block_services)?;
     Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
 }
 

@@ -4,6 +4,7 @@ use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop};
+use crate::eden::sums;
 use crate::machine::Choices;
 use crate::publish::expect;
 use crate::schema;
@@ -17,18 +18,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let (directory, directory_row) = context.directory(op.directory)?;
     let old = context.replaceable(directory, &op.name, file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &op.name)?;
-    let certified = match &op.certify {
-        Some(certify) => context.certified(file, &mut row, certify, &choices.proven_blocks)?,
-        None => None,
-    };
-    if row.pending.is_some() {
-        return Err(ShardError::BadSpan.with("a span is still in progress").into());
-    }
-    let (mut size, mut crc) = (row.size, row.crc);
-    if let Some(span) = &certified {
-        size += u64::from(span.size);
-        crc = crate::span::combine(crc, span.crc, u64::from(span.size));
-    }
+    let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
+    let (size, crc) = sums(&row, certified.as_ref())?;
     if (size, crc) != (op.size, op.crc) {
         let what = format_args!(
             "{size} bytes with CRC {crc:#010x} were written, not {} with {:#010x}",
@@ -41,8 +32,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         context.append(file, &mut row, span)?;
     }
     let (attributes, more) = (row.attributes.unwrap_or_default(), row.more.unwrap_or_default());
-    let sums = (row.size, row.crc);
-    let published = context.published(file, row.created_at, sums, attributes, more, old.as_ref())?;
+    let published = context.published(file, row.created_at, (size, crc), attributes, more, old.as_ref())?;
     context.put(schema::file_key(file), &published)?;
     context.tx.delete(schema::eden_key(file))?;
     let reply = context.link(directory, &op.name, file, old.as_ref(), None)?;

@@ -36,10 +36,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         more,
         ..Default::default()
     };
-    let blocks = match op.span {
-        Some(span) => context.place(file, &mut row, span, &choices.block_services)?,
-        None => Vec::new(),
-    };
+    let blocks = context.place(file, &mut row, op.span, &choices.block_services)?;
     Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
 }
 

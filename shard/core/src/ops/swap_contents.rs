@@ -6,9 +6,10 @@ use eggs_proto::limits::SWAP_SPANS_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done};
+use crate::counts;
+use crate::eden::sums;
 use crate::machine::Choices;
 use crate::schema::{self, Key, ShardTable};
-use crate::{counts, span};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -23,18 +24,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let published: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
     let published = published.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")))?;
     let (eden, mut row) = context.writing(op.eden, op.cookie)?;
-    let certified = match &op.certify {
-        Some(certify) => context.certified(eden, &mut row, certify, &choices.proven_blocks)?,
-        None => None,
-    };
-    if row.pending.is_some() {
-        return Err(ShardError::BadSpan.with("a span is still in progress").into());
-    }
-    let (mut size, mut crc) = (row.size, row.crc);
-    if let Some(span) = &certified {
-        size += u64::from(span.size);
-        crc = span::combine(crc, span.crc, u64::from(span.size));
-    }
+    let certified = context.certified(eden, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
+    let (size, crc) = sums(&row, certified.as_ref())?;
     if (size, crc) != (published.size, published.crc) {
         let what = format_args!(
             "{size} bytes with CRC {crc:#010x} for the contents of {file}, {} with {:#010x}",
