@@ -41,6 +41,10 @@ pub(crate) fn done() -> Answer {
     Ok(pb::write_result::Result::Done(pb::Done {}))
 }
 
+pub(crate) fn linked(inode: u64, replaced: u64, created_at: u64) -> Answer {
+    Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
+}
+
 /// One operation being applied at its own instant.
 pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub shard: ShardId,

@@ -5,10 +5,10 @@
 
 use eggs_machine::table::{after, scan};
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::context::Context;
+use crate::read::page_limit;
 use crate::schema::{self, Key};
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
@@ -57,10 +57,7 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     op: &pb::ListDue,
 ) -> Result<pb::ListDueReply, TableError> {
-    let limit = match op.limit {
-        0 => PAGE_ENTRIES_MAX,
-        limit => limit.min(PAGE_ENTRIES_MAX),
-    } as usize;
+    let limit = page_limit(op.limit);
     let until = Time(op.until);
     let from = after(&schema::visit_key(Time(op.after_visit), InodeId(op.after_directory)));
     let (to, mut due) = (after(&schema::visit_key(until, InodeId(u64::MAX))), Vec::new());

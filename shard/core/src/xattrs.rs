@@ -6,9 +6,9 @@ use bytes::Bytes;
 use eggs_proto::xattrs::{self, XattrError, find};
 use eggs_proto::{ServiceError, ShardError, pb};
 
-/// Those of a new inode.
-pub(crate) fn of_new(given: &[pb::ExtendedAttribute]) -> Result<Vec<pb::ExtendedAttribute>, pb::Error> {
-    xattrs::of_new(given).map_err(refused)
+/// Checks the extended attributes of a new inode, and keeps each name once.
+pub(crate) fn of_new(more: pb::MoreAttributes) -> Result<pb::MoreAttributes, pb::Error> {
+    Ok(pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs).map_err(refused)?, ..more })
 }
 
 /// Removes, then sets.

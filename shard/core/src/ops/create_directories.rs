@@ -8,7 +8,7 @@ use eggs_proto::limits::MKDIR_NAMES_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
 use super::create_directory::make;
-use crate::context::{Answer, Context, Stop, check_name, done, local_directory};
+use crate::context::{Answer, Context, Stop, check_name, done, linked, local_directory};
 use crate::machine::outcome;
 use crate::schema::{self, ShardTable, Step};
 
@@ -24,8 +24,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     }
     let last = Last { attributes: op.attributes, more: pb::MoreAttributes::default() };
     let first = make_all(context, op.owner, &op.names, op.on_the_way, last)?;
-    let created_at = context.time.0;
-    Ok(pb::write_result::Result::Link(pb::LinkReply { inode: first.0, replaced: 0, created_at }))
+    linked(first.0, 0, context.time.0)
 }
 
 /// The attributes of the last of several new directories.

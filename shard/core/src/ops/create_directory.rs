@@ -4,7 +4,7 @@
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, done, local_directory, permissions};
+use crate::context::{Answer, Context, done, linked, local_directory, permissions};
 use crate::machine::outcome;
 use crate::schema::{self, ShardTable, Step};
 use crate::xattrs;
@@ -13,12 +13,10 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if !InodeId(op.owner).is_directory() {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());
     }
-    let more = op.more.clone().unwrap_or_default();
-    let more = pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs)?, ..more };
+    let more = xattrs::of_new(op.more.clone().unwrap_or_default())?;
     let directory = context.new_inode(InodeType::Directory)?;
     make(context, directory, op.owner, op.attributes, more)?;
-    let created_at = context.time.0;
-    Ok(pb::write_result::Result::Link(pb::LinkReply { inode: directory.0, replaced: 0, created_at }))
+    linked(directory.0, 0, context.time.0)
 }
 
 /// A new directory's row.

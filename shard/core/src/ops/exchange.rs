@@ -3,7 +3,7 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, TransactionId, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, Context, linked};
 use crate::publish::expect;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Exchange) -> Answer {
@@ -15,8 +15,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     }
     if op.name == op.other_name {
         // As rename(2): nothing to do.
-        let reply = pb::LinkReply { inode: one.target, replaced: 0, created_at: one.created_at };
-        return Ok(pb::write_result::Result::Link(reply));
+        return linked(one.target, 0, one.created_at);
     }
     let now = context.time;
     let names = [&op.name, &op.other_name].map(|name| context.other_name(directory, name));
@@ -24,9 +23,5 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     context.exchange(directory, &op.name, &one, InodeId(other.target), now, other_name)?;
     context.exchange(directory, &op.other_name, &other, InodeId(one.target), now, name)?;
     context.touch(directory, row)?;
-    Ok(pb::write_result::Result::Link(pb::LinkReply {
-        inode: other.target,
-        replaced: one.target,
-        created_at: now.0,
-    }))
+    linked(other.target, one.target, now.0)
 }

@@ -5,7 +5,7 @@ use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use super::link_edge::target;
-use crate::context::{Answer, Context};
+use crate::context::{Answer, Context, linked};
 use crate::edges::quoted;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExchangeEdge) -> Answer {
@@ -18,6 +18,5 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let now = context.time;
     context.exchange(directory, &op.name, &edge, new, now, op.other.clone())?;
     context.touch(directory, row)?;
-    let reply = pb::LinkReply { inode: new.0, replaced: edge.target, created_at: now.0 };
-    Ok(pb::write_result::Result::Link(reply))
+    linked(new.0, edge.target, now.0)
 }

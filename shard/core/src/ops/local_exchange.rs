@@ -4,7 +4,7 @@ use eggs_machine::Table;
 use eggs_proto::{TransactionId, pb};
 
 use super::local_move::{different, movable};
-use crate::context::{Answer, Context};
+use crate::context::{Answer, Context, linked};
 use crate::publish::expect;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LocalExchange) -> Answer {
@@ -23,9 +23,5 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     context.touch(directory, row)?;
     context.exchange(other_directory, &op.other_name, &other_edge, target, now, here)?;
     context.touch(other_directory, other_row)?;
-    Ok(pb::write_result::Result::Link(pb::LinkReply {
-        inode: other_target.0,
-        replaced: target.0,
-        created_at: now.0,
-    }))
+    linked(other_target.0, target.0, now.0)
 }

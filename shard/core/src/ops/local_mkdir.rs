@@ -16,8 +16,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if op.names.iter().map(|name| name.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
         return Err(ShardError::NameTooLong.into());
     }
-    let more = op.more.clone().unwrap_or_default();
-    let more = pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs)?, ..more };
+    let more = xattrs::of_new(op.more.clone().unwrap_or_default())?;
     context.replaceable(parent, name, parent, pb::Replace::Refuse.into(), TransactionId(0))?;
     let spreads = trees::spreads(parent, &row);
     let last = Last { attributes: op.attributes, more };

@@ -30,7 +30,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// A directory that is removed, and that nobody works on.
-fn removed<T: Table + ?Sized>(
+pub(crate) fn removed<T: Table + ?Sized>(
     context: &Context<'_, '_, T>,
     id: u64,
 ) -> Result<(InodeId, pb::DirectoryRow), Stop> {

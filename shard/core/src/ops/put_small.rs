@@ -15,8 +15,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     let some_file = InodeId::new(kind, context.shard, 0);
     let old = context.replaceable(directory, &op.name, some_file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &op.name)?;
-    let more = op.more.unwrap_or_default();
-    let more = pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs)?, ..more };
+    let more = xattrs::of_new(op.more.unwrap_or_default())?;
     let special = SpecialFile::from_number(op.special_file);
     let file = context.new_inode(kind)?;
     let file = special.map_or(file, |special| file.of_special_file(special));

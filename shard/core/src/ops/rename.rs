@@ -3,15 +3,14 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, TransactionId, pb};
 
-use crate::context::{Answer, Context};
+use crate::context::{Answer, Context, linked};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Rename) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.old_name, TransactionId(0))?;
     if op.old_name == op.new_name {
         // As rename(2): nothing to do, and nothing is replaced.
-        let reply = pb::LinkReply { inode: edge.target, replaced: 0, created_at: edge.created_at };
-        return Ok(pb::write_result::Result::Link(reply));
+        return linked(edge.target, 0, edge.created_at);
     }
     let target = InodeId(edge.target);
     let old = context.replaceable(directory, &op.new_name, target, op.replace, TransactionId(0))?;

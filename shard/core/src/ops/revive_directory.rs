@@ -4,6 +4,7 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
+use super::lock_directory::removed;
 use crate::context::{Answer, Context, done, local_directory};
 use crate::schema;
 
@@ -12,17 +13,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if !InodeId(op.owner).is_directory() || op.owner == op.directory {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());
     }
-    let key = schema::directory_key(directory);
-    let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &key)?;
-    let mut row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {directory}")))?;
-    if row.transaction != 0 {
-        return Err(ShardError::Locked.with(format_args!("directory {directory}")).into());
-    }
-    if row.owner != 0 {
-        return Err(ShardError::NotOwned.with(format_args!("directory {directory} lives")).into());
-    }
+    let (_, mut row) = removed(context, op.directory)?;
     row.owner = op.owner;
     row.transaction = op.transaction;
-    context.put(key, &row)?;
+    context.put(schema::directory_key(directory), &row)?;
     done()
 }

@@ -5,7 +5,6 @@ use eggs_machine::Table;
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{ServiceError, ShardError, pb, policy};
 
-use super::set_retention;
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
@@ -21,7 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
             Some(policy) => (retention::of_snapshot(policy), &[][..]),
             None => (pb::Kept::default(), &Word::OF_SNAPSHOT[..]),
         };
-        set_retention::change(&mut policies, &set, unset, context.time, false)
+        policies.retention = retention::changed(retention::own(&policies), &set, unset, context.time, false)
             .map_err(|what| ShardError::Malformed.with(what))?;
     }
     let given = match kind {

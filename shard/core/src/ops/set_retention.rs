@@ -2,7 +2,7 @@
 
 use eggs_machine::Table;
 use eggs_proto::retention::{self, Word};
-use eggs_proto::{ServiceError, ShardError, Time, pb};
+use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
@@ -15,7 +15,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let unset = op.unset.iter().map(|&number| Word::from_number(number)).collect::<Option<Vec<Word>>>();
     let unset = unset.ok_or_else(|| malformed("a word of the policy".to_owned()))?;
     let mut policies = row.policies.take().unwrap_or_default();
-    change(&mut policies, &set, &unset, context.time, op.now).map_err(malformed)?;
+    // A directory whose policy 0.1.0 has stored kept everything until now.
+    policies.retention = retention::changed(retention::own(&policies), &set, &unset, context.time, op.now)
+        .map_err(malformed)?;
     let kept = policies.retention.as_ref().and_then(|retention| retention.kept).unwrap_or_default();
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
@@ -23,16 +25,4 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
-}
-
-/// Also of a directory whose policy 0.1.0 has stored: it kept everything until now.
-pub(crate) fn change(
-    policies: &mut pb::Policies,
-    set: &pb::Kept,
-    unset: &[Word],
-    now: Time,
-    at_once: bool,
-) -> Result<(), String> {
-    policies.retention = retention::changed(retention::own(policies), set, unset, now, at_once)?;
-    Ok(())
 }

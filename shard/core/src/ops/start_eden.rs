@@ -23,10 +23,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     if let Some(span) = &op.span {
         check_place(span, 0, &choices.block_services)?;
     }
-    let more = match op.more {
-        Some(more) => Some(pb::MoreAttributes { xattrs: xattrs::of_new(&more.xattrs)?, ..more }),
-        None => None,
-    };
+    let more = op.more.map(xattrs::of_new).transpose()?;
     let file = context.new_inode(InodeType::File)?;
     let mut row = pb::EdenRow {
         cookie: choices.cookie,

@@ -5,13 +5,12 @@ use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::edges::quoted;
+use crate::publish::expect;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Unlink) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let mut edge = context.free_edge(directory, &op.name, TransactionId(0))?;
-    if op.expected != 0 && op.expected != edge.target {
-        return Err(ShardError::Changed.with(quoted(&op.name)).into());
-    }
+    expect(op.expected, Some(&edge), &op.name)?;
     if InodeId(edge.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }
