@@ -66,29 +66,18 @@ impl ShardMachine {
     }
 }
 
-/// What the leader chose for one operation.
-#[derive(Debug)]
-pub(crate) struct Choices {
-    pub cookie: u64,
-    pub block_services: Vec<u64>,
-    pub proven_blocks: Vec<u64>,
-    pub under_spread: bool,
-}
-
 fn apply_one<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
-    chosen: pb::ChosenOp,
+    mut chosen: pb::ChosenOp,
 ) -> Result<pb::WriteResult, TableError> {
-    let pb::ChosenOp { op, cookie, block_services, refused, proven_blocks, under_spread, domains } = chosen;
-    let choices = Choices { cookie, block_services, proven_blocks, under_spread };
-    let op = op.and_then(|op| level::as_at(context.meta().level, op.op?));
-    let outcome = match (refused, op) {
+    let op = chosen.op.take().and_then(|op| level::as_at(context.meta().level, op.op?));
+    let outcome = match (chosen.refused.take(), op) {
         (Some(error), _) => settle(context.time, Err(Stop::Refused(error))),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
-        (None, Some(op)) => dispatch(context, op, &choices),
+        (None, Some(op)) => dispatch(context, op, &chosen),
     }?;
     let is_refused = matches!(outcome.result, Some(pb::write_result::Result::Error(_)));
-    if let Some(domains) = domains.filter(|_| !is_refused) {
+    if let Some(domains) = chosen.domains.filter(|_| !is_refused) {
         context.learn_domains(&domains)?;
     }
     Ok(outcome)
@@ -135,7 +124,7 @@ macro_rules! dispatch {
         fn dispatch<T: Table + ?Sized>(
             context: &mut Context<'_, '_, T>,
             op: Op,
-            choices: &Choices,
+            choices: &pb::ChosenOp,
         ) -> Result<pb::WriteResult, TableError> {
             let answer = match op {
                 $(Op::$name(op) => apply!($module $function $arguments context op choices),)*

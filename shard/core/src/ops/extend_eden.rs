@@ -6,12 +6,11 @@ use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context};
 use crate::eden::check_place;
-use crate::machine::Choices;
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: pb::ExtendEden,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
@@ -32,7 +31,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
 pub(crate) fn certify_early<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     pb::CertifyEarly { file, cookie, certify }: pb::CertifyEarly,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     apply(context, pb::ExtendEden { file, cookie, certify, span: None }, choices)
 }

@@ -5,14 +5,13 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb
 
 use crate::context::{Answer, Context, Stop};
 use crate::eden::sums;
-use crate::machine::Choices;
 use crate::publish::expect;
 use crate::schema;
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: &pb::LinkEden,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let (directory, directory_row) = context.directory(op.directory)?;

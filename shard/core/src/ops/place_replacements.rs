@@ -7,7 +7,6 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, ShardId, pb};
 
 use crate::context::{Answer, Context, Stop, local};
 use crate::eden::{check_services, placed_blocks};
-use crate::machine::Choices;
 use crate::{read, schema};
 
 /// What is to be replaced: blocks of a span that is there.
@@ -85,7 +84,7 @@ pub(crate) fn blocks_of<T: Table + ?Sized>(
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: &pb::PlaceReplacements,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     let meant = meant(context.shard, &*context.tx, op)?;
     check_services(meant.indexes.len(), &choices.block_services)?;

@@ -5,12 +5,11 @@ use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_services, garbage, placed_blocks};
-use crate::machine::Choices;
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: &pb::ReplaceBlocks,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let room = GARBAGE_BLOCKS_MAX.saturating_sub(row.garbage.len());

@@ -8,13 +8,12 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop};
 use crate::eden::{check_place, cut_note};
-use crate::machine::Choices;
 use crate::{schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: pb::StartEden,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     beside(context, op.directory)?;
     if choices.cookie == 0 {

@@ -9,14 +9,13 @@ use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::eden::{check_proven, garbage};
-use crate::machine::Choices;
 use crate::ops::place_replacements::{Meant, blocks_of};
 use crate::{counts, schema};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: &pb::SwapBlocks,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     let (eden, mut row) = context.eden(op.eden, op.cookie)?;
     let (Some(replacement), Some(pending)) = (row.replacement.take(), row.pending.take()) else {

@@ -8,13 +8,12 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 use crate::context::{Answer, Context, Stop, done};
 use crate::counts;
 use crate::eden::sums;
-use crate::machine::Choices;
 use crate::schema::{self, Key, ShardTable};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: &pb::SwapContents,
-    choices: &Choices,
+    choices: &pb::ChosenOp,
 ) -> Answer {
     let file = context.local(op.file)?;
     // To replicas of 0.1.0 a pipe is a file, too (SH-21).
