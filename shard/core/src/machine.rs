@@ -154,7 +154,7 @@ fn once<T: Table + ?Sized>(
     if transaction == 0 {
         return settle(context.time, Err(ShardError::Malformed.with("a step without a transaction").into()));
     }
-    if let Some(outcome) = outcome(context, TransactionId(transaction), step)? {
+    if let Some(outcome) = context.outcome(transaction, step)? {
         return Ok(outcome);
     }
     if transaction < context.meta().transactions_floor {
@@ -163,42 +163,39 @@ fn once<T: Table + ?Sized>(
     }
     let answer = run(context);
     let outcome = settle(context.time, answer)?;
-    remember(context, TransactionId(transaction), step, outcome.clone())?;
+    context.remember(transaction, step, outcome.clone())?;
     Ok(outcome)
 }
 
-/// The remembered outcome of a step.
-pub(crate) fn outcome<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
-    transaction: TransactionId,
-    step: Step,
-) -> Result<Option<pb::WriteResult>, TableError> {
-    let row: Option<pb::TransactionRow> =
-        schema::get(&*context.tx, &schema::transaction_key(transaction, step))?;
-    match row {
-        None => Ok(None),
-        Some(pb::TransactionRow { outcome: Some(outcome) }) => Ok(Some(outcome)),
-        Some(_) => Err(TableError("a transaction row without an outcome".to_owned())),
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// The remembered outcome of a step.
+    pub fn outcome(&self, transaction: u64, step: Step) -> Result<Option<pb::WriteResult>, TableError> {
+        match schema::get(&*self.tx, &schema::transaction_key(TransactionId(transaction), step))? {
+            None => Ok(None),
+            Some(pb::TransactionRow { outcome: Some(outcome) }) => Ok(Some(outcome)),
+            Some(_) => Err(TableError("a transaction row without an outcome".to_owned())),
+        }
     }
-}
 
-pub(crate) fn remember<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    transaction: TransactionId,
-    step: Step,
-    outcome: pb::WriteResult,
-) -> Result<(), TableError> {
-    let row = pb::TransactionRow { outcome: Some(outcome) };
-    context.put(schema::transaction_key(transaction, step), &row)
-}
+    /// The inode that a step has made, or 0.
+    pub fn made_by(&self, transaction: u64, step: Step) -> Result<u64, TableError> {
+        match self.outcome(transaction, step)?.and_then(|outcome| outcome.result) {
+            Some(pb::write_result::Result::Link(reply)) => Ok(reply.inode),
+            _ => Ok(0),
+        }
+    }
 
-/// Undoing a step that has not come yet forbids it: were it only late, it would run after its undo.
-pub(crate) fn forbid<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    transaction: u64,
-    step: Step,
-) -> Result<(), TableError> {
-    let error = ShardError::StaleSession.with("undone before it came");
-    let refused = result(context.time, pb::write_result::Result::Error(error));
-    remember(context, TransactionId(transaction), step, refused)
+    fn remember(&mut self, transaction: u64, step: Step, outcome: pb::WriteResult) -> Result<(), TableError> {
+        let row = pb::TransactionRow { outcome: Some(outcome) };
+        self.put(schema::transaction_key(TransactionId(transaction), step), &row)
+    }
+
+    /// Undoing a step that has not come yet forbids it: were it only late, it would run after its undo.
+    pub fn forbid_if_late(&mut self, transaction: u64, step: Step) -> Result<(), TableError> {
+        if self.outcome(transaction, step)?.is_some() {
+            return Ok(());
+        }
+        let error = ShardError::StaleSession.with("undone before it came");
+        self.remember(transaction, step, result(self.time, pb::write_result::Result::Error(error)))
+    }
 }

@@ -5,11 +5,10 @@
 use bytes::Bytes;
 use eggs_machine::Table;
 use eggs_proto::limits::MKDIR_NAMES_MAX;
-use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use super::create_directory::make;
 use crate::context::{Answer, Context, Stop, check_name, done, linked, local_directory};
-use crate::machine::outcome;
 use crate::schema::{self, ShardTable, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(
@@ -65,11 +64,7 @@ pub(crate) fn undo<T: Table + ?Sized>(
     op: &pb::DiscardDirectories,
 ) -> Answer {
     let first = local_directory(context.shard, op.directory)?;
-    let made = outcome(context, TransactionId(op.transaction), Step::CreateDirectories)?;
-    let made = match made.and_then(|outcome| outcome.result) {
-        Some(pb::write_result::Result::Link(reply)) => reply.inode,
-        _ => 0,
-    };
+    let made = context.made_by(op.transaction, Step::CreateDirectories)?;
     if made != first.0 || op.names.len() >= MKDIR_NAMES_MAX {
         return Err(ShardError::Changed.with("this transaction did not make the directories").into());
     }

@@ -2,10 +2,9 @@
 //! Undo, DiscardDirectory: it goes, as if it had never been.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done, linked, local_directory, permissions};
-use crate::machine::outcome;
 use crate::schema::{self, ShardTable, Step};
 use crate::xattrs;
 
@@ -46,11 +45,7 @@ pub(crate) fn make<T: Table + ?Sized>(
 
 pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::DiscardDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
-    let made = outcome(context, TransactionId(op.transaction), Step::CreateDirectory)?;
-    let made = match made.and_then(|outcome| outcome.result) {
-        Some(pb::write_result::Result::Link(reply)) => reply.inode,
-        _ => 0,
-    };
+    let made = context.made_by(op.transaction, Step::CreateDirectory)?;
     if made != directory.0 {
         return Err(ShardError::Changed.with("this transaction did not make the directory").into());
     }

@@ -7,7 +7,6 @@ use eggs_proto::{Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, check_name, done, local_directory};
 use crate::dead_edges::Death;
-use crate::machine::{forbid, outcome};
 use crate::schema::{self, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockDeadEdge) -> Answer {
@@ -22,13 +21,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 pub(crate) fn free<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::FreeDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     check_name(&op.name)?;
-    let transaction = TransactionId(op.transaction);
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
-    if outcome(context, transaction, Step::LockDeadEdge)?.is_none() {
-        forbid(context, op.transaction, Step::LockDeadEdge)?;
-    }
-    let key = schema::dead_key(directory, &op.name, death.died_at);
-    let row: Option<pb::DeadEdgeRow> = schema::get(&*context.tx, &key)?;
+    context.forbid_if_late(op.transaction, Step::LockDeadEdge)?;
+    let row: Option<pb::DeadEdgeRow> = schema::get(&*context.tx, &death.key())?;
     match row.filter(|row| row.transaction == op.transaction) {
         Some(row) if op.lives => context.disown(death, &row)?,
         Some(row) => context.lock_dead_edge(death, &row, TransactionId(0))?,

@@ -3,10 +3,9 @@
 //! Undo, UnlockDirectory. That also ends the lock of a directory that was revived.
 
 use eggs_machine::Table;
-use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done, local_directory};
-use crate::machine::{forbid, outcome};
 use crate::schema::{self, ShardTable, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockDirectory) -> Answer {
@@ -48,10 +47,8 @@ pub(crate) fn removed<T: Table + ?Sized>(
 
 pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::UnlockDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
-    let transaction = TransactionId(op.transaction);
-    let revived = outcome(context, transaction, Step::ReviveDirectory)?.is_some();
-    if !revived && outcome(context, transaction, Step::LockDirectory)?.is_none() {
-        forbid(context, op.transaction, Step::LockDirectory)?;
+    if context.outcome(op.transaction, Step::ReviveDirectory)?.is_none() {
+        context.forbid_if_late(op.transaction, Step::LockDirectory)?;
     }
     let key = schema::directory_key(directory);
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &key)?;

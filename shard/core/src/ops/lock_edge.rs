@@ -6,7 +6,6 @@ use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, done, local_directory};
 use crate::edges::quoted;
-use crate::machine::{forbid, outcome};
 use crate::schema::{self, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockEdge) -> Answer {
@@ -23,9 +22,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::UnlockEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let edge = context.edge(directory, &op.name)?;
-    if outcome(context, TransactionId(op.transaction), Step::LockEdge)?.is_none() {
-        forbid(context, op.transaction, Step::LockEdge)?;
-    }
+    context.forbid_if_late(op.transaction, Step::LockEdge)?;
     if let Some(mut edge) = edge.filter(|edge| edge.transaction == op.transaction) {
         edge.transaction = 0;
         context.put(schema::living_key(directory, &op.name), &edge)?;

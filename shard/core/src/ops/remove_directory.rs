@@ -1,11 +1,10 @@
 //! RemoveDirectory, a step: a directory that the transaction has locked, and whose name is gone, loses its owner.
 
 use eggs_machine::Table;
-use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
+use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::set_owner::leave;
 use crate::context::{Answer, Context, done, local_directory};
-use crate::machine::outcome;
 use crate::schema::{self, Step};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RemoveDirectory) -> Answer {
@@ -16,7 +15,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         return Err(ShardError::Changed.with(format_args!("directory {directory} is not locked")).into());
     };
     // A directory that was revived in vain was in no other.
-    if outcome(context, TransactionId(op.transaction), Step::ReviveDirectory)?.is_none() {
+    if context.outcome(op.transaction, Step::ReviveDirectory)?.is_none() {
         leave(context, &mut row);
     }
     row.owner = 0;
