@@ -52,8 +52,8 @@ pub(crate) fn list<T: Table + ?Sized>(
         }
         return Err(ShardError::NotFound.with(format_args!("directory {directory}")).into());
     };
-    if !op.dead {
-        whole(view, directory, &row, Time(op.at))??;
+    if !op.dead && !removal::is_whole(view, directory, &row, Time(op.at))? {
+        return Err(not_kept(format_args!("directory {directory}"), Time(row.whole_since)).into());
     }
     if op.prefix.len() > NAME_BYTES_MAX || op.prefix.contains(&0) || op.after_name.contains(&0) {
         return Err(ShardError::InvalidName.with("prefix or start of a listing").into());
@@ -73,19 +73,6 @@ pub(crate) fn list<T: Table + ?Sized>(
         page.at(directory, Time(op.at), is_known)?;
     }
     Ok(page.reply)
-}
-
-/// Refuses an instant (0: now) before the oldest at which everything is there that the directory held.
-pub(crate) fn whole<T: Table + ?Sized>(
-    view: &T,
-    directory: InodeId,
-    row: &pb::DirectoryRow,
-    at: Time,
-) -> Result<Result<(), pb::Error>, TableError> {
-    if removal::is_whole(view, directory, row, at)? {
-        return Ok(Ok(()));
-    }
-    Ok(Err(not_kept(format_args!("directory {directory}"), Time(row.whole_since))))
 }
 
 /// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many transactions, that is assumed.

@@ -5,9 +5,9 @@ use eggs_proto::limits::WALK_COMPONENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb, policy};
 
 use crate::cluster::Cluster;
-use crate::context::check_name;
+use crate::context::{Stop, check_name};
 use crate::edges::{Lookup, Seen, quoted, resolve};
-use crate::{list, past, read, removal, schema, trees};
+use crate::{past, read, removal, schema, trees};
 
 /// Resolves the components, and those of the second walk; `views` gives the state of the shards led here.
 ///
@@ -55,37 +55,38 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
     let mut led = true;
     for name in &walk.components {
         let here = InodeId(reply.inode);
-        let stopped = match next(view, here, directory.as_ref(), name, walk)? {
-            Ok(Seen { locked_by, .. }) if locked_by != 0 => {
-                reply.locked_by = locked_by;
+        let seen = match next(view, here, directory.as_ref(), name, walk) {
+            Ok(seen) => seen,
+            Err(Stop::Refused(error)) => {
+                reply.stopped = Some(error);
                 break;
             }
-            Ok(Seen { target, created_at, died_at, .. }) => {
-                let there = views(target.shard());
-                // It was moved away from here, and purged elsewhere.
-                if let Some(there) = there
-                    && !at.is_unset()
-                    && read::is_gone(there, target)?
-                {
-                    reply.stopped = Some(read::not_kept(quoted(name), died_at.max(at.next())));
-                    break;
-                }
-                reply.consumed += 1;
-                reply.inode = target.0;
-                reply.directory = here.0;
-                reply.created_at = created_at;
-                let Some(there) = there else {
-                    led = false;
-                    break;
-                };
-                view = there;
-                directory = enter(view, target, &mut policies)?;
-                continue;
-            }
-            Err(error) => error,
+            Err(Stop::Failed(error)) => return Err(error),
         };
-        reply.stopped = Some(stopped);
-        break;
+        let Seen { target, created_at, died_at, locked_by, .. } = seen;
+        if locked_by != 0 {
+            reply.locked_by = locked_by;
+            break;
+        }
+        let there = views(target.shard());
+        // It was moved away from here, and purged elsewhere.
+        if let Some(there) = there
+            && !at.is_unset()
+            && read::is_gone(there, target)?
+        {
+            reply.stopped = Some(read::not_kept(quoted(name), died_at.max(at.next())));
+            break;
+        }
+        reply.consumed += 1;
+        reply.inode = target.0;
+        reply.directory = here.0;
+        reply.created_at = created_at;
+        let Some(there) = there else {
+            led = false;
+            break;
+        };
+        view = there;
+        directory = enter(view, target, &mut policies)?;
     }
     if led {
         describe(view, walk, directory, cluster, &mut reply)?;
@@ -117,13 +118,11 @@ fn next<T: Table + ?Sized>(
     row: Option<&pb::DirectoryRow>,
     name: &[u8],
     walk: &pb::Walk,
-) -> Result<Result<Seen, pb::Error>, TableError> {
+) -> Result<Seen, Stop> {
     if !here.is_directory() {
-        return Ok(Err(ShardError::NotDirectory.with(format_args!("inode {here}"))));
+        return Err(ShardError::NotDirectory.with(format_args!("inode {here}")).into());
     }
-    if let Err(error) = check_name(name) {
-        return Ok(Err(error));
-    }
+    check_name(name)?;
     let at = Time(walk.at);
     let found = if row.is_some() { resolve(view, here, name, at)? } else { Lookup::Nothing };
     let mut edge = match found {
@@ -138,7 +137,7 @@ fn next<T: Table + ?Sized>(
         } else if let Some(known) = walk.exchanged.iter().find(|known| known.transaction == seen.locked_by) {
             let target = InodeId(known.target);
             if target.is_null() || target.kind().is_none() {
-                return Ok(Err(ShardError::Malformed.with(format_args!("exchanged with {target}"))));
+                return Err(ShardError::Malformed.with(format_args!("exchanged with {target}")).into());
             }
             let created_at = known.exchanged_at;
             *seen = Seen { target, created_at, died_at: Time::ZERO, locked_by: 0, is_hidden: false };
@@ -149,17 +148,17 @@ fn next<T: Table + ?Sized>(
         transaction => !walk.moved.contains(&transaction),
     });
     if let Some(edge) = edge {
-        return Ok(Ok(edge));
+        return Ok(edge);
     }
-    let Some(row) = row else { return Ok(Err(ShardError::NotFound.with(quoted(name)))) };
+    let Some(row) = row else { return Err(ShardError::NotFound.with(quoted(name)).into()) };
     // It may have been there, and be removed since.
-    if let Err(collected) = list::whole(view, here, row, at)? {
-        return Ok(Err(collected));
+    if !removal::is_whole(view, here, row, at)? {
+        return Err(read::not_kept(format_args!("directory {here}"), Time(row.whole_since)).into());
     }
     if found == Lookup::Thinned && !removal::is_known(view, here, row, at)? {
-        return Ok(Err(read::not_kept(quoted(name), Time(row.removed_until))));
+        return Err(read::not_kept(quoted(name), Time(row.removed_until)).into());
     }
-    Ok(Err(ShardError::NotFound.with(quoted(name))))
+    Err(ShardError::NotFound.with(quoted(name)).into())
 }
 
 /// Attributes and spans of the inode where the walk ended.
