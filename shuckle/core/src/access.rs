@@ -63,20 +63,15 @@ pub(crate) fn access_counts<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb
 }
 
 /// Checks a request about users or invitations, or to close the cluster.
-pub(crate) fn request<T: Table + ?Sized>(
-    view: &T,
-    command: Command,
-) -> Result<Result<Step, pb::Error>, TableError> {
-    if let Err(error) = upgraded(view, "users, invitations and a closed cluster are")? {
-        return Ok(Err(error));
+pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+    upgraded(view, "users, invitations and a closed cluster are")?;
+    match &command {
+        Command::AddUser(op) => validate::add_user(op)?,
+        Command::RemoveUser(op) => validate::user_name(&op.name)?,
+        Command::Invite(op) => validate::invite(op)?,
+        _ => {}
     }
-    let checked = match &command {
-        Command::AddUser(op) => validate::add_user(op),
-        Command::RemoveUser(op) => validate::user_name(&op.name),
-        Command::Invite(op) => validate::invite(op),
-        _ => Ok(()),
-    };
-    Ok(checked.map(|()| log(command)))
+    Ok(log(command))
 }
 
 /// RG-24.
@@ -157,11 +152,11 @@ pub(crate) mod tests {
         let close = || Command::Close(pb::Close {});
         let mut old = MemoryTable::default();
         apply(&mut old, 1, founded(1, 1));
-        let refusal = request(&old, close()).unwrap().unwrap_err();
+        let Err(Stop::Refused(refusal)) = request(&old, close()) else { panic!("not refused") };
         assert!(refusal.message.contains("until all hosts are upgraded"), "{}", refusal.message);
         let mut table = upgraded_cluster();
         assert!(!access(&table).closed);
-        assert_eq!(request(&table, close()).unwrap(), Ok(log(close())));
+        assert_eq!(request(&table, close()).unwrap(), log(close()));
         let closed = Some(pb::Access { closed: true, ..pb::Access::default() });
         assert_eq!(apply(&mut table, 3, close()), Reply::Registered(pb::Registered { access: closed }));
         apply(&mut table, 4, founded(2, 1));

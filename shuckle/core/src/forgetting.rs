@@ -1,12 +1,12 @@
 //! Forgets disks that are gone for good, if people ask for it and nothing is on them (RG-20).
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::Table;
 use eggs_proto::flags::{DECOMMISSIONED, LOST, STALE};
 use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, Step, log};
-use crate::machine::conflict;
+use crate::machine::{Stop, conflict};
 use crate::repairs::{Emptying, emptying};
 use crate::validate;
 
@@ -18,20 +18,16 @@ impl Health {
         view: &T,
         op: &pb::ForgetBlockServices,
         now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
-        if let Err(error) = validate::forget_block_services(op) {
-            return Ok(Err(error));
-        }
+    ) -> Result<Step, Stop> {
+        validate::forget_block_services(op)?;
         let map = self.map(view, now, false)?;
         for id in op.block_services.iter().copied().map(BlockServiceId) {
-            if let Err(error) = may_be_forgotten(&map, id) {
-                return Ok(Err(error));
-            }
+            may_be_forgotten(&map, id)?;
         }
         for id in op.block_services.iter().copied().map(BlockServiceId) {
             self.forget_service(id);
         }
-        Ok(Ok(log(Command::ForgetBlockServices(op.clone()))))
+        Ok(log(Command::ForgetBlockServices(op.clone())))
     }
 }
 

@@ -21,6 +21,7 @@ use crate::away::Outlooks;
 use crate::claims::{Claims, Taken};
 use crate::cuts::Detours;
 use crate::forgetting::is_forgotten;
+use crate::machine::Stop;
 use crate::mounts::Mounts;
 use crate::shared_map::LastMap;
 use crate::shares::Janitors;
@@ -181,39 +182,39 @@ impl Health {
         let step = match op {
             Op::Hello(_) => match machine::hello(view)? {
                 Some(hello) => Ok(Step::Answer(Reply::Hello(hello))),
-                None => Err(RegistryError::Busy.with("the cluster is being created")),
+                None => Err(machine::founding().into()),
             },
             Op::Map(op) => Ok(Step::Answer(Reply::Map(self.shared_map(view, op, now)?.answer(op, now)))),
-            Op::ReportBlocks(op) => self.report_blocks(view, op, now)?,
-            Op::SetFlags(op) => set_flags(view, op)?,
-            Op::RegisterStore(op) => self.register_store(view, op, now)?,
-            Op::RegisterBlockServices(op) => self.register_block_services(view, op, now)?,
-            Op::SetReplicas(op) => self.set_replicas(view, op, now)?,
-            Op::DrainHost(op) => members::drain_host(view, op)?,
+            Op::ReportBlocks(op) => self.report_blocks(view, op, now),
+            Op::SetFlags(op) => set_flags(view, op),
+            Op::RegisterStore(op) => self.register_store(view, op, now),
+            Op::RegisterBlockServices(op) => self.register_block_services(view, op, now),
+            Op::SetReplicas(op) => self.set_replicas(view, op, now),
+            Op::DrainHost(op) => members::drain_host(view, op),
             Op::RegisterJanitor(op) => {
-                self.register_janitor(view, op, now)?.inspect(|_| self.note_outlooks(op))
+                self.register_janitor(view, op, now).inspect(|_| self.note_outlooks(op))
             }
             Op::ListBadBlocks(op) => self.list_bad_blocks(op),
-            Op::PutJob(op) => janitor::put_job(view, op)?,
-            Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now)?,
-            Op::PutPin(op) => pins::request(view, Command::PutPin(op.clone()))?,
-            Op::DeletePin(op) => pins::request(view, Command::DeletePin(op.clone()))?,
+            Op::PutJob(op) => janitor::put_job(view, op),
+            Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now),
+            Op::PutPin(op) => pins::request(view, Command::PutPin(op.clone())),
+            Op::DeletePin(op) => pins::request(view, Command::DeletePin(op.clone())),
             // These are read with `list_pins`, after the others have confirmed that this one still leads.
-            Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`")),
-            Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op))?,
+            Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
+            Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
             Op::RegisterMount(op) => self.register_mount(op, now),
             Op::ListMounts(_) => Ok(Step::Answer(Reply::ListMounts(self.list_mounts(now)))),
             // Passes are made with `get_pass`, after the others have confirmed that this one still leads.
-            Op::GetPass(_) => Err(RegistryError::Internal.with("passes are made by `get_pass`")),
-            Op::AddUser(op) => access::request(view, Command::AddUser(op.clone()))?,
-            Op::RemoveUser(op) => access::request(view, Command::RemoveUser(op.clone()))?,
+            Op::GetPass(_) => Err(RegistryError::Internal.with("passes are made by `get_pass`").into()),
+            Op::AddUser(op) => access::request(view, Command::AddUser(op.clone())),
+            Op::RemoveUser(op) => access::request(view, Command::RemoveUser(op.clone())),
             Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(users::list(view)?))),
-            Op::Invite(op) => access::request(view, Command::Invite(op.clone()))?,
+            Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
             // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks it again.
-            Op::Join(op) => invitations::request(view, op, Time::ZERO)?,
-            Op::Close(op) => self.close(view, *op, now)?,
+            Op::Join(op) => invitations::request(view, op, Time::ZERO),
+            Op::Close(op) => self.close(view, *op, now),
         };
-        Ok(step.unwrap_or_else(|error| Step::Answer(Reply::Error(error))))
+        step.or_else(|stop| stop.reply().map(Step::Answer))
     }
 
     /// The next command that the leader logs by itself: an epoch that is due, or planned changes of groups. Call this again
@@ -250,12 +251,8 @@ impl Health {
         view: &T,
         op: &pb::RegisterBlockServices,
         now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
-        if let Err(error) =
-            validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)
-        {
-            return Ok(Err(error));
-        }
+    ) -> Result<Step, Stop> {
+        validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
         let stores_usage = usage::is_stored(view)?;
         let mut changed = Vec::new();
         let mut heard = Vec::new();
@@ -291,19 +288,21 @@ impl Health {
             heard.push((id, health));
         }
         if let Some(error) = refused {
-            return Ok(Err(error));
+            return Err(error.into());
         }
         if self.services.len() + new > BLOCK_SERVICES_MAX {
-            return Ok(Err(RegistryError::Malformed.with("the cluster has no room for more block services")));
+            return Err(RegistryError::Malformed
+                .with("the cluster has no room for more block services")
+                .into());
         }
         self.services.extend(heard);
         if changed.is_empty() {
-            return Ok(Ok(registered()));
+            return Ok(registered());
         }
         let (address, failure_domain) = (op.address.clone(), op.failure_domain.clone());
         let put =
             pb::PutBlockServices { address, failure_domain, block_services: changed, host: op.host.clone() };
-        Ok(Ok(log(Command::PutBlockServices(put))))
+        Ok(log(Command::PutBlockServices(put)))
     }
 
     /// RG-3: a disk that works is served by one process, and its copies by none. A disk that its host reports as lost
@@ -351,18 +350,13 @@ impl Health {
         view: &T,
         op: &pb::ReportBlocks,
         now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
-        if let Err(error) = validate::reported_blocks(op) {
-            return Ok(Err(error));
-        }
+    ) -> Result<Step, Stop> {
+        validate::reported_blocks(op)?;
         let mut known = BTreeSet::new();
         for block in &op.blocks {
             let id = BlockServiceId(block.block_service);
-            if !known.contains(&id) {
-                if schema::block_service(view, id)?.is_none() {
-                    return Ok(Err(RegistryError::NotFound.with(id)));
-                }
-                known.insert(id);
+            if known.insert(id) && schema::block_service(view, id)?.is_none() {
+                return Err(RegistryError::NotFound.with(id).into());
             }
         }
         for block in &op.blocks {
@@ -377,7 +371,7 @@ impl Health {
                 reports.more = reports.more.saturating_add(1);
             }
         }
-        Ok(Ok(registered()))
+        Ok(registered())
     }
 
     /// Forgets everything that was heard about it.
@@ -448,16 +442,14 @@ fn worth_logging(known: &pb::BlockServiceRow, row: &pb::BlockServiceRow) -> bool
     moved || capacity
 }
 
-fn set_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Result<Result<Step, pb::Error>, TableError> {
-    if let Err(error) = validate::set_flags(op) {
-        return Ok(Err(error));
-    }
+fn set_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Result<Step, Stop> {
+    validate::set_flags(op)?;
     for id in op.block_services.iter().copied().map(BlockServiceId) {
         if schema::block_service(view, id)?.is_none() {
-            return Ok(Err(RegistryError::NotFound.with(id)));
+            return Err(RegistryError::NotFound.with(id).into());
         }
     }
-    Ok(Ok(log(Command::SetFlags(op.clone()))))
+    Ok(log(Command::SetFlags(op.clone())))
 }
 
 pub(crate) fn registered() -> Step {

@@ -50,21 +50,17 @@ pub(crate) fn invite<T: Table + ?Sized>(
 /// # Errors
 /// If the table cannot be read.
 pub fn let_in<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) -> Result<Step, TableError> {
-    Ok(request(view, op, time)?.unwrap_or_else(|error| Step::Answer(Reply::Error(error))))
+    request(view, op, time).or_else(|stop| stop.reply().map(Step::Answer))
 }
 
 /// A number that is not good is refused at once, so strangers cannot fill the log.
-pub(crate) fn request<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::Join,
-    time: Time,
-) -> Result<Result<Step, pb::Error>, TableError> {
+pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) -> Result<Step, Stop> {
     if op.number.len() > validate::SHOWN_SECRET_BYTES_MAX {
-        return Ok(Err(refusal()));
+        return Err(refusal().into());
     }
     let row = schema::invitation(view, blake3::hash(&op.number).as_bytes())?;
     let is_good = row.is_some_and(|row| !row.used && time.0 < row.until);
-    Ok(if is_good { Ok(log(Command::Join(op.clone()))) } else { Err(refusal()) })
+    if is_good { Ok(log(Command::Join(op.clone()))) } else { Err(refusal().into()) }
 }
 
 /// Uses the number up. The service adds the secret to the answer.
@@ -103,10 +99,10 @@ mod tests {
 
     fn join(table: &mut MemoryTable, time: u64, number: u64) -> bool {
         let op = pb::Join { number: Bytes::copy_from_slice(&number.to_le_bytes()) };
-        match request(table, &op, Time(time)).unwrap() {
+        match request(table, &op, Time(time)) {
             Ok(_) => matches!(apply(table, time, Command::Join(op)), Reply::Join(_)),
-            Err(error) => {
-                assert_eq!(error, refusal());
+            Err(stop) => {
+                assert_eq!(stop.reply().unwrap(), Reply::Error(refusal()));
                 assert_eq!(apply(table, time, Command::Join(op)), Reply::Error(refusal()), "the same words");
                 false
             }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::Table;
 use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, pb};
 use pb::JanitorTaskKind::JanitorTaskCollect;
 use pb::registry_command::Command;
@@ -12,6 +12,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Health, REPORTED_PER_SERVICE_MAX, Reported, Step, log, registered};
 use crate::level::upgraded;
+use crate::machine::Stop;
 use crate::{schema, validate};
 
 /// The most reported blocks in one answer, always of whole block services. The janitor gets all of them in several
@@ -26,12 +27,10 @@ impl Health {
         view: &T,
         op: &pb::RegisterJanitor,
         now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
-        if let Err(error) = validate::register_janitor(op) {
-            return Ok(Err(error));
-        }
+    ) -> Result<Step, Stop> {
+        validate::register_janitor(op)?;
         if !self.janitors.hear(op, now) {
-            return Ok(Ok(registered()));
+            return Ok(registered());
         }
         let mut jobs = Vec::new();
         for progress in &op.jobs {
@@ -42,9 +41,9 @@ impl Health {
             }
         }
         if jobs.is_empty() {
-            return Ok(Ok(registered()));
+            return Ok(registered());
         }
-        Ok(Ok(log(Command::PutJobProgress(pb::PutJobProgress { jobs }))))
+        Ok(log(Command::PutJobProgress(pb::PutJobProgress { jobs })))
     }
 
     pub(crate) fn janitor_info(&self, now: Time) -> Option<pb::JanitorInfo> {
@@ -52,9 +51,9 @@ impl Health {
     }
 
     /// Forgets repaired blocks, and lists the reported ones by block service and block.
-    pub(crate) fn list_bad_blocks(&mut self, op: &pb::ListBadBlocks) -> Result<Step, pb::Error> {
+    pub(crate) fn list_bad_blocks(&mut self, op: &pb::ListBadBlocks) -> Result<Step, Stop> {
         if op.forget.len() > validate::REPORT_BLOCKS_MAX {
-            return Err(RegistryError::Malformed.with("too many blocks to forget at once"));
+            return Err(RegistryError::Malformed.with("too many blocks to forget at once").into());
         }
         for block in &op.forget {
             self.forget_report(BlockServiceId(block.block_service), block.block);
@@ -78,20 +77,12 @@ fn bad_block(service: BlockServiceId, block: u64, reported: &Reported) -> pb::Ba
 }
 
 /// Checks a request to add or end a job.
-pub(crate) fn put_job<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::PutJob,
-) -> Result<Result<Step, pb::Error>, TableError> {
-    if let Err(error) = validate::put_job(op) {
-        return Ok(Err(error));
+pub(crate) fn put_job<T: Table + ?Sized>(view: &T, op: &pb::PutJob) -> Result<Step, Stop> {
+    validate::put_job(op)?;
+    if op.id == 0 && op.kind() == JanitorTaskCollect {
+        upgraded(view, "snapshots and collection are")?;
     }
-    if op.id == 0
-        && op.kind() == JanitorTaskCollect
-        && let Err(error) = upgraded(view, "snapshots and collection are")?
-    {
-        return Ok(Err(error));
-    }
-    Ok(Ok(log(Command::PutJob(op.clone()))))
+    Ok(log(Command::PutJob(op.clone())))
 }
 
 /// Whether the job under way does what is asked for.

@@ -9,18 +9,19 @@ use eggs_proto::{RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, ServiceHealth, Step};
+use crate::machine::Stop;
 use crate::schema::kind_name;
 use crate::{access, machine, schema};
 
 /// A refusal before all hosts are upgraded: replicas of an earlier version do not know what
 /// is asked for, and would not store what the others do. `what` says what is not possible yet, with its verb.
-pub(crate) fn upgraded<T: Table + ?Sized>(view: &T, what: &str) -> Result<Result<(), pb::Error>, TableError> {
-    let Some(meta) = schema::meta(view)? else { return Ok(Err(machine::founding())) };
+pub(crate) fn upgraded<T: Table + ?Sized>(view: &T, what: &str) -> Result<(), Stop> {
+    let meta = schema::meta(view)?.ok_or_else(machine::founding)?;
     if meta.level < LEVEL_PAST {
         let message = format!("{what} not possible until all hosts are upgraded");
-        return Ok(Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }));
+        return Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }.into());
     }
-    Ok(Ok(()))
+    Ok(())
 }
 
 /// Refuses a store that applies commands as an older version does, or may do so after its next start.
@@ -44,14 +45,9 @@ pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error>
 
 impl Health {
     /// Checks a request to close the cluster. It is refused while a block service runs that would go on answering everybody.
-    pub(crate) fn close<T: Table + ?Sized>(
-        &self,
-        view: &T,
-        op: pb::Close,
-        now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
+    pub(crate) fn close<T: Table + ?Sized>(&self, view: &T, op: pb::Close, now: Time) -> Result<Step, Stop> {
         let step = access::request(view, Command::Close(op))?;
-        if step.is_err() || schema::meta(view)?.is_some_and(|meta| meta.closed) {
+        if schema::meta(view)?.is_some_and(|meta| meta.closed) {
             return Ok(step);
         }
         let is_old =
@@ -61,13 +57,13 @@ impl Health {
                 "the cluster cannot be closed while the block service at {address} is of an earlier version: \
                  install the current version of EggsFS there"
             );
-            return Ok(Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }));
+            return Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }.into());
         }
         if self.patient(now) {
             let rows = schema::block_services(view)?;
             if let Some((_, row)) = rows.iter().find(|(id, _)| !self.services.contains_key(id)) {
                 let what = format!("the block service at {} has not said its version yet", row.address);
-                return Ok(Err(RegistryError::Busy.with(what)));
+                return Err(RegistryError::Busy.with(what).into());
             }
         }
         Ok(step)

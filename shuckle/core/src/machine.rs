@@ -18,10 +18,21 @@ use crate::{access, forgetting, invitations, janitor, pins, schema, usage, users
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RegistryMachine;
 
-/// Why a command is not applied.
+/// Why a request is not logged, or a command is not applied.
+#[derive(Debug)]
 pub(crate) enum Stop {
     Refused(pb::Error),
     Failed(TableError),
+}
+
+impl Stop {
+    /// A refusal is a reply. A failure of the table never is.
+    pub(crate) fn reply(self) -> Result<Reply, TableError> {
+        match self {
+            Stop::Refused(error) => Ok(Reply::Error(error)),
+            Stop::Failed(error) => Err(error),
+        }
+    }
 }
 
 impl From<TableError> for Stop {
@@ -68,12 +79,7 @@ impl Machine for RegistryMachine {
             Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
             None => Err(RegistryError::Malformed.with("command").into()),
         };
-        let result = match result {
-            Ok(reply) => reply,
-            Err(Stop::Refused(error)) => Reply::Error(error),
-            Err(Stop::Failed(error)) => return Err(error),
-        };
-        let reply = pb::RegistryReply { header: None, result: Some(result) };
+        let reply = pb::RegistryReply { header: None, result: Some(result.or_else(Stop::reply)?) };
         Ok(Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() })
     }
 }

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::Table;
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::{GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, Step, log};
-use crate::machine::{of_kind, unknown_host};
+use crate::machine::{Stop, of_kind, unknown_host};
 use crate::stores::name;
 use crate::{schema, validate};
 
@@ -23,11 +23,8 @@ impl Health {
         view: &T,
         op: &pb::SetReplicas,
         now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
-        let group = match validate::group(op.group) {
-            Ok(group) => group,
-            Err(error) => return Ok(Err(error)),
-        };
+    ) -> Result<Step, Stop> {
+        let group = validate::group(op.group)?;
         let replicas = schema::meta(view)?.map_or(1, |meta| meta.replicas) as usize;
         let row = schema::group(view, group)?.unwrap_or_default();
         let rows: Rows = schema::stores(view)?.into_iter().collect();
@@ -38,7 +35,7 @@ impl Health {
         });
         let (Some(current), Some(present)) = (current, present) else {
             let what = format_args!("{group}, which has not had a leader yet,");
-            return Ok(Err(RegistryError::UnknownMember.with(what)));
+            return Err(RegistryError::UnknownMember.with(what).into());
         };
         let mut voters = if op.wanted.is_empty() { current.voters.clone() } else { op.wanted.clone() };
         voters.sort_unstable();
@@ -69,24 +66,21 @@ impl Health {
                     "it became the leader a moment ago, and not all hosts have reported to it yet: {}",
                     error.message
                 );
-                return Ok(Err(RegistryError::Busy.with(what)));
+                return Err(RegistryError::Busy.with(what).into());
             }
-            return Ok(Err(error));
+            return Err(error.into());
         }
         let put =
             pb::PutGroup { group: op.group, founding: Vec::new(), wanted: Some(wanted), membership: None };
-        Ok(Ok(log(Command::PutGroups(pb::PutGroups { groups: vec![put] }))))
+        Ok(log(Command::PutGroups(pb::PutGroups { groups: vec![put] })))
     }
 }
 
-pub(crate) fn drain_host<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::DrainHost,
-) -> Result<Result<Step, pb::Error>, TableError> {
+pub(crate) fn drain_host<T: Table + ?Sized>(view: &T, op: &pb::DrainHost) -> Result<Step, Stop> {
     if !schema::stores(view)?.iter().any(|(_, row)| row.host == op.host) {
-        return Ok(Err(unknown_host(&op.host)));
+        return Err(unknown_host(&op.host).into());
     }
-    Ok(Ok(log(Command::DrainHost(op.clone()))))
+    Ok(log(Command::DrainHost(op.clone())))
 }
 
 struct Check<'a> {

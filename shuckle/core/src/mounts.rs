@@ -10,6 +10,7 @@ use eggs_proto::limits::{MESSAGE_BYTES_MAX, MOUNT_AWAY_AFTER, MOUNT_TEXT_BYTES_M
 use eggs_proto::{RegistryError, ServiceError, Time, pb};
 
 use crate::health::{Health, Step, registered};
+use crate::machine::Stop;
 use crate::validate::{self, HOST_BYTES_MAX};
 
 /// The most mounts that are remembered.
@@ -105,7 +106,7 @@ impl Mounts {
 }
 
 impl Health {
-    pub(crate) fn register_mount(&mut self, op: &pb::RegisterMount, now: Time) -> Result<Step, pb::Error> {
+    pub(crate) fn register_mount(&mut self, op: &pb::RegisterMount, now: Time) -> Result<Step, Stop> {
         let mount = validate::register_mount(op)?;
         self.mounts.report(mount, op.has_ended, now)?;
         Ok(registered())

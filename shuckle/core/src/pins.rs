@@ -39,18 +39,12 @@ fn is_over(pin: &pb::Pin, now: Time) -> bool {
 }
 
 /// Checks a request about snapshots or collection.
-pub(crate) fn request<T: Table + ?Sized>(
-    view: &T,
-    command: Command,
-) -> Result<Result<Step, pb::Error>, TableError> {
-    if let Err(error) = upgraded(view, "snapshots and collection are")? {
-        return Ok(Err(error));
+pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+    upgraded(view, "snapshots and collection are")?;
+    if let Command::PutPin(op) = &command {
+        validate::put_pin(op)?;
     }
-    let checked = match &command {
-        Command::PutPin(op) => validate::put_pin(op),
-        _ => Ok(()),
-    };
-    Ok(checked.map(|()| log(command)))
+    Ok(log(command))
 }
 
 pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutPin) -> Result<Reply, Stop> {
@@ -195,9 +189,9 @@ mod tests {
         let found = pb::FoundCluster { cluster_id: vec![1; 16].into(), replicas: 1, ..Default::default() };
         run(&mut table, Time(1), Command::Found(found));
         let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)) });
-        assert!(request(&table, command).unwrap().is_err());
+        assert!(matches!(request(&table, command), Err(Stop::Refused(_))));
         let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused });
         let table = founded();
-        assert!(matches!(request(&table, pause(true)).unwrap(), Ok(Step::Log(_))));
+        assert!(matches!(request(&table, pause(true)), Ok(Step::Log(_))));
     }
 }

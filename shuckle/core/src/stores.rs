@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::{GroupId, StoreId, Time, pb};
+use eggs_proto::{GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::StoreKind;
 use pb::registry_command::Command;
 
 use crate::claims::Taken;
 use crate::cuts::Hearing;
 use crate::health::{Health, Step, log, registered};
-use crate::machine::conflict;
+use crate::machine::{Stop, conflict};
 use crate::schema::kind_name;
 use crate::spans::Counted;
 use crate::{level, machine, schema, validate};
@@ -57,37 +57,34 @@ impl Health {
         view: &T,
         op: &pb::RegisterStore,
         now: Time,
-    ) -> Result<Result<Step, pb::Error>, TableError> {
+    ) -> Result<Step, Stop> {
         let level = self.level(view)?;
-        if let Err(error) = validate::register_store(op).and_then(|()| level::check(level, op)) {
-            return Ok(Err(error));
-        }
+        validate::register_store(op)?;
+        level::check(level, op)?;
         let id = StoreId(op.id);
         let row = schema::store(view, id)?;
         let others = schema::stores(view)?;
         let full = row.is_none() && others.len() >= validate::STORES_MAX;
         if full || (!self.stores.contains_key(&id) && self.stores.len() >= 2 * validate::STORES_MAX) {
-            let error =
-                pb::Error { message: "the cluster has no room for more stores".into(), ..malformed() };
-            return Ok(Err(error));
+            let message = "the cluster has no room for more stores".into();
+            return Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into());
         }
-        match self.one_of_a_kind(row.as_ref(), &others, id, op, now) {
-            Ok(None) => self.claims.settle((id.0, op.boot)),
-            Ok(Some(taken)) => return Ok(Err(self.claims.refuse((id.0, op.boot), &taken, now))),
-            Err(error) => return Ok(Err(error)),
+        if let Some(taken) = self.one_of_a_kind(row.as_ref(), &others, id, op, now)? {
+            return Err(self.claims.refuse((id.0, op.boot), &taken, now).into());
         }
+        self.claims.settle((id.0, op.boot));
         self.remember(&others, id, op, now);
         let moved = row.is_none_or(|row| row.host != op.host || row.address != op.address);
         if moved {
             let (host, address) = (op.host.clone(), op.address.clone());
-            return Ok(Ok(log(Command::PutStore(pb::PutStore { id: op.id, kind: op.kind, host, address }))));
+            return Ok(log(Command::PutStore(pb::PutStore { id: op.id, kind: op.kind, host, address })));
         }
         let groups = self.new_memberships(view, id, op)?;
         if !groups.is_empty() {
-            return Ok(Ok(log(Command::PutGroups(pb::PutGroups { groups }))));
+            return Ok(log(Command::PutGroups(pb::PutGroups { groups })));
         }
         let raise = self.raise(view, now)?;
-        Ok(Ok(raise.map_or_else(registered, |raise| log(Command::RaiseLevel(raise)))))
+        Ok(raise.map_or_else(registered, |raise| log(Command::RaiseLevel(raise))))
     }
 
     /// RG-5: one live process for each store, and one live store of a kind on each host. Returns the other one, if
@@ -301,11 +298,6 @@ impl Lead {
             progress: led.progress.clone(),
         }
     }
-}
-
-fn malformed() -> pb::Error {
-    use eggs_proto::{RegistryError, ServiceError};
-    RegistryError::Malformed.bare()
 }
 
 /// The name of a store in messages: `shard store 0x… on host c`.
