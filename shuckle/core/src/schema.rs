@@ -14,7 +14,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use eggs_machine::table::scan;
+use eggs_machine::table::{prefix_end, scan};
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, GroupId, Message, StoreId, pb};
@@ -22,19 +22,12 @@ use pb::StoreKind;
 
 pub(crate) const META: &[u8] = b"M";
 const BLOCK_SERVICES: &[u8] = b"B";
-const BLOCK_SERVICES_END: &[u8] = b"C";
 const GROUPS: &[u8] = b"G";
-const GROUPS_END: &[u8] = b"H";
 const INVITATIONS: &[u8] = b"I";
-const INVITATIONS_END: &[u8] = b"J";
 const JOBS: &[u8] = b"J";
-const JOBS_END: &[u8] = b"K";
 const PINS: &[u8] = b"P";
-const PINS_END: &[u8] = b"Q";
 const STORES: &[u8] = b"S";
-const STORES_END: &[u8] = b"T";
 const USERS: &[u8] = b"U";
-const USERS_END: &[u8] = b"V";
 
 /// The kind of store that holds replicas of the group; `None` if there is no such group.
 pub fn kind_of(group: GroupId) -> Option<StoreKind> {
@@ -69,19 +62,19 @@ pub fn kind_name(kind: StoreKind) -> &'static str {
 }
 
 pub(crate) fn block_service_key(id: BlockServiceId) -> Vec<u8> {
-    key(BLOCK_SERVICES, &id.0.to_be_bytes())
+    [BLOCK_SERVICES, &id.0.to_be_bytes()].concat()
 }
 
 pub(crate) fn group_key(group: GroupId) -> Vec<u8> {
-    key(GROUPS, &group.0.to_be_bytes())
+    [GROUPS, &group.0.to_be_bytes()].concat()
 }
 
 pub(crate) fn store_key(store: StoreId) -> Vec<u8> {
-    key(STORES, &store.0.to_be_bytes())
+    [STORES, &store.0.to_be_bytes()].concat()
 }
 
 pub(crate) fn job_key(id: u64) -> Vec<u8> {
-    key(JOBS, &id.to_be_bytes())
+    [JOBS, &id.to_be_bytes()].concat()
 }
 
 pub(crate) fn pin_key(directory: u64, name: &str) -> Vec<u8> {
@@ -89,15 +82,11 @@ pub(crate) fn pin_key(directory: u64, name: &str) -> Vec<u8> {
 }
 
 pub(crate) fn user_key(name: &str) -> Vec<u8> {
-    key(USERS, name.as_bytes())
+    [USERS, name.as_bytes()].concat()
 }
 
 pub(crate) fn invitation_key(number_hash: &[u8]) -> Vec<u8> {
-    key(INVITATIONS, number_hash)
-}
-
-fn key(tag: &[u8], id: &[u8]) -> Vec<u8> {
-    [tag, id].concat()
+    [INVITATIONS, number_hash].concat()
 }
 
 pub(crate) fn meta<T: Table + ?Sized>(table: &T) -> Result<Option<pb::RegistryMetaRow>, TableError> {
@@ -130,17 +119,17 @@ pub(crate) fn block_services<T: Table + ?Sized>(
     table: &T,
 ) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, TableError> {
     let id = |key| BlockServiceId(u64::from_be_bytes(key));
-    all(table, BLOCK_SERVICES, BLOCK_SERVICES_END, id, "block service row")
+    all(table, BLOCK_SERVICES, id, "block service row")
 }
 
 pub(crate) fn count_block_services<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
-    count(table, BLOCK_SERVICES, BLOCK_SERVICES_END)
+    count(table, BLOCK_SERVICES)
 }
 
 /// In the order of the groups.
 pub(crate) fn groups<T: Table + ?Sized>(table: &T) -> Result<Vec<(GroupId, pb::GroupRow)>, TableError> {
     let id = |key| GroupId(u16::from_be_bytes(key));
-    all(table, GROUPS, GROUPS_END, id, "group row")
+    all(table, GROUPS, id, "group row")
 }
 
 pub(crate) fn job<T: Table + ?Sized>(table: &T, id: u64) -> Result<Option<pb::Job>, TableError> {
@@ -149,7 +138,7 @@ pub(crate) fn job<T: Table + ?Sized>(table: &T, id: u64) -> Result<Option<pb::Jo
 
 /// In the order of their ids: the oldest first.
 pub(crate) fn jobs<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Job>, TableError> {
-    let rows = all(table, JOBS, JOBS_END, u64::from_be_bytes, "job row")?;
+    let rows = all(table, JOBS, u64::from_be_bytes, "job row")?;
     Ok(rows.into_iter().map(|(_, job)| job).collect())
 }
 
@@ -164,7 +153,7 @@ pub(crate) fn pin<T: Table + ?Sized>(
 /// By directory and name.
 pub(crate) fn pins<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Pin>, TableError> {
     let mut pins = Vec::new();
-    scan(table, PINS, PINS_END, |_, value| {
+    scan(table, PINS, &prefix_end(PINS), |_, value| {
         pins.push(decode(value, "snapshot row")?);
         Ok(true)
     })?;
@@ -174,7 +163,7 @@ pub(crate) fn pins<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Pin>, TableEr
 /// In the order of the ids.
 pub(crate) fn stores<T: Table + ?Sized>(table: &T) -> Result<Vec<(StoreId, pb::StoreRow)>, TableError> {
     let id = |key| StoreId(u64::from_be_bytes(key));
-    all(table, STORES, STORES_END, id, "store row")
+    all(table, STORES, id, "store row")
 }
 
 pub(crate) fn user<T: Table + ?Sized>(table: &T, name: &str) -> Result<Option<pb::UserRow>, TableError> {
@@ -182,13 +171,13 @@ pub(crate) fn user<T: Table + ?Sized>(table: &T, name: &str) -> Result<Option<pb
 }
 
 pub(crate) fn count_users<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
-    count(table, USERS, USERS_END)
+    count(table, USERS)
 }
 
 /// By name.
 pub(crate) fn users<T: Table + ?Sized>(table: &T) -> Result<Vec<(String, pb::UserRow)>, TableError> {
     let mut users = Vec::new();
-    scan(table, USERS, USERS_END, |key, value| {
+    scan(table, USERS, &prefix_end(USERS), |key, value| {
         let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok());
         let name = name.ok_or_else(|| TableError("the name of a user is not text".to_owned()))?;
         users.push((name.to_owned(), decode(value, "user row")?));
@@ -208,12 +197,12 @@ pub(crate) fn invitation<T: Table + ?Sized>(
 pub(crate) fn invitations<T: Table + ?Sized>(
     table: &T,
 ) -> Result<Vec<([u8; 32], pb::InvitationRow)>, TableError> {
-    all(table, INVITATIONS, INVITATIONS_END, |number_hash| number_hash, "invitation row")
+    all(table, INVITATIONS, |number_hash| number_hash, "invitation row")
 }
 
-fn count<T: Table + ?Sized>(table: &T, from: &[u8], to: &[u8]) -> Result<usize, TableError> {
+fn count<T: Table + ?Sized>(table: &T, tag: &[u8]) -> Result<usize, TableError> {
     let mut count = 0;
-    scan(table, from, to, |_, _| {
+    scan(table, tag, &prefix_end(tag), |_, _| {
         count += 1;
         Ok(true)
     })?;
@@ -222,13 +211,12 @@ fn count<T: Table + ?Sized>(table: &T, from: &[u8], to: &[u8]) -> Result<usize, 
 
 fn all<T: Table + ?Sized, I, R: Message, const N: usize>(
     table: &T,
-    from: &[u8],
-    to: &[u8],
+    tag: &[u8],
     id: impl Fn([u8; N]) -> I,
     what: &str,
 ) -> Result<Vec<(I, R)>, TableError> {
     let mut all = Vec::new();
-    scan(table, from, to, |key, value| {
+    scan(table, tag, &prefix_end(tag), |key, value| {
         let id = key.get(1..).and_then(|key| key.try_into().ok()).map(&id);
         let id = id.ok_or_else(|| TableError(format!("the key of a {what} is not {} bytes", N + 1)))?;
         all.push((id, decode(value, what)?));
