@@ -52,6 +52,10 @@ fn malformed(what: impl std::fmt::Display) -> pb::Error {
     RegistryError::Malformed.with(what)
 }
 
+fn at_most(max: usize, what: &str, count: usize) -> Check {
+    if count > max { Err(malformed(format_args!("more than {max} {what}"))) } else { Ok(()) }
+}
+
 fn text(what: &str, text: &str, max: usize) -> Check {
     if text.len() > max {
         return Err(malformed(format_args!("{what} has {} bytes, more than {max}", text.len())));
@@ -155,9 +159,7 @@ pub fn members(voters: &[u64], learners: &[u64]) -> Check {
     if voters.is_empty() {
         return Err(malformed("a group without voters"));
     }
-    if voters.len() + learners.len() > MEMBERS_MAX {
-        return Err(malformed(format_args!("more than {MEMBERS_MAX} replicas of one group")));
-    }
+    at_most(MEMBERS_MAX, "replicas of one group", voters.len() + learners.len())?;
     let mut seen = BTreeSet::new();
     for &id in voters.iter().chain(learners) {
         if id == 0 || !seen.insert(id) {
@@ -196,9 +198,7 @@ pub fn register_store(op: &pb::RegisterStore) -> Check {
         }
         members(&led.voters, &led.learners)?;
         led.spans.iter().try_for_each(span_counts)?;
-        if led.progress.len() > MEMBERS_MAX {
-            return Err(malformed(format_args!("more than {MEMBERS_MAX} replicas of one group")));
-        }
+        at_most(MEMBERS_MAX, "replicas of one group", led.progress.len())?;
     }
     Ok(())
 }
@@ -246,30 +246,20 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     }
     host(&op.host)?;
     address(&op.address)?;
-    if op.outlooks.len() > BLOCK_SERVICES_MAX {
-        return Err(malformed(format_args!("more than {BLOCK_SERVICES_MAX} disks that are down")));
-    }
-    if op.tasks.len() > TASKS_MAX {
-        return Err(malformed(format_args!("more than {TASKS_MAX} tasks")));
-    }
+    at_most(BLOCK_SERVICES_MAX, "disks that are down", op.outlooks.len())?;
+    at_most(TASKS_MAX, "tasks", op.tasks.len())?;
     for task in &op.tasks {
-        if pb::JanitorTaskKind::try_from(task.kind).unwrap_or_default()
-            == pb::JanitorTaskKind::JanitorTaskUnspecified
-        {
+        if task.kind() == pb::JanitorTaskKind::JanitorTaskUnspecified {
             return Err(malformed(format_args!("kind of task {}", task.kind)));
         }
         text("state of a task", &task.state, TASK_STATE_BYTES_MAX)?;
-        if task.old_policies.len() > OLD_POLICIES_MAX {
-            return Err(malformed(format_args!("more than {OLD_POLICIES_MAX} directories")));
-        }
+        at_most(OLD_POLICIES_MAX, "directories", task.old_policies.len())?;
     }
     job_progress(&op.jobs)
 }
 
 pub fn job_progress(jobs: &[pb::JobProgress]) -> Check {
-    if jobs.len() > JOBS_MAX {
-        return Err(malformed(format_args!("more than {JOBS_MAX} jobs")));
-    }
+    at_most(JOBS_MAX, "jobs", jobs.len())?;
     let mut ids = BTreeSet::new();
     for job in jobs {
         if job.id == 0 || !ids.insert(job.id) || job.cursor.len() > CURSOR_BYTES_MAX {
@@ -283,7 +273,7 @@ pub fn put_job(op: &pb::PutJob) -> Check {
     if op.id != 0 {
         return if op.cancel { Ok(()) } else { Err(malformed("a job has its id from the registry")) };
     }
-    let kind = pb::JanitorTaskKind::try_from(op.kind).unwrap_or_default();
+    let kind = op.kind();
     let has_jobs =
         matches!(kind, pb::JanitorTaskKind::JanitorTaskRestripe | pb::JanitorTaskKind::JanitorTaskCollect);
     if op.cancel || !has_jobs {
@@ -326,9 +316,7 @@ pub fn register_mount(op: &pb::RegisterMount) -> Result<&pb::Mount, pb::Error> {
     ] {
         text(what, said, MOUNT_TEXT_BYTES_MAX)?;
     }
-    if mount.unfinished.len() > UNFINISHED_MAX {
-        return Err(malformed(format_args!("more than {UNFINISHED_MAX} paths of unfinished files")));
-    }
+    at_most(UNFINISHED_MAX, "paths of unfinished files", mount.unfinished.len())?;
     for path in &mount.unfinished {
         text("path of an unfinished file", path, MOUNT_TEXT_BYTES_MAX)?;
     }
@@ -345,7 +333,7 @@ pub fn user_name(name: &str) -> Check {
 
 pub fn add_user(op: &pb::AddUser) -> Check {
     user_name(&op.name)?;
-    if pb::UserRole::try_from(op.role).unwrap_or_default() == pb::UserRole::Unspecified {
+    if op.role() == pb::UserRole::Unspecified {
         return Err(malformed("a user is a reader, a writer or an admin"));
     }
     hash("the secret of a login", &op.secret_hash)
@@ -367,7 +355,7 @@ pub fn reported_blocks(op: &pb::ReportBlocks) -> Check {
         return Err(malformed("too many blocks in one report"));
     }
     for block in &op.blocks {
-        let kind = pb::BadBlockKind::try_from(block.kind).unwrap_or_default();
+        let kind = block.kind();
         if block.block_service == 0 || block.block == 0 || kind == pb::BadBlockKind::BadBlockUnspecified {
             return Err(malformed("a report of no block"));
         }
