@@ -103,15 +103,8 @@ pub(crate) struct ServiceHealth {
     boot: u64,
     /// The previous start, whose process must have ended.
     former_boot: Option<u64>,
-    pub(crate) capacity_bytes: u64,
-    pub(crate) available_bytes: u64,
-    pub(crate) used_bytes: u64,
-    pub(crate) blocks: u64,
-    pub(crate) io_errors: u64,
-    pub(crate) problem: String,
-    pub(crate) read_only: bool,
-    pub(crate) dead_bytes: u64,
-    pub(crate) opening: bool,
+    /// Its last report, without the key.
+    pub(crate) report: pb::BlockServiceReport,
     pub(crate) level: u32,
 }
 
@@ -273,7 +266,7 @@ impl Health {
             }
             let before = self.services.get(&id);
             new += usize::from(before.is_none());
-            let report = usage::completed(report, before, known.as_ref());
+            let report = usage::completed(report, before.map(|before| &before.report), known.as_ref());
             let mut health = ServiceHealth::of(op, &report, before, now);
             let row = machine::row_of(&op.address, &op.failure_domain, &report);
             let has_news = |known: pb::BlockServiceRow| {
@@ -328,7 +321,7 @@ impl Health {
                 // Another process has taken its address, and yet it speaks.
                 let followed = heard.former_boot == Some(op.boot) && heard.boot != op.boot;
                 let elsewhere = heard.address != op.address && heard.boot != op.boot;
-                let well = heard.problem.is_empty() || !report.problem.is_empty();
+                let well = heard.report.problem.is_empty() || !report.problem.is_empty();
                 let taken = alive && (followed || elsewhere && well);
                 taken.then_some((&heard.address, heard.last_seen, followed))
             }
@@ -416,15 +409,7 @@ impl ServiceHealth {
                 true => before.former_boot,
                 false => Some(before.boot),
             }),
-            capacity_bytes: report.capacity_bytes,
-            available_bytes: report.available_bytes,
-            used_bytes: report.used_bytes,
-            blocks: report.blocks,
-            io_errors: report.io_errors,
-            problem: report.problem.clone(),
-            read_only: report.read_only,
-            dead_bytes: report.dead_bytes,
-            opening: report.opening,
+            report: pb::BlockServiceReport { key: bytes::Bytes::new(), ..report.clone() },
             level: op.level,
         }
     }

@@ -46,10 +46,6 @@ impl Health {
         Ok(log(Command::PutJobProgress(pb::PutJobProgress { jobs })))
     }
 
-    pub(crate) fn janitor_info(&self, now: Time) -> Option<pb::JanitorInfo> {
-        self.janitors.info(now)
-    }
-
     /// Forgets repaired blocks, and lists the reported ones by block service and block.
     pub(crate) fn list_bad_blocks(&mut self, op: &pb::ListBadBlocks) -> Result<Step, Stop> {
         if op.forget.len() > validate::REPORT_BLOCKS_MAX {

@@ -64,7 +64,7 @@ impl Health {
             cuts: self.cuts(now),
             crossdir_transactions: self.transactions,
             slow_transactions: self.slow_transactions.clone(),
-            janitor: self.janitor_info(now),
+            janitor: self.janitors.info(now),
             jobs: schema::jobs(view)?,
             replicas: meta.replicas,
             level: meta.level,
@@ -148,7 +148,7 @@ impl Health {
             Some(health) => Self::fresh(health.last_seen, now),
             None => self.patient(now),
         };
-        let mut problem = health.map(|health| health.problem.clone()).unwrap_or_default();
+        let mut problem = health.map(|health| health.report.problem.clone()).unwrap_or_default();
         if !fresh && problem.is_empty() && Self::fresh(host_seen, now) {
             "its host no longer has it".clone_into(&mut problem);
         }
@@ -156,7 +156,7 @@ impl Health {
         let unheard = if fresh { row.capacity_bytes.saturating_sub(row.used_bytes) } else { 0 };
         let stale = if fresh { 0 } else { flags::STALE };
         let lost = if problem.is_empty() { 0 } else { flags::LOST };
-        if problem.is_empty() && health.is_some_and(|health| health.opening) {
+        if problem.is_empty() && health.is_some_and(|health| health.report.opening) {
             "it is being opened".clone_into(&mut problem);
         }
         pb::BlockServiceInfo {
@@ -165,18 +165,18 @@ impl Health {
             failure_domain: row.failure_domain,
             address: health.map_or(row.address, |health| health.address.clone()),
             flags: row.flags | stale | lost,
-            capacity_bytes: health.map_or(row.capacity_bytes, |health| health.capacity_bytes),
-            available_bytes: health.map_or(unheard, |health| health.available_bytes),
-            used_bytes: health.map_or(row.used_bytes, |health| health.used_bytes),
-            blocks: health.map_or(row.blocks, |health| health.blocks),
+            capacity_bytes: health.map_or(row.capacity_bytes, |health| health.report.capacity_bytes),
+            available_bytes: health.map_or(unheard, |health| health.report.available_bytes),
+            used_bytes: health.map_or(row.used_bytes, |health| health.report.used_bytes),
+            blocks: health.map_or(row.blocks, |health| health.report.blocks),
             last_seen: health.map_or(0, |health| health.last_seen.0),
             registered_at: row.registered_at,
             path: row.path,
-            io_errors: health.map_or(0, |health| health.io_errors),
+            io_errors: health.map_or(0, |health| health.report.io_errors),
             reported_blocks: self.reports.get(&id).map_or(0, Reports::count),
             problem,
-            read_only: health.is_some_and(|health| health.read_only),
-            dead_bytes: health.map_or(0, |health| health.dead_bytes),
+            read_only: health.is_some_and(|health| health.report.read_only),
+            dead_bytes: health.map_or(0, |health| health.report.dead_bytes),
             key: if with_keys { row.key } else { bytes::Bytes::new() },
             host: health.map_or(row.host, |health| health.host.clone()),
             repair: None,

@@ -10,7 +10,6 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
 use eggs_proto::{flags, pb};
 
-use crate::health::ServiceHealth;
 use crate::repairs::{Emptying, emptying};
 use crate::schema;
 
@@ -27,7 +26,7 @@ pub(crate) fn is_stored<T: Table + ?Sized>(view: &T) -> Result<bool, TableError>
 /// The report, with the last known figures if the disk is lost or not open yet, and so cannot count.
 pub(crate) fn completed(
     report: &pb::BlockServiceReport,
-    heard: Option<&ServiceHealth>,
+    heard: Option<&pb::BlockServiceReport>,
     row: Option<&pb::BlockServiceRow>,
 ) -> pb::BlockServiceReport {
     let mut report = report.clone();
