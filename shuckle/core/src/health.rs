@@ -447,4 +447,4 @@ pub(crate) fn log(command: Command) -> Step {
 
 #[cfg(test)]
 #[path = "health_tests/mod.rs"]
-mod tests;
+pub(crate) mod tests;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use eggs_machine::MemoryTable;
+use eggs_proto::RegistryError::{Conflict, Malformed, NotFound, UnsupportedVersion};
 use eggs_proto::flags::{DECOMMISSIONED, NO_READ};
 use eggs_proto::limits::{LEVEL_PAST, NOTHING_AT_RISK, STALE_AFTER};
 use eggs_proto::{InodeId, InodeType, ShardId};
@@ -10,25 +10,13 @@ use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskRest
 use pb::registry_request::Op;
 
 use super::*;
-use crate::machine::tests::{apply, founded, report};
+use crate::health::tests::{Registry, disks, set_flags};
+use crate::machine::tests::{apply, report};
 use crate::summary::State;
 
-const SECOND: u64 = 1_000_000_000;
-
-struct Registry {
-    table: MemoryTable,
-    health: Health,
-    now: u64,
-    logged: usize,
-}
-
 impl Registry {
-    /// With three disks.
-    fn new() -> Registry {
-        let mut table = MemoryTable::default();
-        apply(&mut table, 1, founded(1, 1));
-        let health = Health::new(Time(1000 * SECOND), Duration::ZERO);
-        let mut registry = Registry { table, health, now: 1000 * SECOND, logged: 0 };
+    fn with_three_disks() -> Registry {
+        let mut registry = Registry::new(Duration::ZERO);
         registry.disks(|_| {});
         registry
     }
@@ -36,58 +24,27 @@ impl Registry {
     fn disks(&mut self, change: impl Fn(&mut pb::BlockServiceReport)) {
         let mut block_services: Vec<_> = (1..=3).map(report).collect();
         block_services.iter_mut().for_each(change);
-        self.ok(Op::RegisterBlockServices(pb::RegisterBlockServices {
-            address: "b:1".into(),
-            failure_domain: "rack".into(),
-            block_services,
-            ..Default::default()
-        }));
+        self.ok(&disks("b:1", block_services));
     }
 
-    fn request(&mut self, op: Op) -> Reply {
-        match self.health.request(&self.table, &op, Time(self.now)).unwrap() {
-            Step::Answer(reply) => reply,
-            Step::Log(command) => {
-                self.logged += 1;
-                self.now += 1;
-                apply(&mut self.table, self.now, command.command.unwrap())
-            }
-        }
+    fn report_work(&mut self, boot: u64, tasks: Vec<pb::JanitorTask>, jobs: Vec<pb::JobProgress>) {
+        self.ok(&Op::RegisterJanitor(janitor(boot, tasks, jobs)));
     }
 
-    fn ok(&mut self, op: Op) {
-        assert_eq!(self.request(op), Reply::Registered(pb::Registered::default()));
-    }
-
-    fn refused(&mut self, op: Op, words: &str) {
-        match self.request(op) {
-            Reply::Error(error) => assert!(error.message.contains(words), "{}", error.message),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn beat(&mut self, boot: u64, tasks: Vec<pb::JanitorTask>, jobs: Vec<pb::JobProgress>) {
-        self.ok(Op::RegisterJanitor(janitor(boot, tasks, jobs)));
-    }
-
-    fn map(&self) -> pb::ClusterMapReply {
-        self.health.map(&self.table, Time(self.now), false).unwrap()
-    }
-
-    /// The reasons for not being healthy.
-    fn texts(&self) -> Vec<String> {
+    /// The reasons for not being healthy that are about maintenance.
+    fn repairs(&self) -> Vec<String> {
         crate::repairs::reasons(&self.map()).into_iter().map(|reason| reason.text).collect()
     }
 
     fn job(&mut self, directory: u64) -> pb::Job {
-        match self.request(Op::PutJob(restripe(directory))) {
+        match self.request(&Op::PutJob(restripe(directory))) {
             Reply::Job(job) => job,
             other => panic!("{other:?}"),
         }
     }
 
     fn cancel(&mut self, id: u64) -> Reply {
-        self.request(Op::PutJob(pb::PutJob { id, cancel: true, ..Default::default() }))
+        self.request(&Op::PutJob(pb::PutJob { id, cancel: true, ..Default::default() }))
     }
 }
 
@@ -100,6 +57,13 @@ fn janitor(boot: u64, tasks: Vec<pb::JanitorTask>, jobs: Vec<pb::JobProgress>) -
         jobs,
         at_risk: None,
         ..Default::default()
+    }
+}
+
+fn list(registry: &mut Registry, forget: Vec<pb::BadBlock>) -> Vec<pb::BadBlock> {
+    match registry.request(&Op::ListBadBlocks(pb::ListBadBlocks { forget })) {
+        Reply::ListBadBlocks(reply) => reply.blocks,
+        other => panic!("{other:?}"),
     }
 }
 
@@ -129,35 +93,31 @@ fn progress(id: u64, files_done: u64, done: bool) -> pb::JobProgress {
     pb::JobProgress { id, files_done, done, cursor: "here".into(), ..Default::default() }
 }
 
-fn decommission(id: u64, set: u32) -> Op {
-    Op::SetFlags(pb::SetFlags { block_services: vec![id], set, clear: 0 })
-}
-
 #[test]
 fn the_first_janitor_works_until_it_is_not_heard_of() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     assert_eq!(registry.map().janitor, None);
-    registry.beat(7, vec![repair(0)], vec![]);
-    registry.beat(8, vec![], vec![]);
+    registry.report_work(7, vec![repair(0)], vec![]);
+    registry.report_work(8, vec![], vec![]);
     let info = registry.map().janitor.unwrap();
     assert_eq!((info.boot, info.alive, info.tasks.len()), (7, true, 1), "RG-18: the other stands by");
-    registry.now += u64::try_from(STALE_AFTER.as_nanos()).unwrap();
+    registry.pass(STALE_AFTER);
     assert!(!registry.map().janitor.unwrap().alive);
     assert!(
-        registry.texts()[0].starts_with("the janitor (host j) has been unreachable for 5 s"),
+        registry.repairs()[0].starts_with("the janitor (host j) has been unreachable for 5 s"),
         "{:?}",
-        registry.texts()
+        registry.repairs()
     );
-    registry.beat(8, vec![], vec![]);
+    registry.report_work(8, vec![], vec![]);
     assert_eq!(registry.map().janitor.unwrap().boot, 8);
-    registry.beat(7, vec![], vec![]);
+    registry.report_work(7, vec![], vec![]);
     assert_eq!(registry.map().janitor.unwrap().boot, 8);
     let another_host =
         pb::RegisterJanitor { host: "k".into(), address: "j:8".into(), ..janitor(9, vec![], vec![]) };
-    registry.ok(Op::RegisterJanitor(another_host));
+    registry.ok(&Op::RegisterJanitor(another_host));
     assert_eq!(registry.map().janitor.unwrap().boot, 8, "RG-18: 127.0.0.1 of another host is another place");
     let same_place = pb::RegisterJanitor { address: "j:8".into(), ..janitor(9, vec![], vec![]) };
-    registry.ok(Op::RegisterJanitor(same_place));
+    registry.ok(&Op::RegisterJanitor(same_place));
     assert_eq!(
         registry.map().janitor.unwrap().boot,
         9,
@@ -168,7 +128,7 @@ fn the_first_janitor_works_until_it_is_not_heard_of() {
 
 #[test]
 fn what_is_no_janitor_is_refused() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let refused = [
         (janitor(0, vec![], vec![]), "start"),
         (pb::RegisterJanitor { host: " ".into(), ..janitor(1, vec![], vec![]) }, "host name"),
@@ -178,39 +138,39 @@ fn what_is_no_janitor_is_refused() {
         (janitor(1, vec![], vec![progress(1, 0, false); 2]), "progress of job 1"),
     ];
     for (op, words) in refused {
-        registry.refused(Op::RegisterJanitor(op), words);
+        registry.refused(&Op::RegisterJanitor(op), Malformed, words);
     }
     assert_eq!(registry.map().janitor, None);
 }
 
 #[test]
 fn jobs_are_kept_with_how_far_they_are_until_they_are_done_or_cancelled() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let job = registry.job(5);
     assert_eq!((job.id, &*job.path, job.directory), (1, "/5", directory(5)));
     assert_eq!(registry.job(5).id, 1, "it is under way already");
     assert_eq!(registry.job(6).id, 2);
-    registry.beat(7, vec![], vec![progress(1, 10, false), progress(99, 1, false)]);
+    registry.report_work(7, vec![], vec![progress(1, 10, false), progress(99, 1, false)]);
     let logged = registry.logged;
-    registry.beat(7, vec![], vec![progress(1, 10, false)]);
+    registry.report_work(7, vec![], vec![progress(1, 10, false)]);
     assert_eq!(registry.logged, logged, "RG-7");
-    registry.health = Health::new(Time(registry.now), Duration::ZERO);
+    registry.restart(Duration::ZERO);
     assert_eq!(
         registry.map().jobs[0].progress,
         Some(progress(1, 10, false)),
         "RG-19: it outlives the registry's leader"
     );
-    registry.beat(7, vec![], vec![progress(1, 20, true)]);
-    registry.beat(7, vec![], vec![progress(1, 0, false)]);
+    registry.report_work(7, vec![], vec![progress(1, 20, true)]);
+    registry.report_work(7, vec![], vec![progress(1, 0, false)]);
     assert_eq!(registry.map().jobs[0].progress, Some(progress(1, 20, true)), "what is done stays done");
     assert_eq!(registry.job(5).id, 3, "and can be asked for again");
     assert!(matches!(registry.cancel(2), Reply::Job(job) if job.id == 2));
-    registry.beat(7, vec![], vec![progress(2, 20, false)]);
+    registry.report_work(7, vec![], vec![progress(2, 20, false)]);
     assert_eq!(registry.map().jobs.iter().map(|job| job.id).collect::<Vec<_>>(), [1, 3]);
     assert!(matches!(registry.cancel(2), Reply::Error(error) if error.message == "there is no job 2"));
     for counter in 10..40 {
         let id = registry.job(counter).id;
-        registry.beat(7, vec![], vec![progress(id, 1, true)]);
+        registry.report_work(7, vec![], vec![progress(id, 1, true)]);
     }
     let jobs = registry.map().jobs;
     assert_eq!((jobs.len(), jobs[0].id), (validate::JOBS_DONE_KEPT + 1, 3), "the last few can be looked at");
@@ -218,13 +178,13 @@ fn jobs_are_kept_with_how_far_they_are_until_they_are_done_or_cancelled() {
 
 #[test]
 fn a_collection_that_is_asked_for_again_begins_again() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let job = pb::PutJob { kind: JanitorTaskCollect.into(), ..restripe(5) };
-    registry.refused(Op::PutJob(job), "until all hosts are upgraded");
+    registry.refused(&Op::PutJob(job), UnsupportedVersion, "until all hosts are upgraded");
     apply(&mut registry.table, registry.now, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_PAST }));
     let mut collect = |counter| {
         let job = pb::PutJob { kind: JanitorTaskCollect.into(), ..restripe(counter) };
-        match registry.request(Op::PutJob(job)) {
+        match registry.request(&Op::PutJob(job)) {
             Reply::Job(job) => job.id,
             other => panic!("{other:?}"),
         }
@@ -235,26 +195,24 @@ fn a_collection_that_is_asked_for_again_begins_again() {
 
 #[test]
 fn a_job_is_to_restripe_a_directory() {
-    let mut registry = Registry::new();
-    registry.refused(Op::PutJob(pb::PutJob { kind: JanitorTaskScrub.into(), ..restripe(1) }), "restripe");
-    registry.refused(Op::PutJob(pb::PutJob { directory: 0, ..restripe(1) }), "not a directory");
-    registry.refused(Op::PutJob(pb::PutJob { id: 7, ..restripe(1) }), "id from the registry");
-    registry.refused(Op::PutJob(pb::PutJob { path: "/a\nb".into(), ..restripe(1) }), "control");
+    let mut registry = Registry::with_three_disks();
+    registry.refused(
+        &Op::PutJob(pb::PutJob { kind: JanitorTaskScrub.into(), ..restripe(1) }),
+        Malformed,
+        "restripe",
+    );
+    registry.refused(&Op::PutJob(pb::PutJob { directory: 0, ..restripe(1) }), Malformed, "not a directory");
+    registry.refused(&Op::PutJob(pb::PutJob { id: 7, ..restripe(1) }), Malformed, "id from the registry");
+    registry.refused(&Op::PutJob(pb::PutJob { path: "/a\nb".into(), ..restripe(1) }), Malformed, "control");
     (0..validate::JOBS_MAX as u64).for_each(|counter| drop(registry.job(counter)));
-    registry.refused(Op::PutJob(restripe(9999)), "256 jobs are under way");
+    registry.refused(&Op::PutJob(restripe(9999)), Malformed, "256 jobs are under way");
 }
 
 #[test]
 fn bad_blocks_are_listed_until_they_are_forgotten() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let bad = |service, block| pb::BadBlock { block_service: service, block, file: 9, kind: 2 };
-    registry.ok(Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad(2, 5), bad(1, 6), bad(2, 4)] }));
-    let list = |registry: &mut Registry, forget: Vec<pb::BadBlock>| match registry
-        .request(Op::ListBadBlocks(pb::ListBadBlocks { forget }))
-    {
-        Reply::ListBadBlocks(reply) => reply.blocks,
-        other => panic!("{other:?}"),
-    };
+    registry.ok(&Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad(2, 5), bad(1, 6), bad(2, 4)] }));
     assert_eq!(list(&mut registry, vec![]), [bad(1, 6), bad(2, 4), bad(2, 5)]);
     assert_eq!(list(&mut registry, vec![bad(1, 6), bad(2, 4), bad(3, 1)]), [bad(2, 5)]);
     assert_eq!(registry.map().block_services[0].reported_blocks, 0);
@@ -263,52 +221,48 @@ fn bad_blocks_are_listed_until_they_are_forgotten() {
 
 #[test]
 fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let per_service = crate::health::REPORTED_PER_SERVICE_MAX as u64;
     let services = BAD_BLOCKS_PER_REPLY as u64 / per_service + 2;
-    registry.ok(Op::RegisterBlockServices(pb::RegisterBlockServices {
-        address: "b:1".into(),
-        failure_domain: "rack".into(),
-        block_services: (1..=services).map(report).collect(),
-        ..Default::default()
-    }));
+    registry.ok(&disks("b:1", (1..=services).map(report).collect()));
     for service in 1..=services {
         let bad = |block| pb::BadBlock { block_service: service, block, file: 9, kind: 2 };
         for from in (1..=per_service).step_by(256) {
-            registry.ok(Op::ReportBlocks(pb::ReportBlocks { blocks: (from..from + 256).map(bad).collect() }));
+            registry
+                .ok(&Op::ReportBlocks(pb::ReportBlocks { blocks: (from..from + 256).map(bad).collect() }));
         }
     }
     let mut seen = BTreeSet::new();
     for _ in 0..2 {
-        match registry.request(Op::ListBadBlocks(pb::ListBadBlocks { forget: vec![] })) {
-            Reply::ListBadBlocks(reply) => {
-                assert!(reply.blocks.len() <= BAD_BLOCKS_PER_REPLY);
-                seen.extend(reply.blocks.iter().map(|bad| (bad.block_service, bad.block)));
-            }
-            other => panic!("{other:?}"),
-        }
+        let blocks = list(&mut registry, vec![]);
+        assert!(blocks.len() <= BAD_BLOCKS_PER_REPLY);
+        seen.extend(blocks.iter().map(|bad| (bad.block_service, bad.block)));
     }
     assert_eq!(seen.len() as u64, services * per_service, "none was forgotten, all were listed");
 }
 
 #[test]
 fn what_is_due_is_said_until_it_is_done() {
-    let mut registry = Registry::new();
-    registry.ok(decommission(1, DECOMMISSIONED));
-    assert_eq!(registry.texts(), ["disks wait to be drained, and no janitor runs (eggs-janitor)"]);
-    registry.beat(7, vec![], vec![]);
-    assert_eq!(registry.texts(), ["draining disk b:/disks/01: it waits for the janitor"]);
-    registry.beat(7, vec![repair(1)], vec![]);
-    assert_eq!(registry.texts(), ["draining disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
+    let mut registry = Registry::with_three_disks();
+    registry.ok(&set_flags(&[1], DECOMMISSIONED));
+    assert_eq!(registry.repairs(), ["disks wait to be drained, and no janitor runs (eggs-janitor)"]);
+    registry.report_work(7, vec![], vec![]);
+    assert_eq!(registry.repairs(), ["draining disk b:/disks/01: it waits for the janitor"]);
+    registry.report_work(7, vec![repair(1)], vec![]);
+    assert_eq!(registry.repairs(), ["draining disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
     let is_planned = |registry: &Registry| {
         crate::repairs::reasons(&registry.map()).iter().any(|reason| reason.kind.is_planned())
     };
     assert!(is_planned(&registry));
-    registry.ok(decommission(1, NO_READ));
+    registry.ok(&set_flags(&[1], NO_READ));
     let lost = pb::JanitorTask { spans_lost: 3, state: "waits".into(), ..repair(1) };
-    registry.beat(7, vec![lost, pb::JanitorTask { state: "3 disks are away".into(), ..repair(0) }], vec![]);
+    registry.report_work(
+        7,
+        vec![lost, pb::JanitorTask { state: "3 disks are away".into(), ..repair(0) }],
+        vec![],
+    );
     assert_eq!(
-        registry.texts(),
+        registry.repairs(),
         [
             "3 spans have lost more blocks than their parity: `eggsctl verify -r /` names the files",
             "repairing disk b:/disks/01: 12 % of 2.8 TiB, 22 min left; waits",
@@ -316,23 +270,23 @@ fn what_is_due_is_said_until_it_is_done() {
         ]
     );
     assert!(!is_planned(&registry));
-    let summary = registry.health.summary(&registry.table, Time(registry.now)).unwrap();
+    let summary = registry.summary();
     assert!(summary.reasons.iter().any(|reason| reason.state == State::Degraded));
     let done = pb::JanitorTask { least_redundancy: NOTHING_AT_RISK, ..repair(1) };
     let damaged = pb::JanitorTask { spans_lost: 2, ..repair(0) };
-    registry.beat(7, vec![done.clone(), damaged], vec![]);
+    registry.report_work(7, vec![done.clone(), damaged], vec![]);
     assert_eq!(
-        registry.texts(),
+        registry.repairs(),
         ["2 spans have lost more blocks than their parity: `eggsctl verify -r /` names the files"],
         "of no disk that is to be emptied"
     );
-    registry.beat(7, vec![done.clone()], vec![]);
-    assert_eq!(registry.texts(), [""; 0]);
+    registry.report_work(7, vec![done.clone()], vec![]);
+    assert_eq!(registry.repairs(), [""; 0]);
     let collection =
         pb::JanitorTask { kind: JanitorTaskCollect.into(), snapshots_missing: 2, ..Default::default() };
-    registry.beat(7, vec![done, collection], vec![]);
+    registry.report_work(7, vec![done, collection], vec![]);
     assert_eq!(
-        registry.texts(),
+        registry.repairs(),
         [
             "2 snapshots that policies ask for were not created: there are too many. `eggsctl snapshot ls` lists them"
         ]
@@ -341,45 +295,45 @@ fn what_is_due_is_said_until_it_is_done() {
 
 #[test]
 fn collection_is_named_when_it_falls_behind() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let late = pb::JanitorTask { kind: JanitorTaskCollect.into(), seconds_late: 720, ..Default::default() };
-    registry.beat(7, vec![late.clone()], vec![]);
+    registry.report_work(7, vec![late.clone()], vec![]);
     let named =
-        |registry: &mut Registry| registry.texts().iter().any(|text| text.contains("is 12 min behind"));
+        |registry: &mut Registry| registry.repairs().iter().any(|text| text.contains("is 12 min behind"));
     assert!(!named(&mut registry), "it has just continued after a pause");
-    registry.beat(7, vec![pb::JanitorTask { falls_behind: true, ..late }], vec![]);
+    registry.report_work(7, vec![pb::JanitorTask { falls_behind: true, ..late }], vec![]);
     assert!(named(&mut registry));
 }
 
 #[test]
 fn files_without_redundancy_are_named_while_disks_are_missing() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let count = |registry: &mut Registry, files: u64, unreadable: u64, tasks: Vec<pb::JanitorTask>| {
         let at_risk = Some(pb::FilesAtRisk { files, unreadable });
-        registry.ok(Op::RegisterJanitor(pb::RegisterJanitor { at_risk, ..janitor(7, tasks, vec![]) }));
+        registry.ok(&Op::RegisterJanitor(pb::RegisterJanitor { at_risk, ..janitor(7, tasks, vec![]) }));
     };
     count(&mut registry, 12, 0, vec![]);
-    assert_eq!(registry.texts(), [""; 0], "all disks are back");
+    assert_eq!(registry.repairs(), [""; 0], "all disks are back");
     registry.disks(|report| {
         if report.id == 1 {
             report.problem = "gone".into();
         }
     });
     let away = "no redundancy left in 12 files: remove no other disk; bring back the disks that are down";
-    assert_eq!(registry.texts(), [away]);
-    registry.ok(decommission(1, DECOMMISSIONED));
+    assert_eq!(registry.repairs(), [away]);
+    registry.ok(&set_flags(&[1], DECOMMISSIONED));
     count(&mut registry, 1, 1, vec![]);
-    let text = registry.texts().remove(0);
+    let text = registry.repairs().remove(0);
     assert!(text.starts_with("1 file cannot be read; no redundancy left in 1 file: "), "{text}");
     assert!(text.contains("eggsctl repairs --watch"), "{text}");
     let empty = pb::JanitorTask { least_redundancy: NOTHING_AT_RISK, ..repair(1) };
     count(&mut registry, 1, 1, vec![empty]);
-    assert_eq!(registry.texts(), [""; 0]);
+    assert_eq!(registry.repairs(), [""; 0]);
 }
 
 #[test]
 fn what_hosts_say_of_dead_bytes_and_read_only_disks_is_in_the_map() {
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     registry.disks(|report| {
         report.read_only = report.id == 2;
         report.dead_bytes = 7 * report.id;
@@ -403,28 +357,28 @@ fn a_disk_is_forgotten_when_it_is_given_up_gone_and_empty() {
             report.problem = "gone".into();
         }
     };
-    let mut registry = Registry::new();
+    let mut registry = Registry::with_three_disks();
     let bad = bad_block(
         BlockServiceId(1),
         5,
         &Reported { file: 9, kind: pb::BadBlockKind::BadBlockMissing, at: Time(1) },
     );
-    registry.ok(Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad] }));
-    registry.refused(forget(&[]), "how many");
-    registry.refused(forget(&[1, 99]), "is still in use");
-    registry.ok(decommission(1, DECOMMISSIONED));
-    registry.beat(7, empty(1), vec![]);
-    registry.refused(forget(&[1]), "is still up");
+    registry.ok(&Op::ReportBlocks(pb::ReportBlocks { blocks: vec![bad] }));
+    registry.refused(&forget(&[]), Malformed, "how many");
+    registry.refused(&forget(&[1, 99]), Conflict, "is still in use");
+    registry.ok(&set_flags(&[1], DECOMMISSIONED));
+    registry.report_work(7, empty(1), vec![]);
+    registry.refused(&forget(&[1]), Conflict, "is still up");
     registry.disks(lose);
-    registry.beat(7, vec![repair(1)], vec![]);
-    registry.refused(forget(&[1]), "not empty yet");
-    registry.beat(7, empty(1), vec![]);
-    registry.now += u64::try_from(STALE_AFTER.as_nanos()).unwrap();
-    registry.refused(forget(&[1]), "no janitor");
-    registry.beat(7, empty(1), vec![]);
-    registry.refused(forget(&[1, 99]), "");
+    registry.report_work(7, vec![repair(1)], vec![]);
+    registry.refused(&forget(&[1]), Conflict, "not empty yet");
+    registry.report_work(7, empty(1), vec![]);
+    registry.pass(STALE_AFTER);
+    registry.refused(&forget(&[1]), Conflict, "no janitor");
+    registry.report_work(7, empty(1), vec![]);
+    registry.refused(&forget(&[1, 99]), NotFound, "");
     assert_eq!(registry.map().block_services.len(), 3, "RG-2");
-    registry.ok(forget(&[1]));
+    registry.ok(&forget(&[1]));
     let ids = |registry: &Registry| -> Vec<u64> {
         registry.map().block_services.iter().map(|info| info.id).collect()
     };

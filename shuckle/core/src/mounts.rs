@@ -119,44 +119,29 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use eggs_machine::MemoryTable;
     use eggs_proto::limits::UNFINISHED_MAX;
     use pb::registry_reply::Result as Reply;
     use pb::registry_request::Op;
 
     use super::*;
+    use crate::health::tests::Registry;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const START: Time = Time(1_000_000_000_000);
-
-    struct Registry {
-        health: Health,
-        now: Time,
-    }
 
     impl Registry {
-        fn new() -> Registry {
-            Registry { health: Health::new(START, Duration::ZERO), now: START }
-        }
-
-        fn pass(&mut self, duration: Duration) {
-            self.now = self.now.saturating_add(duration);
-        }
-
-        fn ask(&mut self, op: &Op) -> Reply {
-            match self.health.request(&MemoryTable::default(), op, self.now).unwrap() {
-                Step::Answer(reply) => reply,
-                Step::Log(command) => panic!("logged: {command:?}"),
-            }
+        fn unlogged(&mut self, op: &Op) -> Reply {
+            let reply = self.request(op);
+            assert_eq!(self.logged, 0, "RG-23: {op:?}");
+            reply
         }
 
         fn report(&mut self, mount: pb::Mount, has_ended: bool) -> Reply {
-            self.ask(&Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended }))
+            self.unlogged(&Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended }))
         }
 
         /// `HOST:MOUNTPOINT PROCESS` of each mount, and whether it is alive.
         fn listed(&mut self) -> Vec<(String, bool)> {
-            let Reply::ListMounts(reply) = self.ask(&Op::ListMounts(pb::ListMounts {})) else {
+            let Reply::ListMounts(reply) = self.unlogged(&Op::ListMounts(pb::ListMounts {})) else {
                 panic!("not a list");
             };
             let text = |info: pb::MountInfo| {
@@ -184,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_mount_is_listed_until_it_is_unmounted() {
-        let mut registry = Registry::new();
+        let mut registry = Registry::new(Duration::ZERO);
         assert_eq!(registry.report(mount("b", "/m", 7), false), registered());
         registry.report(mount("a", "/n", 8), false);
         assert_eq!(registry.listed(), [("a:/n 8".to_owned(), true), ("b:/m 7".to_owned(), true)]);
@@ -202,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_killed_process_is_followed_by_the_next_one() {
-        let mut registry = Registry::new();
+        let mut registry = Registry::new(Duration::ZERO);
         registry.report(mount("a", "/m", 7), false);
         registry.report(mount("a", "/m", 8), false);
         assert_eq!(registry.listed(), [("a:/m 8".to_owned(), true)]);
@@ -218,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_silent_mount_is_away_and_then_forgotten() {
-        let mut registry = Registry::new();
+        let mut registry = Registry::new(Duration::ZERO);
         registry.report(mount("a", "/m", 7), false);
         registry.pass(MOUNT_AWAY_AFTER - SECOND);
         assert_eq!(registry.listed(), [("a:/m 7".to_owned(), true)]);
@@ -230,7 +215,7 @@ mod tests {
 
     #[test]
     fn silent_mounts_make_room_for_others() {
-        let mut registry = Registry::new();
+        let mut registry = Registry::new(Duration::ZERO);
         for n in 0..MOUNTS_MAX {
             assert_eq!(registry.report(mount("a", &format!("/{n:04}"), 1), false), registered());
         }
@@ -262,7 +247,7 @@ mod tests {
 
     #[test]
     fn reports_that_make_no_sense_are_refused() {
-        let mut registry = Registry::new();
+        let mut registry = Registry::new(Duration::ZERO);
         let long = "x".repeat(MOUNT_TEXT_BYTES_MAX + 1);
         let good = || mount("a", "/m", 7);
         for wrong in [
@@ -281,7 +266,7 @@ mod tests {
             assert!(matches!(reply, Reply::Error(_)), "{wrong:?}");
         }
         let nothing = Op::RegisterMount(pb::RegisterMount::default());
-        assert!(matches!(registry.ask(&nothing), Reply::Error(_)));
+        assert!(matches!(registry.unlogged(&nothing), Reply::Error(_)));
         assert!(registry.listed().is_empty());
     }
 }

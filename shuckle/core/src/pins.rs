@@ -94,37 +94,15 @@ pub(crate) fn delete<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::DeletePin) 
 
 #[cfg(test)]
 mod tests {
-    use eggs_machine::Machine;
     use eggs_machine::hash::StateHash;
     use eggs_machine::memory::MemoryTable;
-    use eggs_proto::limits::LEVEL_PAST;
 
     use super::*;
-    use crate::RegistryMachine;
+    use crate::access::tests::upgraded_cluster;
+    use crate::machine::tests::{apply, founded};
 
     const MINUTE: u64 = 60_000_000_000;
     const NOW: Time = Time(1000 * MINUTE);
-
-    fn run(table: &mut MemoryTable, now: Time, command: Command) -> Reply {
-        let mut tx = Tx::new(&*table, StateHash::default());
-        let command = pb::RegistryCommand { command: Some(command) }.encode_to_vec();
-        let outcome = RegistryMachine.apply(&mut tx, now, &command).unwrap();
-        let (batch, _) = tx.finish();
-        table.apply(batch);
-        pb::RegistryReply::decode(outcome.reply).unwrap().result.unwrap()
-    }
-
-    fn founded() -> MemoryTable {
-        let mut table = MemoryTable::default();
-        let found = pb::FoundCluster {
-            cluster_id: vec![1; 16].into(),
-            replicas: 1,
-            level: LEVEL_PAST,
-            ..Default::default()
-        };
-        run(&mut table, Time(1), Command::Found(found));
-        table
-    }
 
     fn pin(name: &str, instant: u64) -> pb::Pin {
         let directory = eggs_proto::InodeId::ROOT.0;
@@ -132,12 +110,12 @@ mod tests {
     }
 
     fn put(table: &mut MemoryTable, pin: pb::Pin) -> Reply {
-        run(table, NOW, Command::PutPin(pb::PutPin { pin: Some(pin) }))
+        apply(table, NOW.0, Command::PutPin(pb::PutPin { pin: Some(pin) }))
     }
 
     #[test]
     fn a_snapshot_is_of_the_last_three_quarters_of_the_grace() {
-        let mut table = founded();
+        let mut table = upgraded_cluster();
         assert!(matches!(put(&mut table, pin("old", NOW.0 - 46 * MINUTE)), Reply::Error(_)));
         assert!(matches!(put(&mut table, pin("later", NOW.0 + 2 * MINUTE)), Reply::Error(_)));
         assert!(matches!(put(&mut table, pin("a", NOW.0 - 44 * MINUTE)), Reply::Pin(_)));
@@ -149,7 +127,7 @@ mod tests {
 
     #[test]
     fn it_goes_when_people_say_so_or_its_time_is_over() {
-        let mut table = founded();
+        let mut table = upgraded_cluster();
         put(&mut table, pb::Pin { until: NOW.0 + 5, ..pin("short", NOW.0) });
         put(&mut table, pin("long", NOW.0));
         let names = |table: &MemoryTable, now| -> Vec<String> {
@@ -159,14 +137,14 @@ mod tests {
         assert_eq!(names(&table, NOW.0 + 5), ["long"]);
         let delete =
             || Command::DeletePin(pb::DeletePin { name: "long".into(), directory: pin("", 0).directory });
-        assert!(matches!(run(&mut table, NOW, delete()), Reply::Pin(_)));
-        assert!(matches!(run(&mut table, NOW, delete()), Reply::Error(_)));
+        assert!(matches!(apply(&mut table, NOW.0, delete()), Reply::Pin(_)));
+        assert!(matches!(apply(&mut table, NOW.0, delete()), Reply::Error(_)));
         assert!(names(&table, NOW.0 + 5).is_empty());
     }
 
     #[test]
     fn there_can_be_more_snapshots_than_instants() {
-        let mut table = founded();
+        let mut table = upgraded_cluster();
         let add = |table: &mut MemoryTable, numbers: std::ops::Range<usize>| {
             let mut tx = Tx::new(&*table, StateHash::default());
             for number in numbers {
@@ -186,12 +164,11 @@ mod tests {
     #[test]
     fn they_wait_until_the_cluster_has_the_level() {
         let mut table = MemoryTable::default();
-        let found = pb::FoundCluster { cluster_id: vec![1; 16].into(), replicas: 1, ..Default::default() };
-        run(&mut table, Time(1), Command::Found(found));
+        apply(&mut table, 1, founded(1, 1));
         let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)) });
         assert!(matches!(request(&table, command), Err(Stop::Refused(_))));
         let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused });
-        let table = founded();
+        let table = upgraded_cluster();
         assert!(matches!(request(&table, pause(true)), Ok(Step::Log(_))));
     }
 }

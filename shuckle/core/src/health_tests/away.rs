@@ -108,11 +108,7 @@ fn below_level_3_rows_are_as_earlier_versions_write_them() {
 fn what_is_rebuilt_is_not_counted_twice() {
     let mut registry = Registry::with_two_disks(LEVEL);
     registry.second_disk(uncounted("gone"));
-    registry.ok(&Op::SetFlags(pb::SetFlags {
-        block_services: vec![2],
-        set: flags::DECOMMISSIONED,
-        clear: 0,
-    }));
+    registry.ok(&set_flags(&[2], flags::DECOMMISSIONED));
     assert_eq!(registry.used(), 800);
     let kind = pb::JanitorTaskKind::JanitorTaskRepair.into();
     let task = pb::JanitorTask { kind, about: 2, bytes_done: 100, bytes_total: 300, ..Default::default() };

@@ -94,13 +94,13 @@ fn flags_are_set_and_seen_in_the_map() {
     let mut registry = Registry::new(Duration::ZERO);
     registry.whole();
     let logged = registry.logged;
-    let set = Op::SetFlags(pb::SetFlags { block_services: vec![2, 3], set: flags::DECOMMISSIONED, clear: 0 });
+    let set = set_flags(&[2, 3], flags::DECOMMISSIONED);
     registry.ok(&set);
     registry.ok(&set);
     assert_eq!(registry.logged, logged + 2, "RG-31");
     assert_eq!(registry.map().block_services[1].flags, flags::DECOMMISSIONED);
     assert_eq!(registry.summary().total.disks_writable, 6);
-    let unknown = Op::SetFlags(pb::SetFlags { block_services: vec![2, 99], set: 1, clear: 0 });
+    let unknown = set_flags(&[2, 99], 1);
     assert_eq!(registry.code(&unknown), RegistryError::NotFound.code());
 }
 

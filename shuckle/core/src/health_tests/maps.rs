@@ -131,13 +131,7 @@ fn daemons_get_new_figures_and_no_map_while_only_time_passes() {
 #[test]
 fn routes_change_with_all_that_a_client_goes_by() {
     let changes: [fn(&mut Registry); 5] = [
-        |registry| {
-            registry.ok(&Op::SetFlags(pb::SetFlags {
-                block_services: vec![1],
-                set: flags::NO_READ,
-                clear: 0,
-            }));
-        },
+        |registry| registry.ok(&set_flags(&[1], flags::NO_READ)),
         |registry| registry.ok(&disks("b:2", vec![report(1)])),
         |registry| registry.ok(&Beat::new(11, StoreShard, "b").op()),
         |registry| drop(apply(&mut registry.table, 1, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL }))),

@@ -24,18 +24,18 @@ const SECOND: u64 = 1_000_000_000;
 const START: u64 = 1_000 * SECOND;
 
 /// A registry that applies at once what it logs.
-struct Registry {
-    table: MemoryTable,
-    health: Health,
-    now: u64,
-    logged: usize,
+pub(crate) struct Registry {
+    pub table: MemoryTable,
+    pub health: Health,
+    pub now: u64,
+    pub logged: usize,
     /// The level that the stores of [`Registry::beat_three`] report.
     level: u32,
     closed_below: u32,
 }
 
 impl Registry {
-    fn new(patience: Duration) -> Registry {
+    pub fn new(patience: Duration) -> Registry {
         Registry::with_replicas(patience, 1)
     }
 
@@ -46,11 +46,11 @@ impl Registry {
         Registry { table, health, now: START, logged: 0, level: 0, closed_below: 0 }
     }
 
-    fn restart(&mut self, patience: Duration) {
+    pub fn restart(&mut self, patience: Duration) {
         self.health = Health::new(Time(self.now), patience);
     }
 
-    fn request(&mut self, op: &Op) -> Reply {
+    pub fn request(&mut self, op: &Op) -> Reply {
         match self.health.request(&self.table, op, Time(self.now)).unwrap() {
             Step::Answer(reply) => reply,
             Step::Log(command) => {
@@ -61,7 +61,7 @@ impl Registry {
         }
     }
 
-    fn ok(&mut self, op: &Op) {
+    pub fn ok(&mut self, op: &Op) {
         let reply = self.request(op);
         assert_eq!(reply, Reply::Registered(pb::Registered::default()), "{op:?}");
     }
@@ -71,7 +71,7 @@ impl Registry {
     }
 
     /// It is refused with these words.
-    fn refused(&mut self, op: &Op, error: RegistryError, words: &str) {
+    pub fn refused(&mut self, op: &Op, error: RegistryError, words: &str) {
         match self.request(op) {
             Reply::Error(refusal) => {
                 assert_eq!(refusal.code, error.code(), "{}", refusal.message);
@@ -95,11 +95,11 @@ impl Registry {
         planned
     }
 
-    fn pass(&mut self, duration: Duration) {
+    pub fn pass(&mut self, duration: Duration) {
         self.now = Time(self.now).saturating_add(duration).0;
     }
 
-    fn map(&self) -> pb::ClusterMapReply {
+    pub fn map(&self) -> pb::ClusterMapReply {
         self.health.map(&self.table, Time(self.now), false).unwrap()
     }
 
@@ -107,7 +107,7 @@ impl Registry {
         self.map().groups.into_iter().find(|place| place.group == group).unwrap()
     }
 
-    fn summary(&self) -> crate::Summary {
+    pub fn summary(&self) -> crate::Summary {
         self.health.summary(&self.table, Time(self.now)).unwrap()
     }
 
@@ -210,8 +210,12 @@ impl Beat {
     }
 }
 
-fn disks(address: &str, block_services: Vec<pb::BlockServiceReport>) -> Op {
+pub(crate) fn disks(address: &str, block_services: Vec<pb::BlockServiceReport>) -> Op {
     disks_of(0, address, block_services)
+}
+
+pub(crate) fn set_flags(ids: &[u64], set: u32) -> Op {
+    Op::SetFlags(pb::SetFlags { block_services: ids.to_vec(), set, clear: 0 })
 }
 
 /// As the start `boot` of a daemon says it.

@@ -49,10 +49,6 @@ impl Registry {
     fn can_lose(&self) -> String {
         Safety::of(&self.map()).to_string()
     }
-
-    fn close_disks(&mut self, block_services: Vec<u64>, set: u32) {
-        self.ok(&Op::SetFlags(pb::SetFlags { block_services, set, clear: 0 }));
-    }
 }
 
 #[test]
@@ -71,7 +67,7 @@ fn exposed_files_are_a_problem_only_if_the_disks_allow_better() {
         registry.texts()
     );
 
-    registry.close_disks(vec![8, 9], NO_WRITE);
+    registry.ok(&set_flags(&[8, 9], NO_WRITE));
     registry.count(1, exposed());
     assert_eq!((&registry.can_lose()[..], registry.texts()), (said, vec![]));
 }
@@ -82,7 +78,7 @@ fn missing_disks_and_replicas_count() {
     let six_hosts = || Some(counts(&[], &[]));
     registry.count(1, six_hosts());
     assert_eq!(registry.can_lose(), "any 1 host or 2 disks", "the metadata has three replicas");
-    registry.close_disks(vec![1, 2, 3], NO_READ);
+    registry.ok(&set_flags(&[1, 2, 3], NO_READ));
     registry.count(1, six_hosts());
     assert_eq!(registry.can_lose(), "any 1 host or 1 disk");
     registry.count(1, Some(counts(&[2, 2, 2], &[])));
@@ -113,7 +109,7 @@ fn nothing_is_promised_on_missing_or_old_counts() {
     registry.count(2, safe());
     assert!(!is_current(&registry.map(), written), "a new leader");
 
-    registry.close_disks(vec![9], NO_WRITE);
+    registry.ok(&set_flags(&[9], NO_WRITE));
     assert!(is_unknown(&registry), "the leader goes by other disks");
     registry.count(2, safe());
     assert!(!is_unknown(&registry));
