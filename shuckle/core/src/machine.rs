@@ -347,7 +347,8 @@ pub(crate) fn of_kind(group: GroupId, id: StoreId, row: &pb::StoreRow) -> Result
         .with(format_args!("store {id} on host {host} is a {kind} store, asked for {group}")))
 }
 
-pub(crate) fn same_set(a: &[u64], b: &[u64]) -> bool {
+/// Whether two lists without repetitions have the same stores.
+pub fn same_set(a: &[u64], b: &[u64]) -> bool {
     a.len() == b.len() && a.iter().all(|id| b.contains(id))
 }
 

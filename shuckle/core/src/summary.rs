@@ -10,8 +10,8 @@ use eggs_proto::policy::class_name;
 use eggs_proto::{GroupId, Time, TransactionId, flags, pb};
 
 use crate::health::Health;
-use crate::troubles::{HostSummary, Picture};
-use crate::{Kind, away, repairs, safety, unreachable};
+use crate::troubles::HostSummary;
+use crate::{Kind, View, away, repairs, safety, unreachable};
 
 /// A class of disks with less than one part in this many free is nearly full.
 const NEARLY_FULL_PARTS: u64 = 10;
@@ -129,16 +129,16 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
         classes.entry(info.storage_class).or_default().add(info);
         failure_domains.entry(info.failure_domain.clone()).or_default().add(info);
     }
-    let picture = Picture::of(map);
+    let view = View::new(map);
     let mut reasons = repairs::reasons(map);
-    reasons.extend(picture.reasons());
+    reasons.extend(view.reasons());
     reasons.extend(disk_reasons(map, &total));
     reasons.extend(class_reasons(&classes));
     reasons.extend(transaction_reason(map));
     reasons.extend(unreachable::reason(map));
     reasons.extend(crate::cuts::reason(map));
     reasons.extend(safety::reason(map, &reasons));
-    let hosts = picture.hosts();
+    let hosts = view.host_summaries();
     let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
     if is_new && reasons.iter().all(|reason| reason.kind.is_planned()) {
         let text =
@@ -149,9 +149,9 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     Summary {
         state: reasons.first().map_or(State::Healthy, |reason| reason.state),
         reasons,
-        shards_alive: u32::try_from(picture.shards_alive()).unwrap_or(u32::MAX),
+        shards_alive: u32::try_from(view.shards_alive()).unwrap_or(u32::MAX),
         shards: u32::from(SHARDS),
-        crossdir_alive: picture.alive(GroupId::CROSSDIR),
+        crossdir_alive: view.has_leader(GroupId::CROSSDIR),
         crossdir_transactions: map.crossdir_transactions,
         hosts,
         total,

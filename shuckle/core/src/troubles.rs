@@ -7,10 +7,10 @@ use eggs_proto::limits::{CLOCK_LEAD_MAX, CLOCK_OFFSET_MAX, SHARDS};
 use eggs_proto::{GroupId, StoreId, Time, pb};
 use pb::StoreKind;
 
-use crate::Kind;
 use crate::repairs::count;
 use crate::schema::{groups_of, kind_name, kind_of};
 use crate::summary::{Reason, State};
+use crate::{Kind, View};
 
 /// Things named one by one in a reason; more are counted.
 const NAMED_MAX: usize = 4;
@@ -53,45 +53,27 @@ impl HostSummary {
     }
 }
 
-/// The map with indexes for repeated look-ups.
-pub(crate) struct Picture<'a> {
-    map: &'a pb::ClusterMapReply,
-    stores: BTreeMap<u64, &'a pb::StoreInfo>,
-    groups: BTreeMap<u32, &'a pb::GroupPlace>,
-}
-
 /// By name.
 pub fn hosts(map: &pb::ClusterMapReply) -> Vec<HostSummary> {
-    Picture::of(map).hosts()
+    View::new(map).host_summaries()
 }
 
-impl<'a> Picture<'a> {
-    pub(crate) fn of(map: &'a pb::ClusterMapReply) -> Picture<'a> {
-        let stores = map.stores.iter().map(|info| (info.id, info)).collect();
-        let groups = map.groups.iter().map(|place| (place.group, place)).collect();
-        Picture { map, stores, groups }
-    }
-
-    pub(crate) fn alive(&self, group: GroupId) -> bool {
-        self.groups.get(&u32::from(group.0)).is_some_and(|place| place.alive)
+impl View<'_> {
+    pub(crate) fn has_leader(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|place| place.alive)
     }
 
     /// Shards with a live leader.
     pub(crate) fn shards_alive(&self) -> usize {
-        groups_of(StoreKind::StoreShard).filter(|&shard| self.alive(shard)).count()
+        groups_of(StoreKind::StoreShard).filter(|&shard| self.has_leader(shard)).count()
     }
 
-    fn host(&self, store: u64) -> String {
-        self.stores
-            .get(&store)
-            .map_or_else(|| format!("of store {}", StoreId(store)), |info| info.host.clone())
+    /// What follows "host" in a reason.
+    fn host_words(&self, store: u64) -> String {
+        self.store(store).map_or_else(|| format!("of store {}", StoreId(store)), |info| info.host.clone())
     }
 
-    fn store_alive(&self, store: u64) -> bool {
-        self.stores.get(&store).is_some_and(|info| info.alive)
-    }
-
-    pub(crate) fn hosts(&self) -> Vec<HostSummary> {
+    pub(crate) fn host_summaries(&self) -> Vec<HostSummary> {
         let mut hosts: BTreeMap<&str, HostSummary> = BTreeMap::new();
         for info in self.map.stores.iter().filter(|info| !self.is_gone(info)) {
             let host = hosts.entry(&info.host).or_default();
@@ -107,10 +89,10 @@ impl<'a> Picture<'a> {
             }
         }
         for place in &self.map.groups {
-            let draining = |id: &&u64| self.stores.get(id).is_some_and(|info| info.draining);
+            let draining = |id: &&u64| self.store(**id).is_some_and(|info| info.draining);
             for id in place.wanted.iter().filter(draining) {
                 let stuck = !self.can_move(place, *id);
-                if let Some(host) = self.stores.get(id).and_then(|info| hosts.get_mut(info.host.as_str())) {
+                if let Some(host) = self.store(*id).and_then(|info| hosts.get_mut(info.host.as_str())) {
                     host.to_move += 1;
                     host.stuck += u32::from(stuck);
                 }
@@ -133,7 +115,7 @@ impl<'a> Picture<'a> {
         let kind = u16::try_from(place.group).ok().and_then(|group| kind_of(GroupId(group)));
         let others = place.wanted.iter().filter(|&&id| id != from);
         let taken: BTreeSet<&str> =
-            others.filter_map(|id| self.stores.get(id)).map(|info| info.host.as_str()).collect();
+            others.filter_map(|id| self.store(*id)).map(|info| info.host.as_str()).collect();
         self.map.stores.iter().any(|info| {
             Some(info.kind()) == kind
                 && info.alive
@@ -154,7 +136,7 @@ impl<'a> Picture<'a> {
         self.group_reasons(&mut reasons);
         self.store_reasons(&mut reasons);
         reasons.extend(self.clock_ahead());
-        for host in self.hosts() {
+        for host in self.host_summaries() {
             if clock_off(host.clock_offset) {
                 let off = host.clock_offset / 1_000_000;
                 let text = format!("the clock of host {} is off by {off:+} ms: it does not lead", host.name);
@@ -183,7 +165,7 @@ impl<'a> Picture<'a> {
     }
 
     fn not_created(&self, kind: StoreKind) -> Option<Reason> {
-        if groups_of(kind).any(|group| self.groups.contains_key(&u32::from(group.0))) {
+        if groups_of(kind).any(|group| self.group(group).is_some()) {
             return None;
         }
         let alive: BTreeSet<&str> = self
@@ -218,8 +200,8 @@ impl<'a> Picture<'a> {
         for place in &self.map.groups {
             let Ok(group) = u16::try_from(place.group).map(GroupId) else { continue };
             let voters = if place.voters.is_empty() { &place.wanted } else { &place.voters };
-            let away: Vec<u64> = voters.iter().copied().filter(|&id| !self.store_alive(id)).collect();
-            let hosts: BTreeSet<String> = away.iter().map(|&id| self.host(id)).collect();
+            let away: Vec<u64> = voters.iter().copied().filter(|&id| !self.is_alive(id)).collect();
+            let hosts: BTreeSet<String> = away.iter().map(|&id| self.host_words(id)).collect();
             let hosts: Vec<String> = hosts.into_iter().collect();
             if voters.len() - away.len() <= voters.len() / 2 {
                 lost.entry(hosts).or_default().push(group);
