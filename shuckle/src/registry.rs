@@ -2,7 +2,7 @@
 //!
 //! Both cores run only on the consensus thread, between its turns. The [`Health`] of the heartbeats checks a request
 //! against the present rows, and what is worth logging is proposed at once. Other threads take the lock around it only
-//! to note that a heartbeat was passed on. `Health` starts empty whenever this replica becomes the leader ([`Registry::role`]), so
+//! to note that a heartbeat was passed on. `Health` starts empty whenever this replica becomes the leader, so
 //! what a former leader has heard is lost.
 //!
 //! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_consensus::{Applied, GroupId, Role, Views};
+use eggs_consensus::{Applied, GroupId, Views};
 use eggs_daemon::clock::Stopwatch;
 use eggs_daemon::server::{caller_of, is_private};
 use eggs_daemon::{Secret, audit};
@@ -21,7 +21,7 @@ use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
-use eggs_replica::{Joined, Shell, ShellOptions, Unanswered};
+use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
     Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, bind_to_secret, operation_name,
 };
@@ -37,8 +37,7 @@ const NO_PASS: &str = "this cluster is closed, and the request has no valid pass
                        runs the cluster";
 
 /// How the registry answers when consensus does not.
-pub(crate) const SHELL: ShellOptions =
-    ShellOptions { agree_max: Duration::from_millis(900), refusal: unanswered };
+const SHELL: ShellOptions = ShellOptions { agree_max: Duration::from_millis(900), refusal: unanswered };
 /// How long a page waits for the leader's map.
 const ASK_MAX: Duration = Duration::from_millis(1500);
 
@@ -54,7 +53,6 @@ struct Inner {
     secret: Secret,
     cluster: Arc<OnceLock<ClusterId>>,
     patience: Duration,
-    replace_after: Duration,
     /// The times of heartbeats come from this clock, not from the hybrid one.
     stopwatch: Stopwatch,
     started: Time,
@@ -65,42 +63,26 @@ struct Inner {
     joined: OnceLock<Joined>,
 }
 
-/// The parts of a new registry.
-#[derive(Debug)]
-pub(crate) struct Parts {
-    pub shell: Shell,
-    pub secret: Secret,
-    pub cluster: Arc<OnceLock<ClusterId>>,
-    pub patience: Duration,
-    pub replace_after: Duration,
-    pub stopwatch: Stopwatch,
-    pub health: Arc<Mutex<Health>>,
-}
-
-/// An empty state for the heartbeats from now on.
-pub(crate) fn listening(now: Time, patience: Duration, replace_after: Duration) -> Health {
-    Health::new(now, patience).with_replace_after(replace_after)
-}
-
 impl Registry {
-    pub(crate) fn new(parts: Parts) -> Registry {
-        let Parts { shell, secret, cluster, patience, replace_after, stopwatch, health } = parts;
-        let (news, joined) = (Notify::new(), OnceLock::new());
-        let started = stopwatch.now();
-        Registry {
-            inner: Arc::new(Inner {
-                shell,
-                secret,
-                cluster,
-                patience,
-                replace_after,
-                stopwatch,
-                started,
-                health,
-                news,
-                joined,
-            }),
-        }
+    pub(crate) fn new(
+        store: &Store,
+        secret: Secret,
+        patience: Duration,
+        stopwatch: Stopwatch,
+        health: Arc<Mutex<Health>>,
+    ) -> Registry {
+        let inner = Inner {
+            shell: store.shell(SHELL),
+            secret,
+            cluster: Arc::clone(store.cluster()),
+            patience,
+            stopwatch,
+            started: stopwatch.now(),
+            health,
+            news: Notify::new(),
+            joined: OnceLock::new(),
+        };
+        Registry { inner: Arc::new(inner) }
     }
 
     /// The cluster, once it is known.
@@ -382,14 +364,6 @@ impl Registry {
 
     // ---- leading ----
 
-    /// The role of this replica has changed. The consensus thread calls this before a new leader gets its first
-    /// request.
-    pub(crate) fn role(health: &Mutex<Health>, role: Role, begin: impl FnOnce() -> Health) {
-        if matches!(role, Role::Leader { .. }) {
-            *health.lock() = begin();
-        }
-    }
-
     /// Waits until the planner should look.
     pub(crate) async fn news(&self) {
         self.inner.news.notified().await;
@@ -516,10 +490,9 @@ impl Registry {
         if let Some(map) = self.inner.joined.get().map(|joined| joined.map.get()).filter(|map| map.now != 0) {
             return Ok((*map).clone());
         }
-        let now = self.inner.stopwatch.now();
-        let (patience, replace_after) = (self.inner.patience, self.inner.replace_after);
+        let (now, patience) = (self.inner.stopwatch.now(), self.inner.patience);
         let rows = self.inner.shell.consensus.local(move |views: &Views<'_>, _| {
-            let health = listening(now, patience, replace_after);
+            let health = Health::new(now, patience);
             views.local(GROUP).map_or(Ok(pb::ClusterMapReply::default()), |view| health.map(view, now, false))
         });
         rows.await.map_err(|error| unanswered(GROUP, error.into()))?.map_err(|error| storage(&error))

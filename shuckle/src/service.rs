@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use bytes::Bytes;
-use eggs_consensus::{ConsensusError, Event, GroupId, Handle, PeerHandler, Views};
+use eggs_consensus::{ConsensusError, Event, GroupId, Handle, PeerHandler, Role, Views};
 use eggs_daemon::clock::Stopwatch;
 use eggs_daemon::directory::DirectoryError;
 use eggs_daemon::registry::{JoinError, RegistryCallError};
@@ -21,12 +21,12 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_service_server::{RegistryService, RegistryServiceServer};
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, StoreId, pb};
 use eggs_replica::{Reported, StartError, Store};
-use eggs_shuckle_core::RegistryMachine;
+use eggs_shuckle_core::{Health, RegistryMachine};
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::joining::{Greeting, Peers, Verdict, judge};
-use crate::registry::{self, Parts, Registry};
+use crate::registry::{self, Registry};
 use crate::web;
 
 /// The registry's consensus group.
@@ -178,12 +178,13 @@ impl Service {
             peers.connect(&secret);
             let stopwatch = Stopwatch::start();
             let (patience, replace_after) = (config.patience, config.replace_after);
-            let begin = move || registry::listening(stopwatch.now(), patience, replace_after);
+            let begin = move || Health::new(stopwatch.now(), patience).with_replace_after(replace_after);
             let health = Arc::new(Mutex::new(begin()));
             let heard = Arc::clone(&health);
             let on_event = move |event| {
-                if let Event::Role(GROUP, role) = event {
-                    Registry::role(&heard, role, begin);
+                // The consensus thread reports this before a new leader gets its first request.
+                if let Event::Role(GROUP, Role::Leader { .. }) = event {
+                    *heard.lock() = begin();
                 }
             };
             // It asks itself first, because a shuckle with a replica knows the cluster.
@@ -202,17 +203,8 @@ impl Service {
             let opened = tokio::task::spawn_blocking(open).await;
             let store = Arc::new(opened.map_err(|error| OpenError::Founding(error.to_string()))??);
             store.reachable_at(&config.advertised);
-            let parts = Parts {
-                shell: store.shell(registry::SHELL),
-                secret,
-                cluster: Arc::clone(store.cluster()),
-                patience,
-                replace_after,
-                stopwatch,
-                health,
-            };
             let service = Service {
-                registry: Registry::new(parts),
+                registry: Registry::new(&store, secret, patience, stopwatch, health),
                 store,
                 peers,
                 advertised: config.advertised,
