@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_consensus::{Applied, GroupId, Views};
+use eggs_consensus::{Applied, ConsensusError, GroupId, Views};
 use eggs_daemon::clock::Stopwatch;
 use eggs_daemon::server::{caller_of, is_private};
 use eggs_daemon::{Secret, audit};
@@ -240,20 +240,14 @@ impl Registry {
             }
         }
         let read = self.inner.shell.consensus.read(vec![GROUP], self.map_reader(op));
-        match self.inner.shell.agreed(GROUP, read).await? {
-            Some(map) => map.map(|map| self.finished(&map, op)).map_err(|error| storage(&error)),
-            None => Err(self.inner.shell.not_leader(GROUP).await),
-        }
+        Ok(self.finished(&*self.as_leader(read).await?, op))
     }
 
     /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know the newest
     /// snapshots, and what they keep would be collected.
     async fn pins(&self) -> Result<pb::ListPinsReply, pb::Error> {
         let read = |views: &Views<'_>, now| Some(eggs_shuckle_core::list_pins(views.get(GROUP)?, now));
-        match self.inner.shell.agreed(GROUP, self.inner.shell.consensus.read(vec![GROUP], read)).await? {
-            Some(pins) => pins.map_err(|error| storage(&error)),
-            None => Err(self.inner.shell.not_leader(GROUP).await),
-        }
+        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
     /// A pass for a login. The leader asks the others whether it still leads: one that was replaced may not know who was
@@ -262,22 +256,25 @@ impl Registry {
         let read = move |views: &Views<'_>, _: Time| {
             views.get(GROUP).map(|view| eggs_shuckle_core::get_pass(view, &op))
         };
-        match self.inner.shell.agreed(GROUP, self.inner.shell.consensus.read(vec![GROUP], read)).await? {
-            Some(pass) => {
-                let mut pass = pass.map_err(|error| storage(&error))??;
-                // The rows of an old backup are behind the ports until the planner has logged the epoch.
-                pass.epoch = pass.epoch.max(self.inner.secret.gate().access().epoch);
-                Ok(eggs_shuckle_core::signed(&pass, &pass::key(&self.inner.secret.to_array())))
-            }
-            None => Err(self.inner.shell.not_leader(GROUP).await),
-        }
+        let mut pass = self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await??;
+        // The rows of an old backup are behind the ports until the planner has logged the epoch.
+        pass.epoch = pass.epoch.max(self.inner.secret.gate().access().epoch);
+        Ok(eggs_shuckle_core::signed(&pass, &pass::key(&self.inner.secret.to_array())))
     }
 
     /// The cluster map as this leader knows it. It does not ask the others whether it still leads, so a sleeping group
     /// stays asleep.
     async fn map_here(&self, op: pb::ClusterMap) -> Result<Arc<SharedMap>, pb::Error> {
-        match self.inner.shell.agreed(GROUP, self.inner.shell.consensus.local(self.map_reader(op))).await? {
-            Some(map) => map.map_err(|error| storage(&error)),
+        self.as_leader(self.inner.shell.consensus.local(self.map_reader(op))).await
+    }
+
+    /// Awaits a read that gives `None` on a replica that does not lead.
+    async fn as_leader<T>(
+        &self,
+        read: impl Future<Output = Result<Option<Result<T, TableError>>, ConsensusError>>,
+    ) -> Result<T, pb::Error> {
+        match self.inner.shell.agreed(GROUP, read).await? {
+            Some(rows) => rows.map_err(|error| storage(&error)),
             None => Err(self.inner.shell.not_leader(GROUP).await),
         }
     }
@@ -439,16 +436,11 @@ impl Registry {
             created_at: Time(hello.created_at),
             uptime: self.inner.stopwatch.now().since(self.inner.started),
             leads: self.leads(),
-            leader: self.leader(),
+            leader: self.inner.shell.consensus.leader_address(GROUP).unwrap_or_default(),
             map,
             mounts: Vec::new(),
             trouble,
         }
-    }
-
-    /// HOST:PORT of the leader; empty if there is none, or if this one leads.
-    fn leader(&self) -> String {
-        self.inner.shell.consensus.leader_address(GROUP).unwrap_or_default()
     }
 
     async fn current_map(&self) -> Result<pb::ClusterMapReply, pb::Error> {
