@@ -437,6 +437,7 @@ impl Registry {
             uptime: self.inner.stopwatch.now().since(self.inner.started),
             leads: self.leads(),
             leader: self.inner.shell.consensus.leader_address(GROUP).unwrap_or_default(),
+            now: Time(map.now),
             map,
             mounts: Vec::new(),
             trouble,

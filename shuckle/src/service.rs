@@ -491,7 +491,7 @@ impl Service {
             // Only the leader shows these, so that a query over all hosts finds one value, and the present one.
             let pause = match self.registry.known_here().await {
                 Some(known) => {
-                    crate::state::record(&known);
+                    known.record();
                     is_shown = true;
                     GAUGES_INTERVAL
                 }

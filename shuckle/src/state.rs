@@ -1,58 +1,140 @@
 //! The cluster's state, whose model is in `eggs-report-core`, and the metrics that are made from it.
 
-use eggs_proto::pb;
+use std::time::Duration;
+
+use eggs_proto::{ClusterId, GroupId, Time, pb};
 pub use eggs_report_core::*;
 #[doc(hidden)]
 pub use eggs_report_core::{Disk as BlockService, Maintenance as Upkeep};
 use eggs_shuckle_core::repairs::{self, Emptying};
 use eggs_shuckle_core::{away, safety};
+use serde::Serialize;
 
 #[doc(hidden)]
 pub type KnownHost = Host<u32>;
+#[doc(hidden)]
+pub type Task = eggs_report_core::Task<String>;
 
-/// Writes the state to the metrics of the process.
-pub(crate) fn record(known: &Known) {
-    record_damage(&known.map);
-    let summary = known.summary();
-    record_safety(&safety::Safety::of(&known.map));
-    let shards = summary.shard_counts;
-    for (state, count) in [
-        ("alive", shards.alive),
-        ("degraded", shards.degraded),
-        ("stale", shards.stale),
-        ("missing", shards.missing),
-    ] {
-        metrics::gauge!("eggs_shuckle_shards", "state" => state).set(count as f64);
-    }
-    let disks = summary.block_service_counts;
-    for (state, count) in [
-        ("ok", disks.ok),
-        ("restricted", disks.restricted),
-        ("failing", disks.failing),
-        ("stale", disks.stale),
-        ("lost", disks.lost),
-    ] {
-        metrics::gauge!("eggs_shuckle_block_services", "state" => state).set(count as f64);
-    }
-    for class in summary.classes {
-        for (name, value) in [
-            ("eggs_shuckle_capacity_bytes", class.space.capacity_bytes),
-            ("eggs_shuckle_available_bytes", class.space.available_bytes),
-            ("eggs_shuckle_used_bytes", class.space.used_bytes),
-            ("eggs_shuckle_blocks", class.space.blocks),
-        ] {
-            metrics::gauge!(name, "class" => class.name.clone()).set(value as f64);
+/// The cluster as one shuckle knows it at one moment.
+#[derive(Debug, Clone)]
+pub struct Known {
+    pub cluster: ClusterId,
+    /// When the cluster was created; unset if that is not known here yet.
+    pub created_at: Time,
+    /// Since this shuckle started.
+    pub uptime: Duration,
+    /// This shuckle leads the registry.
+    pub leads: bool,
+    /// HOST:PORT of the leader, if another shuckle leads.
+    pub leader: String,
+    /// The time of the map.
+    #[doc(hidden)]
+    pub now: Time,
+    pub map: pb::ClusterMapReply,
+    pub mounts: Vec<pb::MountInfo>,
+    /// Why the map is out of date.
+    pub trouble: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Cluster {
+    #[serde(flatten)]
+    pub summary: Summary,
+    pub shards: Vec<Group>,
+    /// The coordinator's group and the registry's.
+    pub groups: Vec<Group>,
+    pub stores: Vec<Store>,
+    pub block_services: Vec<Disk>,
+    pub janitor: Maintenance,
+    pub mounts: Vec<Mount>,
+}
+
+impl Known {
+    pub fn cluster(&self) -> Cluster {
+        let view = view::View::new(&self.map);
+        Cluster {
+            summary: self.summary(),
+            shards: self.shards(),
+            groups: vec![Group::of(&view, GroupId::CROSSDIR), Group::of(&view, GroupId::SHUCKLE)],
+            stores: self.stores(),
+            block_services: self.block_services(),
+            janitor: Maintenance::of(&self.map),
+            mounts: self.mounts(),
         }
     }
-    let alive = known.mounts.iter().filter(|info| info.alive).count();
-    for (state, count) in [("alive", alive), ("away", known.mounts.len() - alive)] {
-        metrics::gauge!("eggs_shuckle_mounts", "state" => state).set(count as f64);
+
+    pub fn summary(&self) -> Summary {
+        let trouble = self.trouble.clone().unwrap_or_default();
+        let registry = Leader { here: self.leads, leader: self.leader.clone(), trouble };
+        Summary::of(&self.map, self.cluster, self.created_at, self.uptime, registry)
     }
-    metrics::gauge!("eggs_shuckle_crossdir_alive").set(f64::from(u8::from(summary.crossdir.alive)));
-    metrics::gauge!("eggs_shuckle_transactions").set(f64::from(summary.crossdir.transactions));
-    let late = repairs::collection(&known.map).map_or(0, |task| task.seconds_late);
-    metrics::gauge!("eggs_shuckle_collection_late_seconds").set(late as f64);
-    metrics::gauge!("eggs_shuckle_health").set(f64::from(summary.health.level));
+
+    pub fn shards(&self) -> Vec<Group> {
+        Group::shards(&self.map)
+    }
+
+    pub fn stores(&self) -> Vec<Store> {
+        Store::all(&self.map)
+    }
+
+    pub fn block_services(&self) -> Vec<Disk> {
+        Disk::all(&self.map)
+    }
+
+    #[doc(hidden)]
+    pub fn upkeep(&self) -> Maintenance {
+        Maintenance::of(&self.map)
+    }
+
+    /// By host and mountpoint.
+    pub fn mounts(&self) -> Vec<Mount> {
+        self.mounts.iter().map(|info| Mount::of(&self.map, info)).collect()
+    }
+
+    /// Writes the state to the metrics of the process.
+    pub fn record(&self) {
+        record_damage(&self.map);
+        let summary = self.summary();
+        record_safety(&safety::Safety::of(&self.map));
+        let shards = summary.shard_counts;
+        for (state, count) in [
+            ("alive", shards.alive),
+            ("degraded", shards.degraded),
+            ("stale", shards.stale),
+            ("missing", shards.missing),
+        ] {
+            metrics::gauge!("eggs_shuckle_shards", "state" => state).set(count as f64);
+        }
+        let disks = summary.block_service_counts;
+        for (state, count) in [
+            ("ok", disks.ok),
+            ("restricted", disks.restricted),
+            ("failing", disks.failing),
+            ("stale", disks.stale),
+            ("lost", disks.lost),
+        ] {
+            metrics::gauge!("eggs_shuckle_block_services", "state" => state).set(count as f64);
+        }
+        for class in summary.classes {
+            for (name, value) in [
+                ("eggs_shuckle_capacity_bytes", class.space.capacity_bytes),
+                ("eggs_shuckle_available_bytes", class.space.available_bytes),
+                ("eggs_shuckle_used_bytes", class.space.used_bytes),
+                ("eggs_shuckle_blocks", class.space.blocks),
+            ] {
+                metrics::gauge!(name, "class" => class.name.clone()).set(value as f64);
+            }
+        }
+        let alive = self.mounts.iter().filter(|info| info.alive).count();
+        for (state, count) in [("alive", alive), ("away", self.mounts.len() - alive)] {
+            metrics::gauge!("eggs_shuckle_mounts", "state" => state).set(count as f64);
+        }
+        metrics::gauge!("eggs_shuckle_crossdir_alive").set(f64::from(u8::from(summary.crossdir.alive)));
+        metrics::gauge!("eggs_shuckle_transactions").set(f64::from(summary.crossdir.transactions));
+        let late = repairs::collection(&self.map).map_or(0, |task| task.seconds_late);
+        metrics::gauge!("eggs_shuckle_collection_late_seconds").set(late as f64);
+        metrics::gauge!("eggs_shuckle_health").set(f64::from(summary.health.level));
+    }
 }
 
 /// What janitors have found. They listen on loopback, where a monitoring system does not reach them.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::registry::Registry;
-use crate::state::{Disk, Known, Maintenance, Store};
+use crate::state::{Known, Maintenance};
 
 const PAGE: &str = include_str!("web/index.html");
 const STYLE: &str = include_str!("web/style.css");
@@ -55,15 +55,12 @@ fn api() -> Router<Registry> {
         .route("/cluster", get(|registry| answer(registry, Known::cluster)))
         .route("/status", get(|registry| answer(registry, Known::summary)))
         .route("/summary", get(|registry| answer(registry, Known::summary)))
-        .route(
-            "/stores",
-            get(|registry| answer(registry, |known| json!({ "stores": Store::all(&known.map) }))),
-        )
+        .route("/stores", get(|registry| answer(registry, |known| json!({ "stores": known.stores() }))))
         .route("/hosts", get(|registry| answer(registry, |known| json!({ "hosts": known.summary().hosts }))))
         .route("/shards", get(|registry| answer(registry, |known| json!({ "shards": known.shards() }))))
         .route(
             "/block-services",
-            get(|registry| answer(registry, |known| json!({ "block_services": Disk::all(&known.map) }))),
+            get(|registry| answer(registry, |known| json!({ "block_services": known.block_services() }))),
         )
         .route(
             "/transactions",

@@ -8,10 +8,9 @@ use eggs_shuckle_core::away;
 use eggs_shuckle_core::repairs::{Emptying, emptying};
 use serde::Serialize;
 
-use crate::{Known, MILLISECOND, age, time_text};
+use crate::{MILLISECOND, age, time_text};
 
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct BlockServiceCounts {
     pub total: usize,
     pub ok: usize,
@@ -127,11 +126,11 @@ impl Disk {
     }
 }
 
-impl Known {
-    pub(crate) fn block_service_counts(&self) -> BlockServiceCounts {
+impl BlockServiceCounts {
+    pub(crate) fn of(map: &pb::ClusterMapReply) -> BlockServiceCounts {
         let mut counts =
-            BlockServiceCounts { total: self.map.block_services.len(), ..BlockServiceCounts::default() };
-        for disk in &self.map.block_services {
+            BlockServiceCounts { total: map.block_services.len(), ..BlockServiceCounts::default() };
+        for disk in &map.block_services {
             match disk_state(disk) {
                 DiskState::Ok => counts.ok += 1,
                 DiskState::Restricted => counts.restricted += 1,

@@ -5,11 +5,10 @@ use eggs_shuckle_core::groups_of;
 use pb::StoreKind;
 use serde::Serialize;
 
+use crate::age;
 use crate::view::View;
-use crate::{Known, age};
 
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct ShardCounts {
     /// Groups with a live leader.
     pub alive: usize,
@@ -33,7 +32,6 @@ pub enum GroupState {
 }
 
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Group {
     /// The number of the shard; 256 for the coordinator, 257 for the registry.
     pub shard: u32,
@@ -56,7 +54,6 @@ pub struct Group {
 
 /// The role of a store in a group.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Member {
     pub store: String,
     /// "leader", "voter", "learner".
@@ -77,22 +74,17 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-impl Known {
+impl Group {
     /// All 256, in order.
-    pub fn shards(&self) -> Vec<Group> {
-        self.groups(&groups_of(StoreKind::StoreShard).collect::<Vec<_>>())
+    pub fn shards(map: &pb::ClusterMapReply) -> Vec<Group> {
+        let view = View::new(map);
+        groups_of(StoreKind::StoreShard).map(|shard| Group::of(&view, shard)).collect()
     }
 
-    pub(crate) fn groups(&self, groups: &[GroupId]) -> Vec<Group> {
-        let view = View::new(&self.map);
-        let group = |&id: &GroupId| match view.group(id) {
-            Some(place) => self.group(place, &view),
-            None => Group { shard: id.0.into(), ..Group::default() },
+    pub fn of(view: &View<'_>, group: GroupId) -> Group {
+        let Some(place) = view.group(group) else {
+            return Group { shard: group.0.into(), ..Group::default() };
         };
-        groups.iter().map(group).collect()
-    }
-
-    fn group(&self, place: &pb::GroupPlace, view: &View<'_>) -> Group {
         let replica = |id: u64, learner: bool| {
             let progress = place.progress.iter().find(|progress| progress.store == id);
             // A leader that has not heard of the store yet does not know its progress.
@@ -122,7 +114,7 @@ impl Known {
             .collect();
         let whole = coming.is_empty()
             && replicas.iter().all(|replica| replica.alive && replica.role != "learner" && !replica.leaving)
-            && replicas.len() >= self.map.replicas as usize;
+            && replicas.len() >= view.map.replicas as usize;
         Group {
             shard: place.group,
             state: match (place.alive, whole) {
@@ -135,17 +127,19 @@ impl Known {
             preferred: (place.preferred != 0).then(|| StoreId(place.preferred).to_string()),
             replicas,
             coming,
-            last_seen_ms_ago: age(&self.map, place.last_seen),
+            last_seen_ms_ago: age(view.map, place.last_seen),
             term: place.term,
             applied_index: place.applied_index,
             log_bytes: place.log_bytes,
             weight: place.weight,
         }
     }
+}
 
-    pub(crate) fn shard_counts(&self) -> ShardCounts {
+impl ShardCounts {
+    pub(crate) fn of(map: &pb::ClusterMapReply) -> ShardCounts {
         let mut counts = ShardCounts::default();
-        for shard in self.shards() {
+        for shard in Group::shards(map) {
             match shard.state {
                 GroupState::Alive => counts.alive += 1,
                 GroupState::Degraded => {

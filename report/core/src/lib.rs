@@ -1,7 +1,7 @@
 //! The state of a cluster as data, computed from its map. The JSON of `eggsctl`, `/api/v1/…` and the dashboard are these types.
 //!
-//! [`Status`] and [`Repairs`] are documents of `eggsctl`, and [`Known`] makes those of the HTTP API. Their parts are the same, so some
-//! facts have two names. A type parameter stands for a field whose released values differ between the two.
+//! [`Status`] and [`Repairs`] are documents of `eggsctl`, [`Summary`] and [`Maintenance`] of the HTTP API. Their parts are the same,
+//! so some facts have two names. A type parameter stands for a field whose released values differ between the two.
 //!
 //! Ids are hexadecimal text, and times also come in milliseconds, because numbers of JavaScript end at 2^53. Ages are relative to the
 //! time of the map, so the clock of the reader does not matter.
@@ -22,62 +22,15 @@ pub mod view;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use eggs_proto::{ClusterId, GroupId, Time, pb};
+use eggs_proto::pb;
 pub use eggs_shuckle_core::{Kind, State};
-use serde::Serialize;
 
 pub use self::{
     disks::*, groups::*, hosts::*, maintenance::*, mounts::*, replicas::*, safety::*, status::*, summary::*,
 };
 
-/// The cluster as one shuckle knows it at one moment.
-#[derive(Debug, Clone)]
-pub struct Known {
-    pub cluster: ClusterId,
-    /// When the cluster was created; unset if that is not known here yet.
-    pub created_at: Time,
-    /// Since this shuckle started.
-    pub uptime: Duration,
-    /// This shuckle leads the registry.
-    pub leads: bool,
-    /// HOST:PORT of the leader, if another shuckle leads.
-    pub leader: String,
-    pub map: pb::ClusterMapReply,
-    pub mounts: Vec<pb::MountInfo>,
-    /// Why the map is out of date.
-    pub trouble: Option<String>,
-}
-
 /// In nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
-
-#[derive(Debug, Serialize)]
-#[non_exhaustive]
-pub struct Cluster {
-    #[serde(flatten)]
-    pub summary: Summary,
-    pub shards: Vec<Group>,
-    /// The coordinator's group and the registry's.
-    pub groups: Vec<Group>,
-    pub stores: Vec<Store>,
-    pub block_services: Vec<Disk>,
-    pub janitor: Maintenance,
-    pub mounts: Vec<Mount>,
-}
-
-impl Known {
-    pub fn cluster(&self) -> Cluster {
-        Cluster {
-            summary: self.summary(),
-            shards: self.shards(),
-            groups: self.groups(&[GroupId::CROSSDIR, GroupId::SHUCKLE]),
-            stores: Store::all(&self.map),
-            block_services: Disk::all(&self.map),
-            janitor: Maintenance::of(&self.map),
-            mounts: self.mounts(),
-        }
-    }
-}
 
 /// The milliseconds between a time and that of the map. `None` if the time is unset.
 fn age(map: &pb::ClusterMapReply, time: u64) -> Option<u64> {

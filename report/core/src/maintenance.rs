@@ -33,6 +33,16 @@ impl Maintenance {
     }
 }
 
+/// In 0.2.0 the fields of the janitor were those of this type.
+#[doc(hidden)]
+impl std::ops::Deref for Maintenance {
+    type Target = ChosenJanitor;
+
+    fn deref(&self) -> &ChosenJanitor {
+        &self.janitor
+    }
+}
+
 /// What `eggsctl repairs` prints.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]

@@ -3,11 +3,10 @@
 use eggs_proto::pb;
 use serde::Serialize;
 
-use crate::{Known, age};
+use crate::age;
 
 /// A directory of the cluster that programs of a host use as one of their own.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Mount {
     pub host: String,
     pub mountpoint: String,
@@ -26,25 +25,21 @@ pub struct Mount {
     pub last_error: String,
 }
 
-impl Known {
-    /// By host and mountpoint.
-    pub fn mounts(&self) -> Vec<Mount> {
-        let mount = |info: &pb::MountInfo| {
-            let mount = info.mount.clone().unwrap_or_default();
-            Mount {
-                host: mount.host,
-                mountpoint: mount.mountpoint,
-                source: mount.source,
-                read_only: mount.read_only,
-                alive: info.alive,
-                last_seen_ms_ago: age(&self.map, info.last_seen),
-                process: mount.process,
-                version: mount.version,
-                waiting: mount.waiting,
-                errors: mount.errors,
-                last_error: mount.last_error,
-            }
-        };
-        self.mounts.iter().map(mount).collect()
+impl Mount {
+    pub fn of(map: &pb::ClusterMapReply, info: &pb::MountInfo) -> Mount {
+        let mount = info.mount.clone().unwrap_or_default();
+        Mount {
+            host: mount.host,
+            mountpoint: mount.mountpoint,
+            source: mount.source,
+            read_only: mount.read_only,
+            alive: info.alive,
+            last_seen_ms_ago: age(map, info.last_seen),
+            process: mount.process,
+            version: mount.version,
+            waiting: mount.waiting,
+            errors: mount.errors,
+            last_error: mount.last_error,
+        }
     }
 }

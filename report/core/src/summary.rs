@@ -1,12 +1,14 @@
 //! The cluster at a glance: its health, who gets in, its space, its transactions.
 
+use std::time::Duration;
+
 use eggs_proto::policy::class_name;
-use eggs_proto::{GroupId, TransactionId, pb};
+use eggs_proto::{ClusterId, GroupId, Time, TransactionId, pb};
 use eggs_shuckle_core::safety::Safety;
-use eggs_shuckle_core::{Capacity, Kind, State, summarize};
+use eggs_shuckle_core::{Capacity, Kind, State, View, summarize};
 use serde::Serialize;
 
-use crate::{BlockServiceCounts, CanLose, Host, Known, MILLISECOND, ShardCounts};
+use crate::{BlockServiceCounts, CanLose, Group, Host, MILLISECOND, ShardCounts};
 
 /// What `/api/v1/status` answers.
 #[derive(Debug, Serialize)]
@@ -36,7 +38,6 @@ pub struct Summary {
 
 /// Who gets in. In [`Status`](crate::Status), `closed` is always known, and the counts are null if the registry is of an earlier version.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Access<Closed = Option<bool>, Count = u32> {
     /// False if the cluster answers everybody. Null if that is not known here, and there is no leader to ask.
     pub closed: Closed,
@@ -49,7 +50,6 @@ pub struct Access<Closed = Option<bool>, Count = u32> {
 
 /// The leader of the registry.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Leader {
     /// True if this shuckle leads.
     pub here: bool,
@@ -60,7 +60,6 @@ pub struct Leader {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Health {
     /// "healthy", "degraded" (something needs attention) or "unavailable".
     pub state: &'static str,
@@ -82,7 +81,6 @@ pub struct Reason {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Class {
     pub storage_class: u32,
     pub name: String,
@@ -91,7 +89,6 @@ pub struct Class {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct FailureDomain {
     pub name: String,
     #[serde(flatten)]
@@ -100,7 +97,6 @@ pub struct FailureDomain {
 
 /// Disks and their space. A lost or stale disk counts as a full one of the size of what it holds.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Space {
     pub block_services: u32,
     /// Disks that are neither down nor lost.
@@ -128,7 +124,6 @@ impl From<Capacity> for Space {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Crossdir {
     /// Empty if none has registered.
     pub address: String,
@@ -139,7 +134,6 @@ pub struct Crossdir {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Transaction {
     pub transaction: String,
     pub kind: String,
@@ -150,9 +144,16 @@ pub struct Transaction {
     pub step: String,
 }
 
-impl Known {
-    pub fn summary(&self) -> Summary {
-        let map = &self.map;
+impl Summary {
+    /// As a shuckle that has run for `uptime` reports it.
+    pub fn of(
+        map: &pb::ClusterMapReply,
+        cluster: ClusterId,
+        created_at: Time,
+        uptime: Duration,
+        registry: Leader,
+    ) -> Summary {
+        let is_current = registry.trouble.is_empty();
         let summary = summarize(map);
         let class = |(storage_class, capacity): (u32, Capacity)| Class {
             storage_class,
@@ -160,37 +161,32 @@ impl Known {
             space: capacity.into(),
         };
         let domain = |(name, capacity): (String, Capacity)| FailureDomain { name, space: capacity.into() };
-        let coordinator = self.groups(&[GroupId::CROSSDIR]).into_iter().next();
         Summary {
             version: env!("CARGO_PKG_VERSION"),
-            cluster_id: self.cluster.to_string(),
-            created_at_ns: self.created_at.0,
-            created_at_ms: self.created_at.0 / MILLISECOND,
-            uptime_ms: u64::try_from(self.uptime.as_millis()).unwrap_or(u64::MAX),
+            cluster_id: cluster.to_string(),
+            created_at_ns: created_at.0,
+            created_at_ms: created_at.0 / MILLISECOND,
+            uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
             replicas: map.replicas,
-            health: match &self.trouble {
-                None => health(summary.state, summary.reasons),
+            health: match is_current {
+                true => health(summary.state, summary.reasons),
                 // Earlier problems say nothing about the present.
-                Some(text) => {
-                    let (kind, state, text) = (Kind::NoLeader, State::Unavailable, text.clone());
-                    health(state, vec![eggs_shuckle_core::Reason { kind, state, text }])
+                false => {
+                    let (state, text) = (State::Unavailable, registry.trouble.clone());
+                    health(state, vec![eggs_shuckle_core::Reason::of(Kind::NoLeader, state, text)])
                 }
             },
-            can_lose: self.trouble.is_none().then(|| Safety::of(map).into()),
-            access: self.access(),
-            registry: Leader {
-                here: self.leads,
-                leader: self.leader.clone(),
-                trouble: self.trouble.clone().unwrap_or_default(),
-            },
+            can_lose: is_current.then(|| Safety::of(map).into()),
+            access: access(map, is_current),
+            registry,
             hosts: summary.hosts.into_iter().map(|host| Host::of(host.stores, host)).collect(),
-            shard_counts: self.shard_counts(),
-            block_service_counts: self.block_service_counts(),
+            shard_counts: ShardCounts::of(map),
+            block_service_counts: BlockServiceCounts::of(map),
             total: summary.total.into(),
             classes: summary.classes.into_iter().map(class).collect(),
             failure_domains: summary.failure_domains.into_iter().map(domain).collect(),
             crossdir: Crossdir {
-                address: coordinator.map(|group| group.address).unwrap_or_default(),
+                address: Group::of(&View::new(map), GroupId::CROSSDIR).address,
                 alive: summary.crossdir_alive,
                 transactions: map.crossdir_transactions,
                 slow_transactions: map
@@ -201,18 +197,17 @@ impl Known {
             },
         }
     }
+}
 
-    fn access(&self) -> Access {
-        let closed = match (&self.map.access, &self.trouble) {
-            (Some(access), _) => Some(access.closed),
-            // The leader is of an earlier version, to which all clusters are open.
-            (None, None) => Some(false),
-            (None, Some(_)) => None,
-        };
-        let pb::AccessCounts { users, invitations, plain_connections } =
-            self.map.access_counts.unwrap_or_default();
-        Access { closed, users, invitations, plain_connections }
-    }
+fn access(map: &pb::ClusterMapReply, is_current: bool) -> Access {
+    let closed = match (&map.access, is_current) {
+        (Some(access), _) => Some(access.closed),
+        // The leader is of an earlier version, to which all clusters are open.
+        (None, true) => Some(false),
+        (None, false) => None,
+    };
+    let pb::AccessCounts { users, invitations, plain_connections } = map.access_counts.unwrap_or_default();
+    Access { closed, users, invitations, plain_connections }
 }
 
 fn transaction(info: &pb::TransactionInfo, now: u64) -> Transaction {
@@ -243,27 +238,13 @@ pub(crate) fn health(state: State, reasons: Vec<eggs_shuckle_core::Reason>) -> H
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use eggs_proto::{ClusterId, Time};
-
     use super::*;
 
     #[test]
     fn a_cluster_is_called_open_only_when_that_is_known() {
         let closed = |closed: Option<bool>, trouble: Option<&str>| {
             let access = closed.map(|closed| pb::Access { closed, ..Default::default() });
-            let known = Known {
-                cluster: ClusterId([1; 16]),
-                created_at: Time::ZERO,
-                uptime: Duration::ZERO,
-                leads: false,
-                leader: String::new(),
-                map: pb::ClusterMapReply { access, ..Default::default() },
-                mounts: Vec::new(),
-                trouble: trouble.map(str::to_owned),
-            };
-            known.access().closed
+            super::access(&pb::ClusterMapReply { access, ..Default::default() }, trouble.is_none()).closed
         };
         assert_eq!(closed(Some(true), None), Some(true));
         assert_eq!(closed(Some(false), Some("no leader")), Some(false));

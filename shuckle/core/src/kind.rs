@@ -70,6 +70,9 @@ pub enum Kind {
     /// A mount cannot tell which process closes a file.
     ClosersUnknown,
     WriteFailed,
+    /// Of a reason that was made as in 0.2.0, which had no kinds.
+    #[doc(hidden)]
+    Other,
 }
 
 impl Kind {

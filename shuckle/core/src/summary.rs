@@ -52,11 +52,23 @@ pub struct Reason {
     pub kind: Kind,
     pub state: State,
     pub text: String,
+    /// [`Kind::is_planned`], where 0.2.0 had it.
+    #[doc(hidden)]
+    pub is_planned: bool,
 }
 
 impl Reason {
+    pub fn of(kind: Kind, state: State, text: String) -> Reason {
+        Reason { kind, state, text, is_planned: kind.is_planned() }
+    }
+
+    #[doc(hidden)]
+    pub fn new(state: State, text: String) -> Reason {
+        Reason::of(Kind::Other, state, text)
+    }
+
     pub(crate) fn degraded(kind: Kind, text: String) -> Reason {
-        Reason { kind, state: State::Degraded, text }
+        Reason::of(kind, State::Degraded, text)
     }
 }
 
@@ -187,7 +199,7 @@ fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
         reasons.push(Reason::degraded(Kind::NoDisks, text));
     } else if total.disks_alive == 0 {
         let text = "no disk is alive: no data can be read or written".to_owned();
-        reasons.push(Reason { kind: Kind::NoDisks, state: State::Unavailable, text });
+        reasons.push(Reason::of(Kind::NoDisks, State::Unavailable, text));
     } else if total.disks_writable == 0 {
         reasons.push(Reason::degraded(Kind::NoDisks, "no disk can be written to".to_owned()));
     }

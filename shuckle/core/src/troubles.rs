@@ -189,7 +189,7 @@ impl View<'_> {
             (0, _) => "no coordinator has registered".to_owned(),
             (some, _) => format!("{what} for {wanted} hosts, {some} registered ({})", names(&alive)),
         };
-        Some(Reason { kind: Kind::NotCreated, state, text: format!("{waits}: {cannot}") })
+        Some(Reason::of(Kind::NotCreated, state, format!("{waits}: {cannot}")))
     }
 
     /// One reason for all groups with the same problem and the same missing stores.
@@ -217,14 +217,14 @@ impl View<'_> {
         for (hosts, groups) in lost {
             let text =
                 format!("quorum lost: {} cannot work without {}", name_groups(&groups), missing(&hosts));
-            reasons.push(Reason { kind: Kind::QuorumLost, state: worst(&groups), text });
+            reasons.push(Reason::of(Kind::QuorumLost, worst(&groups), text));
         }
         if !headless.is_empty() {
             let text = match headless.iter().filter(|group| group.shard().is_some()).count() {
                 all if all == usize::from(SHARDS) => "no shard has a live leader".to_owned(),
                 _ => format!("no live leader: {}", name_groups(&headless)),
             };
-            reasons.push(Reason { kind: Kind::NoLeader, state: worst(&headless), text });
+            reasons.push(Reason::of(Kind::NoLeader, worst(&headless), text));
         }
         for (hosts, groups) in fewer {
             let (groups, wanted) = (name_groups(&groups), self.map.replicas);
