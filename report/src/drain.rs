@@ -96,8 +96,9 @@ fn disks_of(map: &pb::ClusterMapReply, host: &str) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     fn disk(id: u64, address: &str, failure_domain: &str) -> pb::BlockServiceInfo {
         let (address, failure_domain) = (address.to_owned(), failure_domain.to_owned());

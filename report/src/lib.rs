@@ -15,9 +15,6 @@ pub mod disks;
 pub mod doctor;
 mod drain;
 mod error;
-#[cfg(test)]
-#[path = "../core/tests/fixture/mod.rs"]
-mod fixture;
 mod health;
 mod replicas;
 mod wait;

@@ -217,8 +217,9 @@ fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     #[test]
     fn hosts_stand_for_their_store_of_the_right_kind() {

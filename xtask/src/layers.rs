@@ -38,6 +38,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-trees", &["eggs-proto", "eggs-client", "eggs-glob", "eggs-janitor-core", "eggs-mount-point"]),
     ("eggs-janitor-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-report-core", &["eggs-proto", "eggs-shuckle-core"]),
+    ("eggs-report-fixture", &["eggs-proto", "eggs-shuckle-core"]),
     ("eggs-report", &["eggs-proto", "eggs-client", "eggs-trees", "eggs-shuckle-core", "eggs-report-core"]),
     ("eggs-janitor", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-janitor-core"]),
     ("eggs-mount-core", &["eggs-proto", "eggs-client-core"]),

@@ -205,8 +205,9 @@ fn stores_text(map: &pb::ClusterMapReply, host: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     #[test]
     fn golden_hosts() {

@@ -12,9 +12,6 @@ mod context;
 mod copies;
 mod destination;
 mod failure;
-#[cfg(test)]
-#[path = "../../../report/core/tests/fixture/mod.rs"]
-mod fixture;
 mod global;
 mod interrupt;
 mod logs;

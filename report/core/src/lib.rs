@@ -7,9 +7,6 @@
 //! time of the map, so the clock of the reader does not matter.
 
 mod disks;
-#[cfg(test)]
-#[path = "../tests/fixture/mod.rs"]
-mod fixture;
 mod groups;
 mod hosts;
 mod maintenance;

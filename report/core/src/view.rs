@@ -32,8 +32,9 @@ pub fn is_settled(place: &pb::GroupPlace) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     #[test]
     fn a_group_is_settled_when_it_has_what_it_is_to_have() {

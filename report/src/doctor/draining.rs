@@ -58,8 +58,9 @@ fn name(disk: &BlockServiceInfo) -> String {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     #[test]
     fn hosts_and_disks_that_are_drained_come_with_the_way_back() {

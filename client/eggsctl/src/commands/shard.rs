@@ -263,8 +263,9 @@ fn shards(part: &str) -> Result<impl Iterator<Item = GroupId>, String> {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     #[test]
     fn golden_replicas() {

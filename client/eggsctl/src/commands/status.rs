@@ -143,8 +143,9 @@ fn coordinator(map: &pb::ClusterMapReply) -> String {
 
 #[cfg(test)]
 mod tests {
+    use eggs_report_fixture::map;
+
     use super::*;
-    use crate::fixture::map;
 
     fn report(map: &pb::ClusterMapReply) -> Report {
         Report::of(eggs_proto::ClusterId([1; 16]), map)
