@@ -123,15 +123,8 @@ async fn mounts(client: &Client) -> Vec<Finding> {
     let blind =
         known.mounts.iter().zip(warnings).filter(|(mount, warnings)| mount.alive && warnings.closers_unknown);
     let places = blind.map(|(mount, _)| format!("{}:{}", mount.report.host, mount.report.mountpoint));
-    places
-        .map(|place| {
-            note(
-                Kind::ClosersUnknown,
-                format!("{} {CLOSERS_UNKNOWN}", escape(place.as_bytes())),
-                CLOSERS_ADVICE,
-            )
-        })
-        .collect()
+    let texts = places.map(|place| format!("{} {CLOSERS_UNKNOWN}", escape(place.as_bytes())));
+    texts.map(|what| note(Kind::ClosersUnknown, what, CLOSERS_ADVICE)).collect()
 }
 
 /// The policies of `/`, or why they cannot be read: the registry may hear a shard that this machine does not reach.

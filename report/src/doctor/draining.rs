@@ -12,42 +12,36 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     for host in hosts(map).into_iter().filter(|host| host.draining) {
         let (name, undo) = (&host.name, format!("`eggsctl drain {} --undo`", host.name));
-        found.push(match host.drain() {
-            Some(left) => problem(Kind::DrainingHost,
-                format!("{name} is being drained: {left}"),
-                format!(
-                    "`eggsctl drain` moves its replicas to other hosts, and its disks take no new blocks. Replicas that wait need \
-                     another host: add one, or put {name} back into use: {undo}"
-                ),
-            ),
-            None => note(Kind::DrainedHost,
-                format!("{name} was drained: it gets no replicas, and its disks take no new blocks"),
-                format!(
-                    "remove it (docs/operating.md, \"Remove a host or a disk\"), or put it back into use: {undo}"
-                ),
-            ),
-        });
+        if let Some(left) = host.drain() {
+            let advice = format!(
+                "`eggsctl drain` moves its replicas to other hosts, and its disks take no new blocks. \
+                 Replicas that wait need another host: add one, or put {name} back into use: {undo}"
+            );
+            found.push(problem(Kind::DrainingHost, format!("{name} is being drained: {left}"), advice));
+        } else {
+            let what = format!("{name} was drained: it gets no replicas, and its disks take no new blocks");
+            let advice = format!(
+                "remove it (docs/operating.md, \"Remove a host or a disk\"), or put it back into use: {undo}"
+            );
+            found.push(note(Kind::DrainedHost, what, advice));
+        }
     }
     // Disks that cannot be read are repaired, not drained.
     let disks = emptying(map).into_iter().filter(|(disk, _)| flags::readable(disk.flags));
     let (empty, going): (Vec<_>, Vec<_>) = disks.partition(|(_, state)| *state == Emptying::Empty);
     if !going.is_empty() {
-        let disks: Vec<String> =
-            going.iter().map(|(disk, state)| format!("{} ({})", name(disk), state.words())).collect();
-        found.push(problem(Kind::DrainingDisk,
-            format!("being drained: {}", named(disks.iter().map(String::as_str))),
-            "`eggsctl disk drain` moves their blocks to other disks, and `eggsctl repairs --watch` says how far it is. \
-             `eggsctl disk drain --undo ID` puts a disk back into use",
-        ));
+        let disks = going.iter().map(|(disk, state)| format!("{} ({})", name(disk), state.words()));
+        let what = format!("being drained: {}", named(disks));
+        let advice = "`eggsctl disk drain` moves their blocks to other disks, and `eggsctl repairs --watch` says how far it is. \
+             `eggsctl disk drain --undo ID` puts a disk back into use";
+        found.push(problem(Kind::DrainingDisk, what, advice));
     }
     if !empty.is_empty() {
-        let disks: Vec<String> = empty.iter().map(|(disk, _)| name(disk)).collect();
-        found.push(note(
-            Kind::DrainedDisk,
-            format!("drained, and closed to new blocks: {}", named(disks.iter().map(String::as_str))),
-            "remove them (docs/operating.md, \"Remove a host or a disk\"), or put them back into use: \
-             `eggsctl disk drain --undo ID`",
-        ));
+        let disks = empty.iter().map(|(disk, _)| name(disk));
+        let what = format!("drained, and closed to new blocks: {}", named(disks));
+        let advice = "remove them (docs/operating.md, \"Remove a host or a disk\"), or put them back into use: \
+             `eggsctl disk drain --undo ID`";
+        found.push(note(Kind::DrainedDisk, what, advice));
     }
     found
 }

@@ -51,8 +51,8 @@ fn about(kind: Kind) -> &'static str {
 }
 
 /// The names in their order, each once. If there are many, the rest is counted.
-pub fn named<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let names: BTreeSet<&str> = names.into_iter().collect();
+pub fn named(names: impl IntoIterator<Item = impl Into<String>>) -> String {
+    let names: BTreeSet<String> = names.into_iter().map(Into::into).collect();
     let more = names.len().saturating_sub(NAMED_MAX);
     let mut text = names.into_iter().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     if more > 0 {

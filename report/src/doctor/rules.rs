@@ -68,21 +68,18 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
     let ended: Vec<String> =
         ended.map(|store| format!("eggs-{} on {}", kind_name(store.kind()), store.host)).collect();
     if !ended.is_empty() {
-        found.push(problem(
-            Kind::ServiceDown,
-            format!("services that are down: {}", named(ended.iter().map(String::as_str))),
-            "start them; their log says why they ended, as in `journalctl -u eggs-shard`",
-        ));
+        let what = format!("services that are down: {}", named(ended));
+        let advice = "start them; their log says why they ended, as in `journalctl -u eggs-shard`";
+        found.push(problem(Kind::ServiceDown, what, advice));
     }
     if !map.groups.iter().any(|place| place.group < GroupId::CROSSDIR.0.into()) {
         let shards = map.stores.iter().filter(|store| store.alive && store.kind() == StoreKind::StoreShard);
         let hosts: BTreeSet<&str> = shards.map(|store| store.host.as_str()).collect();
         let (wanted, there) = (map.replicas.max(1), hosts.len());
-        found.push(problem(
-            Kind::NotCreated,
-            format!("the shards have no replicas yet: they wait for {wanted} hosts, {there} registered"),
-            "start the services of the other hosts; until then nothing can be stored",
-        ));
+        let what =
+            format!("the shards have no replicas yet: they wait for {wanted} hosts, {there} registered");
+        let advice = "start the services of the other hosts; until then nothing can be stored";
+        found.push(problem(Kind::NotCreated, what, advice));
     }
     found.extend(cuts::words(map).map(|what| {
         let advice = "these hosts run: look at cables, routes and firewalls between them. Meanwhile other hosts pass \
@@ -97,20 +94,15 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
                 "all hosts run: a group elects a leader in seconds if more than half of its replicas reach each other"
             }
         };
-        found.push(problem(
-            Kind::NoLeader,
-            format!("no leader: {without} of {} groups; what they hold cannot be reached", map.groups.len()),
-            advice,
-        ));
+        let what =
+            format!("no leader: {without} of {} groups; what they hold cannot be reached", map.groups.len());
+        found.push(problem(Kind::NoLeader, what, advice));
     }
     let stuck = map.slow_transactions.first();
     found.extend(stuck.map(|stuck| {
         let what = format!("a {} is taking too long: {}", stuck.kind, stuck.step);
-        problem(
-            Kind::SlowTransaction,
-            what,
-            "`eggsctl txn list` says what it waits for, mostly a host that is down",
-        )
+        let advice = "`eggsctl txn list` says what it waits for, mostly a host that is down";
+        problem(Kind::SlowTransaction, what, advice)
     }));
     found
 }
@@ -125,19 +117,15 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
         }
     }
     for (host, ms) in off {
-        found.push(problem(
-            Kind::ClockOff,
-            format!("the clock of {host} is off by {ms:+} ms"),
-            "synchronise it, with chrony or systemd-timesyncd; beyond 500 ms the host does not lead",
-        ));
+        let what = format!("the clock of {host} is off by {ms:+} ms");
+        let advice = "synchronise it, with chrony or systemd-timesyncd; beyond 500 ms the host does not lead";
+        found.push(problem(Kind::ClockOff, what, advice));
     }
     let lead = map.stores.iter().map(|store| store.clock_lead / 1_000_000).max().unwrap_or(0);
     if lead >= CLOCK_OFF_MS.unsigned_abs() {
-        found.push(problem(
-            Kind::ClockAhead,
-            format!("the cluster's time is {lead} ms ahead of its clocks"),
-            "some clock was ahead: look for it. The cluster's time stands still until the other clocks have caught up",
-        ));
+        let what = format!("the cluster's time is {lead} ms ahead of its clocks");
+        let advice = "some clock was ahead: look for it. The cluster's time stands still until the other clocks have caught up";
+        found.push(problem(Kind::ClockAhead, what, advice));
     }
     found
 }
@@ -145,11 +133,10 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
 fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<Finding> {
     let mut found = Vec::new();
     for (address, why) in &probed.silent {
-        found.push(problem(
-            Kind::NotReached,
-            format!("this machine does not reach {address}: {why}"),
-            "open the port in firewalls between clients and hosts, and check --advertise of the service",
-        ));
+        let what = format!("this machine does not reach {address}: {why}");
+        let advice =
+            "open the port in firewalls between clients and hosts, and check --advertise of the service";
+        found.push(problem(Kind::NotReached, what, advice));
     }
     let versions: BTreeSet<&str> = probed.versions.values().map(String::as_str).collect();
     if versions.len() > 1 {
@@ -159,11 +146,9 @@ fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
             format!("{version} at {}", named(at))
         };
         let each: Vec<String> = versions.iter().map(|version| of(version)).collect();
-        found.push(problem(
-            Kind::MixedVersions,
-            format!("services are of several versions: {}", each.join("; ")),
-            "finish the upgrade: until then the cluster does only what the oldest of them can",
-        ));
+        let what = format!("services are of several versions: {}", each.join("; "));
+        let advice = "finish the upgrade: until then the cluster does only what the oldest of them can";
+        found.push(problem(Kind::MixedVersions, what, advice));
     }
     if !is_closed(map) {
         let advice = match upgrade::is_finished(map, probed) {
@@ -182,11 +167,9 @@ fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
         found.push(note(Kind::Open, OPEN.to_owned(), advice));
     }
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
-        found.push(problem(
-            Kind::NoJanitor,
-            "none is running: nothing is repaired, checked or erased".to_owned(),
-            "start eggs-janitor on a host, or `eggsctl up` without --no-janitor",
-        ));
+        let what = "none is running: nothing is repaired, checked or erased".to_owned();
+        let advice = "start eggs-janitor on a host, or `eggsctl up` without --no-janitor";
+        found.push(problem(Kind::NoJanitor, what, advice));
     }
     found
 }
@@ -209,11 +192,8 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
             let names: Vec<String> = disks.iter().map(|disk| name(disk)).collect();
             let outlook =
                 away::outlook(map, &disks).map(|outlook| format!("; {outlook}")).unwrap_or_default();
-            found.push(problem(
-                kind,
-                format!("{what}: {}{outlook}", named(names.iter().map(String::as_str))),
-                advice,
-            ));
+            let what = format!("{what}: {}{outlook}", named(names));
+            found.push(problem(kind, what, advice));
         }
     };
     let is_lost = map.block_services.iter().filter(kept).any(|disk| disk.flags & flags::LOST != 0);
@@ -247,11 +227,9 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
     }));
     let reported: u64 = map.block_services.iter().map(|disk| disk.reported_blocks).sum();
     if reported > 0 {
-        found.push(problem(
-            Kind::BadBlocks,
-            format!("{} found missing or damaged", count(reported, "block was", "blocks were")),
-            "the janitor repairs them: `eggsctl repairs --watch` says how far it is",
-        ));
+        let what = format!("{} found missing or damaged", count(reported, "block was", "blocks were"));
+        let advice = "the janitor repairs them: `eggsctl repairs --watch` says how far it is";
+        found.push(problem(Kind::BadBlocks, what, advice));
     }
     found
 }
@@ -261,11 +239,10 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
     let full = map.stores.iter().filter(|store| store.full).map(|store| store.host.as_str());
     let full = named(full);
     if !full.is_empty() {
-        found.push(problem(
-            Kind::MetadataFull,
-            format!("the disk with the metadata is almost full on {full}: nothing can be added anywhere"),
-            "free space there, or stop the services of that host: the others go on",
-        ));
+        let what =
+            format!("the disk with the metadata is almost full on {full}: nothing can be added anywhere");
+        let advice = "free space there, or stop the services of that host: the others go on";
+        found.push(problem(Kind::MetadataFull, what, advice));
     }
     let full = summarize(map).reasons.into_iter().filter(|reason| reason.kind == Kind::NearlyFull);
     let advice = "add disks, or remove deleted files for good: `eggsctl purge PATH --older-than 7d`";
@@ -277,11 +254,9 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
         problem(Kind::CollectionBehind, behind, advice)
     }));
     if map.collection_paused {
-        found.push(note(
-            Kind::CollectionPaused,
-            "collection is paused: deleted files take space for as long as that lasts".to_owned(),
-            "somebody has run `eggsctl gc pause`. `eggsctl gc run` continues it",
-        ));
+        let what = "collection is paused: deleted files take space for as long as that lasts".to_owned();
+        let advice = "somebody has run `eggsctl gc pause`. `eggsctl gc run` continues it";
+        found.push(note(Kind::CollectionPaused, what, advice));
     }
     found
 }
@@ -310,11 +285,8 @@ fn settings(map: &ClusterMapReply, policies: &Policies) -> Vec<Finding> {
             }
             _ => "a cluster is created with --replicas 3; copy the files into one that is",
         };
-        found.push(note(
-            Kind::SingleReplica,
-            "it exists once: losing its disk loses every file".to_owned(),
-            advice,
-        ));
+        let what = "it exists once: losing its disk loses every file".to_owned();
+        found.push(note(Kind::SingleReplica, what, advice));
     }
     found
 }

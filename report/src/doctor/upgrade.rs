@@ -7,7 +7,7 @@ use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::{ClusterMapReply, StoreInfo};
 use eggs_shuckle_core::Kind;
 
-use super::finding::{Finding, named, note, problem};
+use super::finding::{Finding, named, problem};
 use super::probe::Probed;
 
 /// Each level, and what the cluster lacks below it.
@@ -21,13 +21,9 @@ pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
     let mut levels = LEVELS.into_iter().map(|(level, lack)| (level, lack, earlier_hosts(map, probed, level)));
     let (level, lack, earlier) = levels.find(|(.., earlier)| !earlier.is_empty())?;
     let has_begun = map.stores.iter().any(|store| store.alive && !is_earlier(map, probed, store, level));
-    let what = format!("hosts that run an earlier version: {}", named(earlier.iter().map(String::as_str)));
+    let what = format!("hosts that run an earlier version: {}", named(earlier));
     let advice = format!("upgrade them first (docs/operating.md, \"Upgrade\"): until then {lack}");
-    Some(if has_begun {
-        problem(Kind::EarlierVersion, what, advice)
-    } else {
-        note(Kind::EarlierVersion, what, advice)
-    })
+    Some(Finding { is_note: !has_begun, ..problem(Kind::EarlierVersion, what, advice) })
 }
 
 /// Whether all hosts have left 0.1.0. Until then, the registry refuses to close the cluster.

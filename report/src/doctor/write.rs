@@ -38,11 +38,8 @@ pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<St
         match outcome {
             Ok(()) => worked.push(layout),
             Err((why, advice)) => {
-                problems.push(problem(
-                    Kind::WriteFailed,
-                    format!("{layout}, in {}: {why}", place.shown()),
-                    advice,
-                ));
+                let what = format!("{layout}, in {}: {why}", place.shown());
+                problems.push(problem(Kind::WriteFailed, what, advice));
             }
         }
     }
