@@ -102,7 +102,7 @@ impl<'a> Doctor<'a> {
             found.extend(problems);
         }
         found.extend(policies.err().map(|why| {
-            let advice = "look for the services above that this machine does not reach, and at the log of \
+            let advice = "check the unreachable services above, and the log of \
                           eggs-shard on the host that leads shard 0 (`eggsctl status`)";
             problem(Kind::RootUnreadable, format!("/ cannot be read: {why}"), advice)
         }));

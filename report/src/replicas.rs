@@ -197,10 +197,10 @@ fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
             _ if !view.is_alive(new) => format!("waits for {host}, which is down"),
             Some(progress) if progress.snapshot_total > 0 => {
                 let percent = progress.snapshot_sent.saturating_mul(100) / progress.snapshot_total;
-                format!("{host} gets its copy, {percent} %")
+                format!("{host} is receiving a snapshot, {percent} %")
             }
-            Some(progress) => format!("{host} catches up, {} behind", lag(place, progress)),
-            None if place.learners.contains(&new) => format!("{host} gets its copy"),
+            Some(progress) => format!("{host} is catching up, {} behind", lag(place, progress)),
+            None if place.learners.contains(&new) => format!("{host} is receiving a snapshot"),
             None => format!("{host} will be added"),
         };
     }
@@ -250,9 +250,9 @@ mod tests {
         let step = |place: &pb::GroupPlace| (goal.is_reached(place), missing(&View::new(&map), &goal, place));
         assert_eq!(step(&place), (false, "d will be added".to_owned()));
         place.learners = vec![14];
-        assert_eq!(step(&place), (false, "d gets its copy".to_owned()));
+        assert_eq!(step(&place), (false, "d is receiving a snapshot".to_owned()));
         place.progress.push(pb::ReplicaProgress { store: 14, matched_index: 58, ..Default::default() });
-        assert_eq!(step(&place), (false, "d catches up, 42 behind".to_owned()));
+        assert_eq!(step(&place), (false, "d is catching up, 42 behind".to_owned()));
         (place.learners, place.voters) = (vec![], vec![11, 12, 13, 14]);
         assert_eq!(step(&place), (false, "a will be removed".to_owned()));
         place.voters = vec![12, 13, 14];

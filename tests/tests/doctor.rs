@@ -81,7 +81,10 @@ fn real_faults_are_named_and_nothing_else() {
     until("the janitor is missed, and nothing else", TOO_LONG, || {
         (problems(&ctl) == ["janitor"]).then_some(())
     });
-    until_named(&ctl, &["janitor: none is running", "this cluster is open", "metadata: it exists once"]);
+    until_named(
+        &ctl,
+        &["janitor: none is running", "this cluster is open", "metadata: there is only one copy"],
+    );
 
     // A directory wants disks that are not there, and somebody has forgotten a pause.
     ctl.ok("mkdir -p /w/h");
@@ -127,7 +130,7 @@ fn real_faults_are_named_and_nothing_else() {
         &[
             "hosts that are down: host-b",
             "no leader: 1 of 258 groups",
-            &format!("this machine does not reach {closed}: connection refused"),
+            &format!("this machine cannot reach {closed}: connection refused"),
             &format!("several versions: 0.0.1 at {old}"),
             "hosts that run an earlier version",
             "10+4 needs 14 FLASH disks",
@@ -151,7 +154,7 @@ fn real_faults_are_named_and_nothing_else() {
     let hidden = closed_port();
     let data = path("shard");
     let _shard = join(&daemons, "shard", &["--host", "host-a", "--data", &data, "--advertise", &hidden]);
-    until_named(&ctl, &[&format!("this machine does not reach {hidden}"), "/ cannot be read: "]);
+    until_named(&ctl, &[&format!("this machine cannot reach {hidden}"), "/ cannot be read: "]);
 }
 
 #[test]

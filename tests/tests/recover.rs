@@ -58,8 +58,8 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     }
     until("doctor forbids to start the lost hosts as they were", TOO_LONG, || {
         let report = ctl.run(["doctor"]).text();
-        let is_named = report.contains("have no vote any more: host-1, host-2");
-        is_named.then(|| assert!(!report.contains("is it only down?"), "{report}"))
+        let is_named = report.contains("are no longer voters: host-1, host-2");
+        is_named.then(|| assert!(!report.contains("if the host is intact"), "{report}"))
     });
     let status = ctl.ok("status").text();
     assert!(!status.contains("never"), "{status}");

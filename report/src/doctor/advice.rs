@@ -1,5 +1,5 @@
-//! Advice that is long, or that other commands give too. For hosts and disks that are down, it asks first
-//! whether they come back, then the commands in their order.
+//! Advice that is long, or that other commands give too. For hosts and disks that are down, it names
+//! each case, then its commands in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,21 +88,21 @@ pub fn hosts_without_vote(map: &ClusterMapReply) -> BTreeSet<&str> {
 }
 
 pub const HOST_DOWN: &str = "\
-is it only down? start its services: it catches up by itself
-is there a new machine for it? install that with the name, settings and secret of the old one and with empty folders, \
-start its services, and run `eggsctl doctor` again: it says how its disks are replaced
-is it gone for good? others take its replicas once --replace-after is over. Then remove its disks, as described below";
+if the host is intact, start its services: it catches up by itself
+if you replace the machine, install the new one with the name, settings and secret of the old one and with empty folders, \
+start its services, and run `eggsctl doctor` again: it shows how to replace the disks
+if it is gone for good, other hosts take over its replicas after --replace-after. Then remove its disks, as described below";
 
 pub const HOST_WITHOUT_VOTE: &str = "\
-were they removed with `eggsctl recover`? never start them with their old metadata: there would be two clusters that contradict each \
+if `eggsctl recover` removed them, never start them with their old metadata: there would be two clusters that contradict each \
 other. First empty the folders shuckle, shard and crossdir in /var/lib/eggsfs there, or install new machines. Disks that can still be \
-read may come back as they are: they bring contents of files back
-were they not? start their services";
+read may come back as they are: they still hold file data
+otherwise, start their services";
 
 pub fn disks_down(disks: &[BlockServiceId]) -> String {
     format!(
-        "are they only down? mount them, and start eggs-blockd on their host: nothing else is needed\n\
-         are they gone for good? files that cannot be read now are lost with them. Rebuild the other blocks, and only then remove the disks from the list:\n{}",
+        "if the disks are intact, mount them and start eggs-blockd on their host: nothing else is needed\n\
+         if they are gone for good, files that cannot be read now are lost with them. Rebuild the other blocks, and only then remove the disks from the list:\n{}",
         removal(disks)
     )
 }
@@ -114,8 +114,8 @@ const ADD_REPLACED: &str = r#"sed -i "s/^replaced *= *\[/&\"$id\", /" /etc/eggsf
 
 pub fn replaced(host: &ReplacedHost) -> String {
     format!(
-        "are they only not mounted? mount them: nothing else is needed\n\
-         was the machine replaced, or all of its disks? then run this on {}, as root:\n  \
+        "if the disks are just unmounted, mount them: nothing else is needed\n\
+         if the machine or all of its disks were replaced, run this on {}, as root:\n  \
            export EGGS_SECRET_FILE=/var/lib/eggsfs/secret\n  \
            {LIST_REPLACED}\n  \
            for id in {}; do {ADD_REPLACED}; done\n  \

@@ -32,7 +32,7 @@ pub fn find(map: &ClusterMapReply) -> Vec<Finding> {
     if !going.is_empty() {
         let disks = going.iter().map(|(disk, state)| format!("{} ({})", name(disk), state.words()));
         let what = format!("being drained: {}", named(disks));
-        let advice = "`eggsctl disk drain` moves their blocks to other disks, and `eggsctl repairs --watch` says how far it is. \
+        let advice = "`eggsctl disk drain` moves their blocks to other disks, and `eggsctl repairs --watch` shows the progress. \
              `eggsctl disk drain --undo ID` puts a disk back into use";
         found.push(problem(Kind::DrainingDisk, what, advice));
     }
@@ -65,7 +65,7 @@ mod tests {
         let [host, disk] = &find(&map)[..] else { panic!("{:?}", find(&map)) };
         assert!(host.what.starts_with("b is being drained: 258 replicas"), "{}", host.what);
         assert!(host.advice.contains("`eggsctl drain b --undo`") && !host.is_note, "{}", host.advice);
-        assert!(disk.what.contains("waits for the janitor") && !disk.is_note, "{}", disk.what);
+        assert!(disk.what.contains("waiting for the janitor") && !disk.is_note, "{}", disk.what);
         assert!(disk.advice.contains("`eggsctl disk drain --undo ID`"), "{}", disk.advice);
         // Nothing is left on it.
         map.groups.clear();

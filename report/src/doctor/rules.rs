@@ -36,7 +36,7 @@ pub fn find(map: &ClusterMapReply, policies: &Policies, probed: &Probed, shuckle
     if found.iter().all(|finding| finding.is_note) {
         let reasons = summarize(map).reasons.into_iter().filter(|reason| !reason.kind.is_planned());
         found.extend(reasons.map(|reason| {
-            let advice = "docs/operating.md says what its messages mean and what to do";
+            let advice = "docs/operating.md explains this message and what to do";
             Finding { about: "health", ..problem(reason.kind, reason.text, advice) }
         }));
     }
@@ -57,7 +57,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
         found.push(problem(Kind::HostDown, what, advice::HOST_DOWN));
     }
     if !without_vote.is_empty() {
-        let what = format!("hosts that are down and have no vote any more: {}", named(without_vote));
+        let what = format!("hosts that are down and are no longer voters: {}", named(without_vote));
         found.push(problem(Kind::HostWithoutVote, what, advice::HOST_WITHOUT_VOTE));
     }
     // A service that was given a new data directory is another store, and gets the replicas of the old one.
@@ -69,7 +69,7 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
         ended.map(|store| format!("eggs-{} on {}", kind_name(store.kind()), store.host)).collect();
     if !ended.is_empty() {
         let what = format!("services that are down: {}", named(ended));
-        let advice = "start them; their log says why they ended, as in `journalctl -u eggs-shard`";
+        let advice = "start them; their logs show why they stopped, for example `journalctl -u eggs-shard`";
         found.push(problem(Kind::ServiceDown, what, advice));
     }
     if !map.groups.iter().any(|place| place.group < GroupId::CROSSDIR.0.into()) {
@@ -82,8 +82,8 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
         found.push(problem(Kind::NotCreated, what, advice));
     }
     found.extend(cuts::words(map).map(|what| {
-        let advice = "these hosts run: look at cables, routes and firewalls between them. Meanwhile other hosts pass \
-                      their requests on, so stop none of those";
+        let advice = "these hosts are up: check cables, routes and firewalls between them. Meanwhile other hosts pass \
+                      their requests on, so keep those running";
         problem(Kind::NetworkCut, what, advice)
     }));
     let without = map.groups.iter().filter(|group| !group.alive).count();
@@ -91,17 +91,17 @@ fn hosts(map: &ClusterMapReply) -> Vec<Finding> {
         let advice = match silent().next() {
             Some(_) => "start the hosts that are down: a group works while more than half of its replicas do",
             None => {
-                "all hosts run: a group elects a leader in seconds if more than half of its replicas reach each other"
+                "all hosts are up: a group elects a leader in seconds if more than half of its replicas reach each other"
             }
         };
         let what =
-            format!("no leader: {without} of {} groups; what they hold cannot be reached", map.groups.len());
+            format!("no leader: {without} of {} groups; their metadata is unavailable", map.groups.len());
         found.push(problem(Kind::NoLeader, what, advice));
     }
     let stuck = map.slow_transactions.first();
     found.extend(stuck.map(|stuck| {
         let what = format!("a {} is taking too long: {}", stuck.kind, stuck.step);
-        let advice = "`eggsctl txn list` says what it waits for, mostly a host that is down";
+        let advice = "`eggsctl txn list` shows what it is waiting for, usually a host that is down";
         problem(Kind::SlowTransaction, what, advice)
     }));
     found
@@ -124,7 +124,7 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
     let lead = map.stores.iter().map(|store| store.clock_lead / 1_000_000).max().unwrap_or(0);
     if lead >= CLOCK_OFF_MS.unsigned_abs() {
         let what = format!("the cluster's time is {lead} ms ahead of its clocks");
-        let advice = "some clock was ahead: look for it. The cluster's time stands still until the other clocks have caught up";
+        let advice = "find the host whose clock was ahead. The cluster's time stands still until the other clocks have caught up";
         found.push(problem(Kind::ClockAhead, what, advice));
     }
     found
@@ -133,7 +133,7 @@ fn clocks(map: &ClusterMapReply) -> Vec<Finding> {
 fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<Finding> {
     let mut found = Vec::new();
     for (address, why) in &probed.silent {
-        let what = format!("this machine does not reach {address}: {why}");
+        let what = format!("this machine cannot reach {address}: {why}");
         let advice =
             "open the port in firewalls between clients and hosts, and check --advertise of the service";
         found.push(problem(Kind::NotReached, what, advice));
@@ -146,14 +146,14 @@ fn services(map: &ClusterMapReply, probed: &Probed, shuckle: &[String]) -> Vec<F
             format!("{version} at {}", named(at))
         };
         let each: Vec<String> = versions.iter().map(|version| of(version)).collect();
-        let what = format!("services are of several versions: {}", each.join("; "));
-        let advice = "finish the upgrade: until then the cluster does only what the oldest of them can";
+        let what = format!("services run several versions: {}", each.join("; "));
+        let advice = "finish the upgrade: until then the cluster has only the features of the oldest version";
         found.push(problem(Kind::MixedVersions, what, advice));
     }
     if !is_closed(map) {
         let advice = match upgrade::is_finished(map, probed) {
             true => format!(
-                "make a login for each person and program, then close it:\n  \
+                "create a login for each person and program, then close it:\n  \
                    eggsctl user add NAME --role writer --shuckle {}\n  \
                    {}",
                 shuckle.join(","),
@@ -209,7 +209,7 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         Kind::DisksReadOnly,
         &|disk| disk.flags & gone == 0 && disk.read_only,
         "read-only",
-        "look at the file system and the log of eggs-blockd on that host",
+        "check the file system and the log of eggs-blockd on that host",
     );
     found.extend(repairs::lost(map).map(|what| {
         let advice = "bring back the disks that are down. `eggsctl verify -r /` names the damaged files: \
@@ -217,18 +217,18 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         problem(Kind::DataLost, what, advice)
     }));
     found.extend(repairs::at_risk(map).map(|what| {
-        let advice = "remove no other disk. Once those that are missing are back or removed, \
-                      `eggsctl repairs --watch` says how far the repair is";
+        let advice = "do not take any more disks offline. Once the missing ones are back or removed, \
+                      `eggsctl repairs --watch` shows the progress of the repair";
         problem(Kind::NoRedundancy, what, advice)
     }));
     found.extend(safety::exposed(map).map(|what| {
-        let advice = "stop no host. A janitor spreads these files first, and `eggsctl status --wait` ends when it is done";
+        let advice = "do not stop any host. A janitor spreads these files first, and `eggsctl status --wait` ends when it is done";
         problem(Kind::Exposed, what, advice)
     }));
     let reported: u64 = map.block_services.iter().map(|disk| disk.reported_blocks).sum();
     if reported > 0 {
         let what = format!("{} found missing or damaged", count(reported, "block was", "blocks were"));
-        let advice = "the janitor repairs them: `eggsctl repairs --watch` says how far it is";
+        let advice = "the janitor repairs them: `eggsctl repairs --watch` shows the progress";
         found.push(problem(Kind::BadBlocks, what, advice));
     }
     found
@@ -241,7 +241,7 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
     if !full.is_empty() {
         let what =
             format!("the disk with the metadata is almost full on {full}: nothing can be added anywhere");
-        let advice = "free space there, or stop the services of that host: the others go on";
+        let advice = "free up space there, or stop the services of that host: the others keep working";
         found.push(problem(Kind::MetadataFull, what, advice));
     }
     let full = summarize(map).reasons.into_iter().filter(|reason| reason.kind == Kind::NearlyFull);
@@ -254,8 +254,8 @@ fn space(map: &ClusterMapReply) -> Vec<Finding> {
         problem(Kind::CollectionBehind, behind, advice)
     }));
     if map.collection_paused {
-        let what = "collection is paused: deleted files take space for as long as that lasts".to_owned();
-        let advice = "somebody has run `eggsctl gc pause`. `eggsctl gc run` continues it";
+        let what = "collection is paused: deleted files keep using space until it is resumed".to_owned();
+        let advice = "it was paused with `eggsctl gc pause`; `eggsctl gc run` resumes it";
         found.push(note(Kind::CollectionPaused, what, advice));
     }
     found
@@ -280,12 +280,10 @@ fn settings(map: &ClusterMapReply, policies: &Policies) -> Vec<Finding> {
     let hosts: BTreeSet<&str> = map.stores.iter().map(|store| store.host.as_str()).collect();
     if map.replicas <= 1 {
         let advice = match hosts.len() {
-            0 | 1 => {
-                "for files that matter use three hosts (docs/three-hosts.md), and copy them elsewhere until then"
-            }
-            _ => "a cluster is created with --replicas 3; copy the files into one that is",
+            0 | 1 => "use three hosts for important data (docs/three-hosts.md), and keep a backup until then",
+            _ => "create a new cluster with --replicas 3, and copy the files into it",
         };
-        let what = "it exists once: losing its disk loses every file".to_owned();
+        let what = "there is only one copy: losing its disk loses every file".to_owned();
         found.push(note(Kind::SingleReplica, what, advice));
     }
     found
@@ -397,7 +395,7 @@ mod tests {
         map.stores[1].alive = true;
         (map.groups[0].voters, map.groups[0].learners) = (vec![1, 2], vec![3]);
         assert_eq!(advice(&map), [advice::HOST_WITHOUT_VOTE]);
-        assert!(problems(&map, &probed).iter().any(|what| what.ends_with("no vote any more: h3")));
+        assert!(problems(&map, &probed).iter().any(|what| what.ends_with("no longer voters: h3")));
     }
 
     #[test]
@@ -419,7 +417,7 @@ mod tests {
             }),
             ("clock of h1 is off by +700 ms", |map, _| map.stores[0].clock_offset = 700_000_000),
             ("2000 ms ahead", |map, _| map.stores[0].clock_lead = 2_000_000_000),
-            ("does not reach 10.0.0.3:5003", |_, probed| {
+            ("cannot reach 10.0.0.3:5003", |_, probed| {
                 probed.silent.insert("10.0.0.3:5003".into(), "no answer".into());
             }),
             ("several versions", |_, probed| {

@@ -12,8 +12,8 @@ use super::probe::Probed;
 
 /// Each level, and what the cluster lacks below it.
 const LEVELS: [(u32, &str); 2] = [
-    (LEVEL_PAST, "the cluster does only what that version can, and cannot be closed"),
-    (LEVEL_PLACEHOLDERS, "each file that is made through a mount leaves an empty version in the past"),
+    (LEVEL_PAST, "the cluster has only the features of that version, and cannot be closed"),
+    (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the past"),
 ];
 
 /// Names the hosts of the oldest version. A problem if other services are upgraded already. Before an upgrade begins, it is a note.

@@ -62,13 +62,13 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
         return None;
     }
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
-        return Some("repair does not begin: no janitor runs".to_owned());
+        return Some("repair cannot begin: no janitor is running".to_owned());
     }
     let outlooks = || disks.iter().filter_map(|info| info.repair);
     let why = outlooks().find_map(|outlook| match outlook.hold() {
         pb::RepairHold::None => None,
         pb::RepairHold::TooMany => Some("too many disks are down"),
-        pb::RepairHold::Manual => Some("the janitor is set to remove no disk"),
+        pb::RepairHold::Manual => Some("automatic removal of disks is turned off"),
     });
     if let Some(why) = why {
         return Some(format!("repair begins only with `eggsctl disk decommission`: {why}"));

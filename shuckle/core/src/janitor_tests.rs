@@ -245,9 +245,12 @@ fn blocks_that_nobody_can_look_at_do_not_hide_the_others() {
 fn what_is_due_is_said_until_it_is_done() {
     let mut registry = Registry::with_three_disks();
     registry.ok(&set_flags(&[1], DECOMMISSIONED));
-    assert_eq!(registry.repairs(), ["disks wait to be drained, and no janitor runs (eggs-janitor)"]);
+    assert_eq!(
+        registry.repairs(),
+        ["disks are waiting to be drained, and no janitor is running (eggs-janitor)"]
+    );
     registry.report_work(7, vec![], vec![]);
-    assert_eq!(registry.repairs(), ["draining disk b:/disks/01: it waits for the janitor"]);
+    assert_eq!(registry.repairs(), ["draining disk b:/disks/01: waiting for the janitor"]);
     registry.report_work(7, vec![repair(1)], vec![]);
     assert_eq!(registry.repairs(), ["draining disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
     let is_planned = |registry: &Registry| {
@@ -319,7 +322,7 @@ fn files_without_redundancy_are_named_while_disks_are_missing() {
             report.problem = "gone".into();
         }
     });
-    let away = "no redundancy left in 12 files: remove no other disk; bring back the disks that are down";
+    let away = "no redundancy left in 12 files: do not take any more disks offline; bring back the disks that are down";
     assert_eq!(registry.repairs(), [away]);
     registry.ok(&set_flags(&[1], DECOMMISSIONED));
     count(&mut registry, 1, 1, vec![]);

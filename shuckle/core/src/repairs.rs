@@ -29,7 +29,7 @@ impl Emptying<'_> {
         match self {
             Emptying::Empty => "empty: it can be removed".to_owned(),
             Emptying::Going(task) => progress(task),
-            Emptying::Waiting => "it waits for the janitor".to_owned(),
+            Emptying::Waiting => "waiting for the janitor".to_owned(),
         }
     }
 }
@@ -62,9 +62,9 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
     if let Some(files) = at_risk(map) {
         let help = match map.block_services.iter().any(is_away) {
             true => "bring back the disks that are down",
-            false => "they are repaired first, and `eggsctl repairs --watch` says how far that is",
+            false => "they are repaired first, and `eggsctl repairs --watch` shows the progress",
         };
-        found(Kind::NoRedundancy, format!("{files}: remove no other disk; {help}"));
+        found(Kind::NoRedundancy, format!("{files}: do not take any more disks offline; {help}"));
     }
     let emptying = emptying(map);
     for (info, state) in &emptying {
@@ -87,7 +87,10 @@ pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
             found(Kind::NoJanitor, format!("{text}: nothing is repaired, checked or erased"));
         }
         None if waiting && !map.listening => {
-            found(Kind::NoJanitor, "disks wait to be drained, and no janitor runs (eggs-janitor)".to_owned());
+            found(
+                Kind::NoJanitor,
+                "disks are waiting to be drained, and no janitor is running (eggs-janitor)".to_owned(),
+            );
         }
         _ => {}
     }

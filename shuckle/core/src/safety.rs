@@ -132,9 +132,13 @@ pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Rea
     let kind = if exposed.is_some() { Kind::Exposed } else { Kind::SpreadUnknown };
     let text = match (exposed, &map.spans) {
         (Some(exposed), _) if janitor.is_some() => {
-            format!("{exposed}. Stop no host until the janitor has spread them: `eggsctl repairs --watch`")
+            format!(
+                "{exposed}. Do not stop any host until the janitor has spread them: `eggsctl repairs --watch`"
+            )
         }
-        (Some(exposed), _) => format!("{exposed}. Stop no host until a janitor runs and has spread them"),
+        (Some(exposed), _) => {
+            format!("{exposed}. Do not stop any host until a janitor runs and has spread them")
+        }
         _ if !others.is_empty() || !has_choice(map) => return None,
         (None, Some(spans)) if spans.shards_unknown > 0 => {
             format!("files may depend on one host: {}", uncounted(spans.shards_unknown))

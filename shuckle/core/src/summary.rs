@@ -198,7 +198,7 @@ fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
         let text = "no disk has registered: only small files can be stored".to_owned();
         reasons.push(Reason::degraded(Kind::NoDisks, text));
     } else if total.disks_alive == 0 {
-        let text = "no disk is alive: no data can be read or written".to_owned();
+        let text = "all disks are down: no data can be read or written".to_owned();
         reasons.push(Reason::of(Kind::NoDisks, State::Unavailable, text));
     } else if total.disks_writable == 0 {
         reasons.push(Reason::degraded(Kind::NoDisks, "no disk can be written to".to_owned()));

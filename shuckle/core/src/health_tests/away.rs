@@ -123,14 +123,14 @@ fn a_lost_disk_is_named_with_its_host_and_the_beginning_of_its_repair() {
     let mut registry = Registry::with_two_disks(LEVEL);
     registry.second_disk(uncounted("gone"));
     let lost = |rest: &str| format!("1 disk lost: eggs1:/disks/02 (gone){rest}");
-    let no_janitor = lost("; repair does not begin: no janitor runs");
+    let no_janitor = lost("; repair cannot begin: no janitor is running");
     assert_eq!(registry.about_disks(), no_janitor);
     registry.janitor(1, Vec::new(), Vec::new());
     assert_eq!(registry.about_disks(), lost(""), "as with a janitor of an earlier version");
     let by_people = "; repair begins only with `eggsctl disk decommission`";
     for (hold, rest) in [
         (pb::RepairHold::TooMany, format!("{by_people}: too many disks are down")),
-        (pb::RepairHold::Manual, format!("{by_people}: the janitor is set to remove no disk")),
+        (pb::RepairHold::Manual, format!("{by_people}: automatic removal of disks is turned off")),
         (pb::RepairHold::None, "; repair begins in 14 min".to_owned()),
     ] {
         let outlook = pb::RepairOutlook { block_service: 2, seconds_left: 890, hold: hold.into() };

@@ -58,7 +58,7 @@ fn a_disk_with_a_problem_is_lost_and_so_is_one_its_host_no_longer_has() {
         texts,
         [
             "2 disks lost: b:/disks/01 (no such directory), b:/disks/08 (its host no longer has it); \
-             repair does not begin: no janitor runs",
+             repair cannot begin: no janitor is running",
             "1 disk with input/output errors: b:/disks/02"
         ]
     );

@@ -53,7 +53,7 @@ fn what_is_not_heard_of_is_stale() {
     let summary = registry.summary();
     assert_eq!(summary.state, State::Unavailable);
     let texts = registry.texts();
-    assert!(texts.contains(&"no disk is alive: no data can be read or written".to_owned()), "{texts:?}");
+    assert!(texts.contains(&"all disks are down: no data can be read or written".to_owned()), "{texts:?}");
     let lost = "quorum lost: all 256 shards, the coordinator, the registry cannot work without host a";
     assert_eq!(texts[0], lost);
     assert!(texts.contains(&"host a unreachable for 5 s: shard, crossdir, shuckle".to_owned()), "{texts:?}");
