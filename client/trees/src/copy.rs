@@ -1,10 +1,10 @@
 //! Copies within the cluster.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use eggs_client::{
-    AttributeChanges, Client, CreateOptions, Directory, Entry, FileReader, ListOptions, Metadata,
-    MoreAttributes, NewAttributes, Replace, View,
+    AttributeChanges, Client, CreateOptions, Directory, Entry, FileReader, Metadata, MoreAttributes,
+    NewAttributes, Replace, View,
 };
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
@@ -14,7 +14,7 @@ use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
 use crate::transfer::sending::{Original, Sending};
-use crate::walk::{self, Entered, Visitor};
+use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Result, TreePath, Trees, xattrs};
 
 impl Trees {
@@ -66,7 +66,7 @@ pub(crate) struct Node {
     attributes: NewAttributes,
     more: MoreAttributes,
     /// The copy.
-    made: OnceLock<InodeId>,
+    made: Option<InodeId>,
 }
 
 async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, recursive: bool) -> Result {
@@ -148,7 +148,7 @@ impl CopyTree {
         parent: Directory,
     ) -> Node {
         let (attributes, more) = (self.attributes(found, 0o755), self.more(found));
-        Node { from, source, to, parent, attributes, more, made: OnceLock::new() }
+        Node { from, source, to, parent, attributes, more, made: None }
     }
 
     /// The attributes of a copy.
@@ -287,18 +287,16 @@ impl CopyTree {
 impl Visitor for CopyTree {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let directory = match node.to.name() {
             Some(name) => make_or_find(&node.parent, name, node.attributes, node.more.clone()).await,
             None => Ok(node.parent.clone()),
         };
         let directory = directory.map_err(|error| Error::of(&node.to, error))?;
-        let _ = node.made.set(directory.inode());
-        let mut entered = Entered { children: Vec::new(), broken: false };
-        let options = ListOptions { attributes: true, ..ListOptions::default() };
-        let mut listing = self.view.list_inode(node.source, options);
+        node.made = Some(directory.inode());
+        let mut listing = self.view.list_inode(node.source, with_attributes());
         while let Some(page) =
-            walk::next_page(&mut listing, &node.from, &self.transfer.run, &mut entered.broken).await?
+            self.transfer.run.next_page(&mut listing, &node.from, &mut entered.broken).await?
         {
             let (below, files): (Vec<Entry>, Vec<Entry>) =
                 page.into_iter().partition(|entry| entry.target.is_directory());
@@ -308,12 +306,12 @@ impl Visitor for CopyTree {
             }));
             entered.broken |= self.copy_files(node.source, &node.from, &node.to, &directory, files).await?;
         }
-        Ok(entered)
+        Ok(())
     }
 
     /// Sets the times last, because adding files changes them. A directory that existed before also gets the permissions and the owner.
     async fn leave(&self, node: &Node, _: bool) -> Result {
-        let Some(&made) = node.made.get().filter(|_| self.exactly) else { return Ok(()) };
+        let Some(made) = node.made.filter(|_| self.exactly) else { return Ok(()) };
         let NewAttributes { mode, uid, gid, mtime } = node.attributes;
         let changes = AttributeChanges {
             mode: Some(mode),

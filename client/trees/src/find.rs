@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use eggs_client::{ListOptions, Metadata, View, system_time};
+use eggs_client::{Metadata, View, system_time};
 use eggs_glob::Pattern;
 use eggs_proto::{InodeId, InodeType, SpecialFile};
 use futures_util::future::BoxFuture;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
-use crate::walk::{self, Entered, Visitor};
+use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
 
 options! {
@@ -118,13 +118,9 @@ impl FindTree {
 impl Visitor for FindTree {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let mut entered = Entered { children: Vec::new(), broken: false };
-        let options = ListOptions { attributes: true, ..ListOptions::default() };
-        let (mut listing, depth) = (self.view.list_inode(node.inode, options), node.depth + 1);
-        while let Some(page) =
-            walk::next_page(&mut listing, &node.path, &self.run, &mut entered.broken).await?
-        {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        let (mut listing, depth) = (self.view.list_inode(node.inode, with_attributes()), node.depth + 1);
+        while let Some(page) = self.run.next_page(&mut listing, &node.path, &mut entered.broken).await? {
             for entry in page {
                 // An entry without metadata was removed after it was listed.
                 if let Some(found) = entry.metadata.filter(|found| self.options.matches(&entry.name, found)) {
@@ -139,6 +135,6 @@ impl Visitor for FindTree {
                 }
             }
         }
-        Ok(entered)
+        Ok(())
     }
 }

@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use eggs_client::{ListOptions, Metadata, file_time};
+use eggs_client::{Metadata, file_time};
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 
@@ -22,7 +22,7 @@ use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::walk::{self, Entered, Visitor};
+use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Copied, CopyOptions, Error, Event, Failed, Hint, Result, Trees};
 use files::{Downloader, Listed};
 use large::{begin_to_fill, is_half_filled};
@@ -174,7 +174,7 @@ fn report_overwriting(
 impl Visitor for Downloader {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let on_local = |error: std::io::Error| Error::io(node.local.display(), &error);
         let short = ShortPath::to(&node.local).map_err(on_local)?;
         let may_overwrite = !self.no_clobber && short.path().is_dir();
@@ -182,11 +182,9 @@ impl Visitor for Downloader {
             Some(_) => make_or_tidy(short.path()).map_err(on_local)?,
             None => remove_leftovers(short.path()),
         }
-        let mut entered = Entered { children: Vec::new(), broken: false };
-        let options = ListOptions { attributes: true, ..ListOptions::default() };
-        let mut listing = self.view.list_inode(node.inode, options);
+        let mut listing = self.view.list_inode(node.inode, with_attributes());
         while let Some(page) =
-            walk::next_page(&mut listing, &node.path, &self.transfer.run, &mut entered.broken).await?
+            self.transfer.run.next_page(&mut listing, &node.path, &mut entered.broken).await?
         {
             let mut files = Vec::with_capacity(page.len());
             for entry in page {
@@ -214,7 +212,7 @@ impl Visitor for Downloader {
             let listed = Listed { path: &node.path, inode: node.inode, local: short.path() };
             entered.broken |= self.get_files(listed, files).await?;
         }
-        Ok(entered)
+        Ok(())
     }
 
     /// Sets the attributes after the directory was filled. It may have no write permission, and filling it changes its

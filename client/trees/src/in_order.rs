@@ -1,13 +1,18 @@
 //! Visits a tree in the order of its names, one entry after the other.
 //!
-//! This needs one page for each directory above the entry. To restore the order after the parallel walker would take the whole tree.
+//! This needs one page for each directory above the entry. To restore the order after a parallel walk would take the whole tree.
+
+use std::sync::Arc;
 
 use eggs_client::{Entry, ListOptions, Listing, View};
+use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::path::behind_links;
 use crate::run::Run;
+use crate::walk::{self, Entered, Visitor};
 use crate::{ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees};
 
 options! {
@@ -32,68 +37,87 @@ impl Trees {
         options: &'a WalkOptions,
     ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
         Box::pin(async move {
-            let (run, mut totals) = (Run::new(self), Totals::default());
-            let result = walk(&run, view, path, options, &mut totals).await;
-            run.finish(result, totals)
+            let (run, view, options) = (Run::new(self), view.clone(), options.clone());
+            let tree = Arc::new(OrderedTree {
+                run,
+                view,
+                options,
+                totals: Mutex::default(),
+                has_more: Mutex::default(),
+            });
+            let result = async {
+                let real = behind_links(&tree.view, path).await?;
+                let root = tree.view.directory(&real).await.map_err(|error| Error::of(path, error))?;
+                tree.run.report(Event::Listing(&path.into()))?;
+                let root = tree.open(root.inode(), path.into(), 1).await?;
+                walk::visit(tree.clone(), vec![root], &tree.run).await
+            };
+            tree.run.finish(result.await, *tree.totals.lock())
         })
     }
 }
 
-/// A directory above the entry that is reported.
-struct Level {
+struct OrderedTree {
+    run: Run,
+    view: View,
+    options: WalkOptions,
+    totals: Mutex<Totals>,
+    /// As in the last [`Event::Walked`].
+    has_more: Mutex<Vec<bool>>,
+}
+
+struct Node {
     listing: Listing,
     path: TreePath,
+    /// The depth of its entries.
+    depth: u32,
     /// One entry is read ahead, to know which is the last.
     next: Option<Entry>,
 }
 
-async fn walk(
-    run: &Run,
-    view: &View,
-    path: &ClusterPath,
-    options: &WalkOptions,
-    totals: &mut Totals,
-) -> Result {
-    let real = behind_links(view, path).await?;
-    let root = view.directory(real.as_bytes()).await.map_err(|error| Error::of(path, error))?;
-    run.report(Event::Listing(&path.into()))?;
-    let (mut levels, mut has_more) = (Vec::new(), Vec::new());
-    let mut entering = Some((root.inode(), TreePath::from(path)));
-    loop {
-        if let Some((inode, path)) = entering.take() {
-            let listing = view
-                .list_inode(inode, ListOptions { attributes: options.attributes, ..ListOptions::default() });
-            let mut level = Level { listing, path, next: None };
-            level.read_ahead(run, options).await?;
-            levels.push(level);
+impl Visitor for OrderedTree {
+    type Node = Node;
+    const IN_ORDER: bool = true;
+
+    /// Reports the entries up to the next directory, whose contents come before the rest.
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        while let Some(entry) = node.next.take() {
+            self.read_ahead(node).await?;
+            entered.has_more = node.next.is_some();
+            let path = node.path.join(&entry.name);
+            self.report(node, &path, &entry)?;
+            if entry.target.is_directory() && self.options.max_depth.is_none_or(|max| node.depth < max) {
+                entered.children.push(self.open(entry.target, path, node.depth + 1).await?);
+                break;
+            }
         }
-        let depth = levels.len();
-        let Some(level) = levels.last_mut() else { return Ok(()) };
-        let Some(entry) = level.next.take() else {
-            levels.pop();
-            continue;
-        };
-        level.read_ahead(run, options).await?;
-        has_more.truncate(depth - 1);
-        has_more.push(level.next.is_some());
-        let path = level.path.join(&entry.name);
-        totals.count(entry.target, entry.metadata.as_ref());
-        run.report(Event::Walked { path: &path, entry: &entry, has_more: &has_more })?;
-        if entry.target.is_directory() && options.max_depth.is_none_or(|max| depth < max as usize) {
-            entering = Some((entry.target, path));
-        }
+        Ok(())
     }
 }
 
-impl Level {
+impl OrderedTree {
+    async fn open(&self, inode: InodeId, path: TreePath, depth: u32) -> Result<Node> {
+        let options = ListOptions { attributes: self.options.attributes, ..ListOptions::default() };
+        let mut node = Node { listing: self.view.list_inode(inode, options), path, depth, next: None };
+        self.read_ahead(&mut node).await.map(|()| node)
+    }
+
+    fn report(&self, node: &Node, path: &TreePath, entry: &Entry) -> Result {
+        self.totals.lock().count(entry.target, entry.metadata.as_ref());
+        let has_more = &mut *self.has_more.lock();
+        has_more.truncate(node.depth as usize - 1);
+        has_more.push(node.next.is_some());
+        self.run.report(Event::Walked { path, entry, has_more })
+    }
+
     /// A refusal ends this directory, and no other. The past may lack names whose old versions were collected.
-    async fn read_ahead(&mut self, run: &Run, options: &WalkOptions) -> Result {
-        while self.next.is_none() {
-            match self.listing.next().await {
-                Ok(Some(entry)) if options.only_directories && !entry.target.is_directory() => {}
+    async fn read_ahead(&self, node: &mut Node) -> Result {
+        while node.next.is_none() {
+            match node.listing.next().await {
+                Ok(Some(entry)) if self.options.only_directories && !entry.target.is_directory() => {}
                 Ok(None) => break,
-                Ok(next) => self.next = next,
-                Err(error) => return run.tolerate(Error::of(&self.path, error)),
+                Ok(next) => node.next = next,
+                Err(error) => return self.run.tolerate(Error::of(&node.path, error)),
             }
         }
         Ok(())

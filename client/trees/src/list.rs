@@ -1,15 +1,18 @@
 //! Lists a path as `ls` does: living or dead entries, page by page, so that a directory of millions needs no memory.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use eggs_client::{ClientError, Entry, ListOptions, View, system_time};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::run::Run;
-use crate::{ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees, walk};
+use crate::walk::{self, Entered, Visitor};
+use crate::{ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees};
 
 /// Symbolic links read at the same time.
 const LINKS_AT_ONCE: usize = 16;
@@ -68,22 +71,35 @@ impl Trees {
         options: &'a ListingOptions,
     ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
         Box::pin(async move {
-            let mut lister = Lister { run: Run::new(self), view, options, totals: Totals::default() };
-            let result = lister.path(path).await;
-            lister.run.finish(result, lister.totals)
+            let (run, view, options) = (Run::new(self), view.clone(), options.clone());
+            let lister = Arc::new(Lister { run, view, options, totals: Mutex::default() });
+            lister.run.finish(lister.path(path).await, *lister.totals.lock())
         })
     }
 }
 
-struct Lister<'a> {
+struct Lister {
     run: Run,
-    view: &'a View,
-    options: &'a ListingOptions,
-    totals: Totals,
+    view: View,
+    options: ListingOptions,
+    totals: Mutex<Totals>,
 }
 
-impl Lister<'_> {
-    async fn path(&mut self, path: &ClusterPath) -> Result {
+type Node = (TreePath, InodeId);
+
+impl Visitor for Lister {
+    type Node = Node;
+    const IN_ORDER: bool = true;
+
+    async fn enter(&self, (path, inode): &mut Node, entered: &mut Entered<Node>) -> Result {
+        self.run.report(Event::Listing(path))?;
+        // The directories that were found before a refusal are listed all the same.
+        self.directory(path, *inode, &mut entered.children).await.or_else(|error| self.run.tolerate(error))
+    }
+}
+
+impl Lister {
+    async fn path(self: &Arc<Self>, path: &ClusterPath) -> Result {
         let found = self.view.lookup(path.as_bytes()).await;
         let is_gone = found.as_ref().is_err_and(ClientError::is_not_found);
         if self.options.dead && is_gone && self.deaths(path).await? {
@@ -111,27 +127,13 @@ impl Lister<'_> {
             };
             return self.report(vec![itself(path, entry)]).await;
         }
-        let mut waiting = vec![(TreePath::from(path), inode)];
-        while let Some((path, inode)) = waiting.pop() {
-            self.run.report(Event::Listing(&path))?;
-            let mut below = Vec::new();
-            if let Err(error) = self.directory(&path, inode, &mut below).await {
-                self.run.tolerate(error)?;
-            }
-            waiting.extend(below.into_iter().rev());
-        }
-        Ok(())
+        walk::visit(self.clone(), vec![(path.into(), inode)], &self.run).await
     }
 
     /// Lists one directory, and adds those that must be listed after it to `below`.
-    async fn directory(
-        &mut self,
-        path: &TreePath,
-        inode: InodeId,
-        below: &mut Vec<(TreePath, InodeId)>,
-    ) -> Result {
+    async fn directory(&self, path: &TreePath, inode: InodeId, below: &mut Vec<Node>) -> Result {
         let ListingOptions { dead, died_since, died_before, details, order, reverse, recursive, .. } =
-            *self.options;
+            self.options;
         let (since, until) = (died_since.unwrap_or_default(), died_before.unwrap_or_default());
         let attributes = details || order != Order::Name;
         let options = ListOptions { dead, since, until, attributes, ..ListOptions::default() };
@@ -141,7 +143,7 @@ impl Lister<'_> {
                 Ok(Some(page)) => page,
                 Ok(None) => break Ok(()),
                 // Some names have lost their versions of then. The others are reported before that error.
-                Err(error) if walk::is_over(&listing, &error) => break Err(error),
+                Err(error) if listing.has_ended() && !error.is_final() => break Err(error),
                 Err(error) => return Err(error),
             };
             for entry in page.into_iter().filter(|entry| self.options.wants(entry)) {
@@ -170,7 +172,7 @@ impl Lister<'_> {
     }
 
     /// Lists the deaths of one name. Returns false if it has none.
-    async fn deaths(&mut self, path: &ClusterPath) -> Result<bool> {
+    async fn deaths(&self, path: &ClusterPath) -> Result<bool> {
         let Some(name) = path.name() else { return Ok(false) };
         // The cluster gets no period, so that a name that died at another time is not called missing.
         let (prefix, attributes) = (name.to_vec().into(), self.options.details);
@@ -193,12 +195,12 @@ impl Lister<'_> {
         Ok(has_died)
     }
 
-    async fn report(&mut self, mut page: Vec<ListedEntry>) -> Result {
+    async fn report(&self, mut page: Vec<ListedEntry>) -> Result {
         let mut reads = Vec::new();
         for listed in &mut page {
-            self.totals.count(listed.entry.target, listed.entry.metadata.as_ref());
+            self.totals.lock().count(listed.entry.target, listed.entry.metadata.as_ref());
             if self.options.details && listed.entry.target.is_symlink() {
-                reads.push(read_link(self.view, listed));
+                reads.push(read_link(&self.view, listed));
             }
         }
         stream::iter(reads).buffer_unordered(LINKS_AT_ONCE).try_collect::<()>().await?;

@@ -117,18 +117,17 @@ struct Node {
 impl Visitor for PurgeTree {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let mut entered = Entered { children: Vec::new(), broken: false };
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         if node.lives {
-            self.living(node, &mut entered).await?;
+            self.living(node, entered).await?;
         }
         let mut listing =
             self.run.client().list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
         while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
             let deaths = page.iter().filter_map(|entry| Death::of(node.inode, entry)).collect();
-            self.purge(node.inode, &node.path, deaths, &mut entered).await?;
+            self.purge(node.inode, &node.path, deaths, entered).await?;
         }
-        Ok(entered)
+        Ok(())
     }
 
     /// The contents are purged, so a deleted directory is purged itself.
@@ -185,7 +184,7 @@ impl PurgeTree {
             return Err(Error::refused(path, reason));
         }
         let there = living.map(|inode| Node { inode, death: None, lives: true, path: path.into() });
-        let mut roots = Entered { children: there.into_iter().collect(), broken: false };
+        let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
         let above = TreePath::from(&path.parent());
         while let Some(parent) = deaths.first().map(|death| death.directory) {
             self.purge(parent, &above, deaths, &mut roots).await?;

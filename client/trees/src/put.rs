@@ -10,7 +10,7 @@ use std::fmt;
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, Client, CreateOptions, Directory, Refusal, file_time};
@@ -120,7 +120,7 @@ pub(crate) struct Node {
     path: ClusterPath,
     target: Target,
     /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths are long.
-    made: OnceLock<InodeId>,
+    made: Option<InodeId>,
 }
 
 /// Where the contents of a local directory go.
@@ -174,8 +174,8 @@ impl PutPlan<'_> {
             }
         };
         CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
-        let (local, made) = (source.to_owned(), OnceLock::new());
-        self.trees.push(Node { local, local_metadata: metadata, xattrs, path, target, made });
+        let local = source.to_owned();
+        self.trees.push(Node { local, local_metadata: metadata, xattrs, path, target, made: None });
         Ok(())
     }
 
@@ -253,7 +253,7 @@ fn scan_sizes(progress: &Progress, trees: Vec<PathBuf>) -> Arc<Progress> {
 impl Visitor for Uploader {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let directory = match (&node.target, node.path.name()) {
             (Target::Existing(directory), _) => directory.clone(),
             (Target::In(parent), Some(name)) => {
@@ -263,10 +263,9 @@ impl Visitor for Uploader {
             }
             (Target::In(parent), None) => parent.clone(),
         };
-        let _ = node.made.set(directory.inode());
+        node.made = Some(directory.inode());
         let on_local = |error: std::io::Error| Error::io(node.local.display(), &error);
         let short = ShortPath::to(&node.local).map_err(on_local)?;
-        let mut entered = Entered { children: Vec::new(), broken: false };
         let mut entries = None;
         loop {
             let local = short.path().to_owned();
@@ -283,11 +282,11 @@ impl Visitor for Uploader {
                 local_metadata: found.metadata,
                 xattrs: found.xattrs,
                 target: Target::In(directory.clone()),
-                made: OnceLock::new(),
+                made: None,
             }));
             entered.broken |= self.put_files(&directory, &node.path, files).await?;
             if rest.is_none() {
-                return Ok(entered);
+                return Ok(());
             }
             entries = rest;
         }
@@ -295,7 +294,7 @@ impl Visitor for Uploader {
 
     /// Sets the modification time last, because adding files changes it.
     async fn leave(&self, node: &Node, _: bool) -> Result {
-        let (Target::In(_), Some(&made)) = (&node.target, node.made.get()) else { return Ok(()) };
+        let (Target::In(_), Some(made)) = (&node.target, node.made) else { return Ok(()) };
         let Ok(modified) = node.local_metadata.modified() else { return Ok(()) };
         let changes = AttributeChanges { mtime: Some(file_time(modified)), ..AttributeChanges::default() };
         let set = self.transfer.client().set_attributes_inode(made, changes).await;

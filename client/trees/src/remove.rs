@@ -1,7 +1,6 @@
 //! Removes files, links and whole directories.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use eggs_client::{Directory, ListOptions, Refusal};
@@ -94,7 +93,7 @@ pub(crate) async fn remove_tree(
         Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
         _ => {}
     }
-    let node = Node { inode: found.inode, parent, path, named: true, gone: AtomicBool::new(false) };
+    let node = Node { inode: found.inode, parent, path, named: true, gone: false };
     let visitor = Arc::new(RemoveTree { run: run.clone(), force, done: Mutex::new(*removed) });
     let result = walk::visit(visitor.clone(), vec![node], run).await;
     *removed = *visitor.done.lock();
@@ -114,19 +113,18 @@ struct Node {
     /// The user named it, so it is an error if it is gone already.
     named: bool,
     /// It was removed together with the last of its files.
-    gone: AtomicBool,
+    gone: bool,
 }
 
 impl Visitor for RemoveTree {
     type Node = Node;
 
     /// Removes the files, finds the directories.
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let mut entered = Entered { children: Vec::new(), broken: false };
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let directory = match node.parent.below(node.inode).await {
             Ok(directory) => directory,
             // Somebody else was faster.
-            Err(error) if error.is_not_found() => return Ok(entered),
+            Err(error) if error.is_not_found() => return Ok(()),
             Err(error) => return Err(Error::of(&node.path, error)),
         };
         let mut listing = directory.list(ListOptions::default());
@@ -139,13 +137,13 @@ impl Visitor for RemoveTree {
                 parent: directory.clone(),
                 path: node.path.join(&entry.name),
                 named: false,
-                gone: AtomicBool::new(false),
+                gone: false,
             }));
             for names in files.chunks(NAMES_AT_ONCE) {
                 let names = names.iter().map(|entry| entry.name.clone()).collect();
                 let names = std::mem::replace(&mut last, names);
                 let removed = directory.unlink_many(names.clone()).await;
-                self.removed(&mut entered, node, &names, removed)?;
+                self.removed(entered, node, &names, removed)?;
             }
         }
         let name = node.path.name().filter(|_| entered.children.is_empty() && !entered.broken);
@@ -153,10 +151,10 @@ impl Visitor for RemoveTree {
             Some(name) => node.parent.remove_below(name, &directory, last.clone()).await,
             None => (directory.unlink_many(last.clone()).await, Ok(())),
         };
-        self.removed(&mut entered, node, &last, removed)?;
+        self.removed(entered, node, &last, removed)?;
         match gone {
             Ok(()) => {
-                node.gone.store(name.is_some(), Ordering::Relaxed);
+                node.gone = name.is_some();
                 self.done.lock().directories += u64::from(name.is_some());
             }
             // It is tried again when the directory is left, and then it is said.
@@ -164,12 +162,11 @@ impl Visitor for RemoveTree {
             // Whether it is gone is not known.
             Err(error) => return Err(Error::of(&node.path, error)),
         }
-        Ok(entered)
+        Ok(())
     }
 
     async fn leave(&self, node: &Node, broken: bool) -> Result {
-        let name = node.path.name().filter(|_| !broken);
-        let Some(name) = name.filter(|_| !node.gone.load(Ordering::Relaxed)) else { return Ok(()) };
+        let Some(name) = node.path.name().filter(|_| !broken && !node.gone) else { return Ok(()) };
         match node.parent.rmdir(name).await {
             Ok(_) => {
                 self.done.lock().directories += 1;

@@ -1,8 +1,9 @@
 //! What the tasks of one operation share.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
-use eggs_client::Client;
+use eggs_client::{Client, Entry, Listing};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -58,6 +59,23 @@ impl Run {
     /// Tolerates the error of a result. Returns true if there was one.
     pub(crate) fn is_refused(&self, result: Result) -> Result<bool> {
         result.map_or_else(|error| self.tolerate(error).map(|()| true), |()| Ok(false))
+    }
+
+    /// The next page of a directory. The past may lack names whose old versions were collected. That is reported after the last page,
+    /// and sets `broken`. The rest of the directory, and everything below it, can be read all the same.
+    pub(crate) async fn next_page(
+        &self,
+        listing: &mut Listing,
+        path: impl Display,
+        broken: &mut bool,
+    ) -> Result<Option<Vec<Entry>>> {
+        match listing.next_page().await.map_err(|error| Error::of(path, error)) {
+            Err(error) if listing.has_ended() => {
+                *broken = true;
+                self.tolerate(error).map(|()| None)
+            }
+            page => page,
+        }
     }
 
     /// Does `work` for every item, many at once. Returns true if some were refused.

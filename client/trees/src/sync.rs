@@ -93,14 +93,8 @@ async fn sync(
     let device = ends::check_mounts(&view, source, &destination, options).await?;
     let to = ends::destination(&view, &destination, &from, options).await?;
     let is_same = copier.has(&to, &state).await;
-    let root = || Node {
-        from: from.clone(),
-        to: to.clone(),
-        path: TreePath::from(&ClusterPath::root()),
-        state: state.clone(),
-        is_same,
-        touched: AtomicBool::new(false),
-    };
+    let path = TreePath::from(&ClusterPath::root());
+    let root = Node { from, to, path, state, is_same };
     let syncer = Arc::new(SyncTree {
         options: options.clone(),
         copier,
@@ -118,9 +112,9 @@ async fn sync(
     result
 }
 
-async fn copy_and_remove(syncer: &Arc<SyncTree>, root: impl Fn() -> Node) -> Result {
+async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     let (transfer, options) = (&syncer.copier.transfer, &syncer.options);
-    if let Err(error) = walk::visit(syncer.clone(), vec![root()], &transfer.run).await {
+    if let Err(error) = walk::visit(syncer.clone(), vec![root.clone()], &transfer.run).await {
         syncer.summary.lock().has_skipped_removal = options.delete && !error.is_final();
         return Err(error);
     }
@@ -142,7 +136,7 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: impl Fn() -> Node) -> Res
     if syncer.in_the_way.load(Relaxed) {
         let copied = transfer.summary().files;
         syncer.summary.lock().same_files = 0;
-        walk::visit(syncer.clone(), vec![root()], &transfer.run).await?;
+        walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
         // The files that were copied before count as the same now.
         let mut summary = syncer.summary.lock();
         summary.same_files = summary.same_files.saturating_sub(copied);

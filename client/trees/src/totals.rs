@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use eggs_client::{ListOptions, View};
+use eggs_client::View;
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
-use crate::walk::{self, Entered, Visitor};
+use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
 
 options! {
@@ -66,13 +66,9 @@ struct Node {
 impl Visitor for SumTree {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let mut entered = Entered { children: Vec::new(), broken: false };
-        let options = ListOptions { attributes: true, ..ListOptions::default() };
-        let mut listing = self.view.list_inode(node.inode, options);
-        while let Some(page) =
-            walk::next_page(&mut listing, &node.path, &self.run, &mut entered.broken).await?
-        {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        let mut listing = self.view.list_inode(node.inode, with_attributes());
+        while let Some(page) = self.run.next_page(&mut listing, &node.path, &mut entered.broken).await? {
             for entry in page {
                 if entry.target.is_directory() {
                     entered.children.push(Node {
@@ -87,7 +83,7 @@ impl Visitor for SumTree {
                 }
             }
         }
-        Ok(entered)
+        Ok(())
     }
 
     async fn leave(&self, node: &Node, _: bool) -> Result {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use eggs_client::{ListOptions, Verified};
+use eggs_client::Verified;
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::transfer::Budget;
-use crate::walk::{self, Entered, Visitor};
+use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Error, Event, Failed, Hint, Result, TreePath, Trees};
 
 /// The most memory for one file: a round of a span's blocks, decoded.
@@ -143,10 +143,8 @@ impl VerifyTree {
 impl Visitor for VerifyTree {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let mut entered = Entered { children: Vec::new(), broken: false };
-        let options = ListOptions { attributes: true, ..ListOptions::default() };
-        let mut listing = self.run.client().list_inode(node.inode, options);
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        let mut listing = self.run.client().list_inode(node.inode, with_attributes());
         let refused = |error| self.refused(&node.path, Error::of(&node.path, error));
         while let Some(page) = listing.next_page().await.map_err(refused)? {
             let mut files = Vec::with_capacity(page.len());
@@ -161,6 +159,6 @@ impl Visitor for VerifyTree {
             }
             entered.broken |= self.files(files).await?;
         }
-        Ok(entered)
+        Ok(())
     }
 }

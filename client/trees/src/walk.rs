@@ -1,13 +1,12 @@
-//! Visits whole directories in parallel. Each one is entered before its contents and left after them.
+//! Visits whole directories, in parallel or in order. Each one is entered before its contents and left after them.
 //!
 //! The newest ones are visited first, so the number of waiting directories is at most about the depth of the tree times
 //! its width. A directory in which something was refused is left as *broken*, and so are those above it.
 
-use std::fmt::Display;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use eggs_client::{ClientError, Entry, FileReader, Listing, View};
+use eggs_client::{ClientError, Entry, FileReader, ListOptions, View};
 use eggs_proto::InodeId;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
@@ -40,12 +39,24 @@ pub(crate) async fn open_listed(
     }
 }
 
+/// Options for a listing that fills in [`Entry::metadata`].
+pub(crate) fn with_attributes() -> ListOptions {
+    ListOptions { attributes: true, ..ListOptions::default() }
+}
+
 /// The work on each directory.
 pub(crate) trait Visitor: Send + Sync + 'static {
     type Node: Send + Sync + 'static;
 
-    /// Works on the directory and the files in it.
-    fn enter(&self, node: &Self::Node) -> impl Future<Output = Result<Entered<Self::Node>>> + Send;
+    /// Visits one directory at a time, in the task of the caller: depth first, in the order of [`Entered::children`].
+    const IN_ORDER: bool = false;
+
+    /// Works on the directory and the files in it. If this fails, the directory is not left, and its children are not visited.
+    fn enter(
+        &self,
+        node: &mut Self::Node,
+        entered: &mut Entered<Self::Node>,
+    ) -> impl Future<Output = Result> + Send;
 
     /// Everything below is done. `_broken`: something at or below it was refused.
     fn leave(&self, _node: &Self::Node, _broken: bool) -> impl Future<Output = Result> + Send {
@@ -53,41 +64,24 @@ pub(crate) trait Visitor: Send + Sync + 'static {
     }
 }
 
-/// The result of entering a directory.
-#[derive(Debug)]
+/// What a visitor has found in a directory.
 pub(crate) struct Entered<N> {
     pub(crate) children: Vec<N>,
     /// Some file in it was refused (and that has been reported).
     pub(crate) broken: bool,
+    /// The visitor has not finished with the directory, and enters it again after these children.
+    pub(crate) has_more: bool,
 }
 
-/// The next page of a directory that is visited. The past may lack names whose old versions were collected. That is reported after the
-/// last page, and sets `broken`. The rest of the directory, and everything below it, can be read all the same.
-pub(crate) async fn next_page(
-    listing: &mut Listing,
-    path: impl Display,
-    run: &Run,
-    broken: &mut bool,
-) -> Result<Option<Vec<Entry>>> {
-    let page = listing.next_page().await.map_err(|error| Error::of(path, error));
-    match page {
-        Err(error) if is_over(listing, &error) => {
-            run.tolerate(error)?;
-            *broken = true;
-            Ok(None)
-        }
-        page => page,
+impl<N> Entered<N> {
+    pub(crate) fn new() -> Entered<N> {
+        Entered { children: Vec::new(), broken: false, has_more: false }
     }
 }
 
-/// Whether a listing failed only after its last page.
-pub(crate) fn is_over(listing: &Listing, error: &Error) -> bool {
-    listing.has_ended() && !error.is_final()
-}
-
 /// A directory with its visitor. [`visit_all`] knows nothing else of them, so it is compiled once and not for each [`Visitor`].
-trait Visit: Send + Sync {
-    fn enter(&self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>>;
+trait Visit: Send {
+    fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>>;
     fn leave(&self, broken: bool) -> BoxFuture<'_, Result>;
 }
 
@@ -96,18 +90,17 @@ struct VisitBy<V: Visitor> {
     node: V::Node,
 }
 
-impl<V: Visitor> VisitBy<V> {
-    fn boxed(visitor: &Arc<V>, node: V::Node) -> Box<dyn Visit> {
-        Box::new(VisitBy { visitor: visitor.clone(), node })
-    }
+fn boxed<V: Visitor>(visitor: &Arc<V>, nodes: Vec<V::Node>) -> Vec<Box<dyn Visit>> {
+    nodes.into_iter().map(|node| Box::new(VisitBy { visitor: visitor.clone(), node }) as _).collect()
 }
 
 impl<V: Visitor> Visit for VisitBy<V> {
-    fn enter(&self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>> {
+    fn enter(&mut self) -> BoxFuture<'_, Result<Entered<Box<dyn Visit>>>> {
         Box::pin(async move {
-            let Entered { children, broken } = self.visitor.enter(&self.node).await?;
-            let children = children.into_iter().map(|node| VisitBy::boxed(&self.visitor, node)).collect();
-            Ok(Entered { children, broken })
+            let mut entered = Entered::new();
+            self.visitor.enter(&mut self.node, &mut entered).await?;
+            let Entered { children, broken, has_more } = entered;
+            Ok(Entered { children: boxed(&self.visitor, children), broken, has_more })
         })
     }
 
@@ -116,118 +109,77 @@ impl<V: Visitor> Visit for VisitBy<V> {
     }
 }
 
-struct Item {
+/// A directory that is not left yet.
+struct Job {
     visit: Box<dyn Visit>,
-    parent: Option<Arc<Item>>,
-    /// Children that are not yet left.
-    pending: AtomicUsize,
-    broken: AtomicBool,
+    /// The key under which the directory above waits for this one.
+    parent: Option<u64>,
+    is_entered: bool,
+    broken: bool,
 }
 
-enum Job {
-    Enter(Arc<Item>),
-    Leave(Arc<Item>),
+impl Job {
+    /// The jobs for a stack: the first directory comes last.
+    fn stacked(visits: Vec<Box<dyn Visit>>, parent: Option<u64>) -> impl Iterator<Item = Job> {
+        visits.into_iter().rev().map(move |visit| Job { visit, parent, is_entered: false, broken: false })
+    }
+
+    /// Enters the directory, or leaves it and returns `None`.
+    async fn step(mut self) -> (Job, Result<Option<Entered<Box<dyn Visit>>>>) {
+        let result = match self.is_entered {
+            false => self.visit.enter().await.map(Some),
+            true => self.visit.leave(self.broken).await.map(|()| None),
+        };
+        (self, result)
+    }
 }
 
 /// Visits the trees below `roots`. Refusals are reported and the rest is done;
 /// the first final error ends it.
 pub(crate) async fn visit<V: Visitor>(visitor: Arc<V>, roots: Vec<V::Node>, run: &Run) -> Result {
-    let roots = roots.into_iter().map(|node| VisitBy::boxed(&visitor, node)).collect();
-    let run = run.clone();
-    visit_all(roots, Arc::new(move |error| run.tolerate(error))).await
+    visit_all(boxed(&visitor, roots), V::IN_ORDER, &|error| run.tolerate(error)).await
 }
 
 /// As [`Run::tolerate`].
-type Tolerate = Arc<dyn Fn(Error) -> Result + Send + Sync>;
+type Tolerate<'a> = &'a (dyn Fn(Error) -> Result + Sync);
 
-async fn visit_all(roots: Vec<Box<dyn Visit>>, tolerate: Tolerate) -> Result {
-    let mut waiting: Vec<Job> =
-        roots.into_iter().rev().map(|visit| Job::Enter(Arc::new(Item::new(visit, None)))).collect();
-    let mut running = JoinSet::new();
-    let mut refused = false;
+async fn visit_all(roots: Vec<Box<dyn Visit>>, in_order: bool, tolerate: Tolerate<'_>) -> Result {
+    let mut ready: Vec<Job> = Job::stacked(roots, None).collect();
+    // The directories that wait for their children, each with the number of those that are not left yet.
+    let (mut parents, mut last_key) = (HashMap::<u64, (Job, usize)>::new(), 0);
+    let (mut running, mut refused) = (JoinSet::new(), false);
     loop {
-        while running.len() < DIRECTORIES_AT_ONCE
-            && let Some(job) = waiting.pop()
-        {
-            running.spawn(work(job, tolerate.clone()));
-        }
-        let Some(done) = running.join_next().await else { break };
-        match done {
-            Ok(Ok(Done { jobs, broken })) => {
-                refused |= broken;
-                waiting.extend(jobs);
+        let (mut job, result) = match ready.pop_if(|_| running.len() < DIRECTORIES_AT_ONCE) {
+            Some(job) if in_order => job.step().await,
+            Some(job) => {
+                running.spawn(job.step());
+                continue;
             }
-            Ok(Err(error)) => return Err(error),
-            Err(error) => return Err(Error::of_task(error)),
-        }
-    }
-    if refused { Err(Error::incomplete()) } else { Ok(()) }
-}
-
-struct Done {
-    jobs: Vec<Job>,
-    broken: bool,
-}
-
-async fn work(job: Job, tolerate: Tolerate) -> Result<Done> {
-    match job {
-        Job::Enter(item) => {
-            let entered = match item.visit.enter().await {
-                Ok(entered) => entered,
-                Err(error) => {
-                    tolerate(error)?;
-                    // It was not entered, so it is not left either. Only the directories above learn of it.
-                    return Ok(Done { jobs: item.over(true), broken: true });
-                }
-            };
-            if entered.broken {
-                item.broken.store(true, Ordering::Relaxed);
-            }
-            let jobs = if entered.children.is_empty() {
-                vec![Job::Leave(item)]
+            None => match running.join_next().await {
+                Some(done) => done.map_err(Error::of_task)?,
+                None => return if refused { Err(Error::incomplete()) } else { Ok(()) },
+            },
+        };
+        job.broken |= result.is_err();
+        refused |= job.broken;
+        if let Some(entered) = result.or_else(|error| tolerate(error).map(|()| None))? {
+            job.broken |= entered.broken;
+            job.is_entered = !entered.has_more;
+            if entered.children.is_empty() {
+                ready.push(job);
             } else {
-                item.pending.store(entered.children.len(), Ordering::Release);
-                let children = entered.children.into_iter().rev();
-                children.map(|visit| Job::Enter(Arc::new(Item::new(visit, Some(item.clone()))))).collect()
-            };
-            Ok(Done { jobs, broken: entered.broken })
-        }
-        Job::Leave(item) => {
-            let mut broken = item.broken.load(Ordering::Acquire);
-            if let Err(error) = item.visit.leave(broken).await {
-                tolerate(error)?;
-                broken = true;
+                last_key += 1;
+                parents.insert(last_key, (job, entered.children.len()));
+                ready.extend(Job::stacked(entered.children, Some(last_key)));
             }
-            Ok(Done { jobs: item.over(broken), broken })
-        }
-    }
-}
-
-impl Item {
-    fn new(visit: Box<dyn Visit>, parent: Option<Arc<Item>>) -> Item {
-        Item { visit, parent, pending: AtomicUsize::new(0), broken: AtomicBool::new(false) }
-    }
-
-    /// Reports to the directory above. The last of its children to do so causes it to be left.
-    fn over(&self, broken: bool) -> Vec<Job> {
-        let Some(parent) = &self.parent else { return Vec::new() };
-        if broken {
-            parent.broken.store(true, Ordering::Release);
-        }
-        if parent.pending.fetch_sub(1, Ordering::AcqRel) == 1 {
-            vec![Job::Leave(parent.clone())]
-        } else {
-            Vec::new()
-        }
-    }
-}
-
-impl Drop for Item {
-    /// Drops the directories above in a loop. If each one dropped the next, the stack would be as deep as the tree.
-    fn drop(&mut self) {
-        let mut above = self.parent.take();
-        while let Some(item) = above {
-            above = Arc::into_inner(item).and_then(|mut item| item.parent.take());
+        } else if let Some(key) = job.parent
+            && let Some((parent, pending)) = parents.get_mut(&key)
+        {
+            parent.broken |= job.broken;
+            *pending -= 1;
+            if *pending == 0 {
+                ready.extend(parents.remove(&key).map(|(parent, _)| parent));
+            }
         }
     }
 }
@@ -239,8 +191,8 @@ mod tests {
     use parking_lot::Mutex;
 
     async fn visit<V: Visitor>(visitor: Arc<V>, root: V::Node) -> Result<(), ErrorKind> {
-        let tolerate = Arc::new(|error: Error| if error.is_final() { Err(error) } else { Ok(()) });
-        visit_all(vec![VisitBy::boxed(&visitor, root)], tolerate).await.map_err(|error| error.kind())
+        let tolerate = |error: Error| if error.is_final() { Err(error) } else { Ok(()) };
+        visit_all(boxed(&visitor, vec![root]), V::IN_ORDER, &tolerate).await.map_err(|error| error.kind())
     }
 
     /// Nodes are "depth/width" trees named by their path; what happens is written down.
@@ -254,7 +206,7 @@ mod tests {
     impl Visitor for Recorder {
         type Node = String;
 
-        async fn enter(&self, node: &String) -> Result<Entered<String>> {
+        async fn enter(&self, node: &mut String, entered: &mut Entered<String>) -> Result {
             if self.refuse_enter == Some(node) {
                 return Err(Error::refused(node, "no"));
             }
@@ -262,8 +214,10 @@ mod tests {
                 return Err(Error::stopped());
             }
             self.log.lock().push(format!("enter {node}"));
-            let children = if node.len() < 3 { vec![format!("{node}a"), format!("{node}b")] } else { vec![] };
-            Ok(Entered { children, broken: false })
+            if node.len() < 3 {
+                entered.children = vec![format!("{node}a"), format!("{node}b")];
+            }
+            Ok(())
         }
 
         async fn leave(&self, node: &String, broken: bool) -> Result {
@@ -318,11 +272,9 @@ mod tests {
     impl Visitor for Deep {
         type Node = usize;
 
-        async fn enter(&self, &depth: &usize) -> Result<Entered<usize>> {
-            match depth {
-                depth if depth == self.0 => Err(Error::stopped()),
-                depth => Ok(Entered { children: vec![depth + 1], broken: false }),
-            }
+        async fn enter(&self, depth: &mut usize, entered: &mut Entered<usize>) -> Result {
+            entered.children.push(*depth + 1);
+            if *depth == self.0 { Err(Error::stopped()) } else { Ok(()) }
         }
     }
 

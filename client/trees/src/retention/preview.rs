@@ -233,20 +233,19 @@ impl Preview {
 impl Visitor for Preview {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let mut children = Vec::new();
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         if !self.is_late() {
             if node.lives {
-                self.living(node, &mut children).await?;
+                self.living(node, &mut entered.children).await?;
             }
-            self.dead(node, &mut children).await?;
+            self.dead(node, &mut entered.children).await?;
         }
         if self.is_late() {
             self.found.lock().is_partial = true;
             self.left.lock().insert(node.inode);
-            children.clear();
+            entered.children.clear();
         }
-        Ok(Entered { children, broken: false })
+        Ok(())
     }
 
     async fn leave(&self, node: &Node, broken: bool) -> Result {

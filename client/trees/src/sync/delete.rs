@@ -4,7 +4,6 @@
 //! later.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 
@@ -37,7 +36,7 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
             let whole = syncer.options.exclude.is_empty() && copier.remove_whole(&to, &name).await?;
             if !whole {
                 let (above, path) = (to.clone(), path.join(&name));
-                let directory = Node { above, path, name, kept: AtomicBool::new(false) };
+                let directory = Node { above, path, name, kept: false };
                 let visitor = Arc::new(RemoveExcept(syncer.clone()));
                 run.is_refused(walk::visit(visitor, vec![directory], run).await)?;
             }
@@ -55,17 +54,16 @@ struct Node {
     above: WriteEnd,
     path: TreePath,
     name: Bytes,
-    kept: AtomicBool,
+    kept: bool,
 }
 
 impl Visitor for RemoveExcept {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let copier = &self.0.copier;
-        let mut entered = Entered { children: Vec::new(), broken: false };
         let to = copier.arrive(&node.above.below(&node.name), None).await?;
-        let Some(there) = to.as_read() else { return Ok(entered) };
+        let Some(there) = to.as_read() else { return Ok(()) };
         copier.open_up(&to)?;
         let mut reader = copier.read(&there);
         while let Some(page) = reader.next().await? {
@@ -73,22 +71,22 @@ impl Visitor for RemoveExcept {
             let mut files = Vec::new();
             for item in page.items {
                 if self.0.keeps(&to, &node.path, &item) {
-                    node.kept.store(true, Relaxed);
+                    node.kept = true;
                 } else if item.state.is_directory() {
-                    let (path, kept) = (node.path.join(&item.name), AtomicBool::new(false));
-                    entered.children.push(Node { above: to.clone(), path, name: item.name, kept });
+                    let path = node.path.join(&item.name);
+                    entered.children.push(Node { above: to.clone(), path, name: item.name, kept: false });
                 } else {
                     files.push(item.name);
                 }
             }
             entered.broken |= copier.remove_files(&to, files).await?;
         }
-        Ok(entered)
+        Ok(())
     }
 
     async fn leave(&self, node: &Node, broken: bool) -> Result {
         // A directory is not empty if something further down was kept.
-        if !broken && !node.kept.load(Relaxed) {
+        if !broken && !node.kept {
             self.0.copier.remove_empty(&node.above, &node.name).await?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bytes::Bytes;
-use eggs_client::{Client, Directory, Entry, ListOptions, Listing, View};
+use eggs_client::{Client, Directory, Entry, Listing, View};
 use eggs_proto::{InodeId, Time};
 
 use super::compare::State;
@@ -278,8 +278,7 @@ impl PageReader {
         let cursor = match from {
             ReadEnd::Local(path) => Cursor::Local(path.clone(), None, None),
             ReadEnd::Cluster(inode, path) => {
-                let options = ListOptions { attributes: true, ..ListOptions::default() };
-                Cursor::Cluster(Box::new(view.list_inode(*inode, options)), path.clone())
+                Cursor::Cluster(Box::new(view.list_inode(*inode, walk::with_attributes())), path.clone())
             }
         };
         PageReader { cursor, is_past: !view.time().is_unset(), ended: false, run: run.clone() }
@@ -292,7 +291,7 @@ impl PageReader {
         match &mut self.cursor {
             Cursor::Cluster(listing, path) => {
                 let (mut items, mut broken) = (Vec::new(), false);
-                let page = walk::next_page(listing, &*path, &self.run, &mut broken).await?;
+                let page = self.run.next_page(listing, &*path, &mut broken).await?;
                 if page.is_none() && !broken {
                     return Ok(None);
                 }

@@ -34,6 +34,7 @@ pub(crate) struct SyncTree {
     pub(crate) has_removed: AtomicBool,
 }
 
+#[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) from: ReadEnd,
     pub(crate) to: WriteEnd,
@@ -41,9 +42,8 @@ pub(crate) struct Node {
     pub(crate) path: TreePath,
     /// Attributes the directory should get.
     pub(crate) state: State,
-    /// The destination has the directory with these attributes.
+    /// The destination has the directory with these attributes, and nothing in it has been changed.
     pub(crate) is_same: bool,
-    pub(crate) touched: AtomicBool,
 }
 
 /// What is removed from one directory of the destination.
@@ -99,7 +99,13 @@ impl SyncTree {
     }
 
     /// Copies some entries of a directory that differ, or sets their attributes. Returns true if something was refused.
-    async fn page(&self, node: &Node, to: &WriteEnd, there: &Fingerprints, page: Vec<Item>) -> Result<bool> {
+    async fn page(
+        &self,
+        node: &mut Node,
+        to: &WriteEnd,
+        there: &Fingerprints,
+        page: Vec<Item>,
+    ) -> Result<bool> {
         let Transfer { run, progress, .. } = &self.copier.transfer;
         let (mut copied, mut given, mut broken) = (Vec::new(), Vec::new(), false);
         for item in page {
@@ -139,7 +145,7 @@ impl SyncTree {
         if copied.is_empty() && given.is_empty() {
             return Ok(broken);
         }
-        node.touched.store(true, Relaxed);
+        node.is_same = false;
         self.copier.open_up(to)?;
         let give = |item| async move {
             let is_changed = self.copier.give(to, &item).await?;
@@ -195,13 +201,13 @@ impl Names {
 impl Visitor for SyncTree {
     type Node = Node;
 
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
-        let (mut entered, mut names) = (Entered { children: Vec::new(), broken: false }, Names::default());
+        let mut names = Names::default();
         // The source itself may be a link to its file system.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
         {
-            return Ok(entered);
+            return Ok(());
         }
         let there = self.copier.list(&to).await?;
         let mut source = self.copier.read_source(&node.from);
@@ -234,7 +240,7 @@ impl Visitor for SyncTree {
                     if !self.planned(SyncChange::Add, &node.path, &item.name, true)? {
                         self.copier.open_up(&to)?;
                     }
-                    node.touched.store(true, Relaxed);
+                    node.is_same = false;
                 }
                 entered.children.push(Node {
                     from: node.from.below(&item),
@@ -242,7 +248,6 @@ impl Visitor for SyncTree {
                     path: node.path.join(&item.name),
                     state: item.state,
                     is_same: difference == Difference::None,
-                    touched: AtomicBool::new(false),
                 });
             }
             entered.broken |= self.page(node, &to, &there, files).await?;
@@ -250,12 +255,12 @@ impl Visitor for SyncTree {
         if self.options.delete && !entered.broken {
             self.note_removals(node, &to, &names).await?;
         }
-        Ok(entered)
+        Ok(())
     }
 
     /// Sets the attributes last, because adding files changes the modification time.
     async fn leave(&self, node: &Node, _: bool) -> Result {
-        if self.options.dry_run || node.is_same && !node.touched.load(Relaxed) {
+        if self.options.dry_run || node.is_same {
             return Ok(());
         }
         self.copier.finish(&node.to, &node.state).await

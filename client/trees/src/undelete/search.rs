@@ -79,14 +79,13 @@ impl Search {
 impl Visitor for Search {
     type Node = (InodeId, TreePath);
 
-    async fn enter(&self, (directory, path): &(InodeId, TreePath)) -> Result<Entered<Self::Node>> {
-        let mut children = Vec::new();
+    async fn enter(&self, (directory, path): &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
         let dead = ListOptions { dead: true, since: self.since, ..ListOptions::default() };
         for options in [dead, ListOptions::default()] {
             let mut listing = self.run.client().list_inode(*directory, options);
             while !self.is_over() {
                 match listing.next_page().await {
-                    Ok(Some(page)) => children.extend(self.take(*directory, path, page)),
+                    Ok(Some(page)) => entered.children.extend(self.take(*directory, path, page)),
                     Ok(None) => break,
                     // The directory was removed or purged meanwhile.
                     Err(error) if error.is_not_found() => break,
@@ -94,6 +93,6 @@ impl Visitor for Search {
                 }
             }
         }
-        Ok(Entered { children, broken: false })
+        Ok(())
     }
 }

@@ -359,8 +359,8 @@ impl Visitor for UndeleteTree {
     type Node = Node;
 
     /// Brings back the files and then the directories. Continues in these, and in those that were not deleted.
-    async fn enter(&self, node: &Node) -> Result<Entered<Node>> {
-        let (mut entered, mut moved) = (Entered { children: Vec::new(), broken: false }, BTreeMap::new());
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        let mut moved = BTreeMap::new();
         let (since, until) = (self.contents.since(), self.contents.until());
         let options = ListOptions { dead: true, since, until, ..ListOptions::default() };
         let mut listing = self.run.client().list_inode(node.inode, options);
@@ -373,26 +373,26 @@ impl Visitor for UndeleteTree {
             found.extend(if ended { deaths.found.take() } else { None });
             let (dead, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|death| death.owned);
             moved.extend(others.into_iter().map(|death| (death.name, death.target)));
-            self.many(node, dead, &mut entered).await?;
+            self.many(node, dead, entered).await?;
             if ended {
                 break;
             }
         }
         match self.contents {
             Contents::AsOf(at) => {
-                self.check_whole(node, at, &mut entered).await?;
-                let moved = self.living(node, at, moved, &mut entered).await?;
+                self.check_whole(node, at, entered).await?;
+                let moved = self.living(node, at, moved, entered).await?;
                 self.moved.lock().extend(moved);
             }
             Contents::Removed { since, until } => {
-                self.check_removed(node, since, until, &mut entered).await?;
+                self.check_removed(node, since, until, entered).await?;
                 // An earlier undelete may have brought back only a part.
                 if !moved.is_empty() {
-                    self.living(node, Time::ZERO, moved, &mut entered).await?;
+                    self.living(node, Time::ZERO, moved, entered).await?;
                 }
             }
         }
-        Ok(entered)
+        Ok(())
     }
 }
 
