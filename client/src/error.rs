@@ -260,7 +260,7 @@ impl ClientError {
     /// The past of a name is gone. `oldest`: the first instant that can still be read, in nanoseconds; 0 if that is not known.
     pub(crate) fn collected(oldest: u64, path: impl fmt::Display) -> ClientError {
         if oldest == 0 {
-            let reason = format!("what was there then is {NOT_KEPT}");
+            let reason = format!("that version is {NOT_KEPT}");
             return ClientError::refused(Refusal::Other, reason, path);
         }
         // The next whole second, in a form that people can ask for.
@@ -268,7 +268,7 @@ impl ClientError {
         let oldest = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + oldest);
         ClientError::refused(
             Refusal::Other,
-            format_args!("what was there before {oldest} is {NOT_KEPT}"),
+            format_args!("history before {oldest} is {NOT_KEPT}"),
             path,
         )
     }
@@ -378,7 +378,7 @@ mod tests {
         let collected = pb::Error { oldest: 1_700_000_000_000_000_001, ..ShardError::Collected.bare() };
         let error = ClientError::from_shard(&collected, "/d");
         assert_eq!(error.refusal(), Some(Refusal::Other));
-        assert_eq!(error.to_string(), "what was there before 2023-11-14T22:13:21Z is not kept any more: /d");
+        assert_eq!(error.to_string(), "history before 2023-11-14T22:13:21Z is not kept any more: /d");
         assert!(error.is_not_kept() && ClientError::collected(0, "/d").is_not_kept());
         // A refusal for another reason says nothing of the past, whatever its words are.
         let internal =

@@ -126,7 +126,7 @@ fn a_former_tree_that_is_not_whole_removes_nothing() {
         plan.text()
     );
     let synced = ctl.run(format!("sync --at {then} --delete eggs:/d eggs:/d").split_whitespace()).code(1);
-    assert!(synced.stderr.contains("/d/f: what was there then is not kept"), "{}", synced.stderr);
+    assert!(synced.stderr.contains("/d/f: that version is not kept"), "{}", synced.stderr);
     assert_eq!(
         (ctl.names("/d"), ctl.ok("cat /d/f").text()),
         (["f", "g", "whole"].map(String::from).to_vec(), "new".into())
@@ -174,7 +174,7 @@ fn what_was_purged_is_not_kept_and_the_oldest_time_is_said() {
     // The root has lost nothing.
     let never = ctl.refused("undelete /never", &["/never", "nothing of that name"]);
     assert!(!never.stderr.contains("not kept"), "{}", never.stderr);
-    ctl.refused("log /d/f", &["/d/f: what was there before 2", "Z is not kept any more"]);
+    ctl.refused("log /d/f", &["/d/f: history before 2", "Z is not kept any more"]);
     // What came since is known.
     put(&ctl, "/d/f", "public");
     assert_eq!(ctl.ok("log --json /d/f").json()[0]["came"], "created");

@@ -69,7 +69,8 @@ async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Result<Ve
             found.iter_mut().for_each(|path| *path = path.join(name));
             continue;
         }
-        let text = std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern is UTF-8"))?;
+        let text =
+            std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern must be valid UTF-8"))?;
         let pattern = Pattern::typed(text).map_err(|why| Error::refused(path, why))?;
         let mut next = Vec::new();
         let maps: &[bool] = if with_dead && at + 1 == names.len() { &[false, true] } else { &[false] };

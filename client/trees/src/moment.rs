@@ -87,7 +87,7 @@ impl Moment {
             Ok(snapshot) => Ok(snapshot.instant),
             Err(error) if error.is_not_found() => {
                 let none = format!("there is no snapshot {}", quoted(name));
-                let reason = if name == self.text { format!("{why}; and {none}") } else { none };
+                let reason = if name == self.text { format!("{why}, and {none}") } else { none };
                 Err(Error::invalid(reason).with_hint(Hint::ListSnapshots))
             }
             Err(error) => Err(Error::of(format_args!("snapshot {}", quoted(name)), error)),

@@ -20,6 +20,8 @@ use self::zone::Zone;
 pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 'today 9:00', monday, 2026-12-01, '2026-12-01 18:00' (in your \
                          time zone, unless another one follows), RFC 3339, what date, stat and git print, @SECONDS or nanoseconds \
                          since 1970, or the name of a snapshot";
+/// The most common of them, for errors.
+const EXAMPLES: &str = "10min, 'yesterday 18:00' or 2026-12-01";
 
 /// Dates as other programs print them, without their zones: git and `date`, RFC 2822, and `date` in English locales.
 const PRINTED: [&str; 5] = [
@@ -59,7 +61,7 @@ impl Typed {
         }
         let zoned = Zone::split(text).and_then(|(rest, zone)| Some(typed(of_calendar(&rest)?, zone)));
         let local = || of_calendar(text).map(|form| typed(form, Zone::Local));
-        zoned.or_else(local).ok_or_else(|| format!("'{text}' is not a valid time; use {FORMS}"))
+        zoned.or_else(local).ok_or_else(|| format!("'{text}' is not a valid time (try {EXAMPLES})"))
     }
 
     /// The text, if it is a short number without a unit. It means nanoseconds after 1970, which few people intend.
@@ -75,7 +77,7 @@ impl Typed {
         // little ahead.
         if at > now.saturating_add(CLOCK_OFFSET_MAX).max(self::now()) {
             let text = &self.text;
-            return Err(format!("'{text}' is in the future; try 10min, 'yesterday 18:00' or 2026-12-01"));
+            return Err(format!("'{text}' is in the future; try {EXAMPLES}"));
         }
         Ok(at)
     }

@@ -56,7 +56,7 @@ impl Trees {
             let (note, file, cookie) = match Note::take_put(client.cluster_id(), directory.inode(), name) {
                 Some((note, Some(Begun::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),
                 Some(_) => return Ok(false),
-                None => return Err(Error::refused(path, "a copy to it is under way")),
+                None => return Err(Error::refused(path, "a copy to it is in progress")),
             };
             client.abandon(Unfinished { file, cookie }).await;
             let left = client.eden_files(file.shard().0).await.map_err(|error| Error::of(path, error))?;

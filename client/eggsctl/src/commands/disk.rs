@@ -77,7 +77,7 @@ struct DiskDrain {
     /// Put the disks back into use; blocks that were moved stay where they are
     #[arg(long, conflicts_with = "wait")]
     undo: bool,
-    /// Wait until they are empty, without end unless --timeout is given
+    /// Wait until they are empty, indefinitely unless --timeout is given
     #[arg(long)]
     wait: bool,
 }
@@ -89,7 +89,7 @@ struct DiskDecommission {
     /// Also remove disks that can be read, or several at once
     #[arg(short, long)]
     yes: bool,
-    /// Wait until all of their blocks are rebuilt, without end unless --timeout is given
+    /// Wait until all of their blocks are rebuilt, indefinitely unless --timeout is given
     #[arg(long)]
     wait: bool,
 }

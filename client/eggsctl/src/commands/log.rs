@@ -173,7 +173,7 @@ fn words(row: &Row, zone: &TimeZone) -> String {
         Came::Replaced => "new version".to_owned(),
         Came::From(_) => format!("moved from {}", path(&row.from)),
         Came::Undeleted => "undeleted".to_owned(),
-        _ => "came".to_owned(),
+        _ => "appeared".to_owned(),
     };
     let Some(died_at) = row.version.died_at else { return came };
     let died_at = times::local(died_at, zone);

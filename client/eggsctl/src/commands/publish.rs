@@ -15,7 +15,7 @@ use crate::output::{JsonPath, complain, json_time};
 /// Put a finished directory or file in the place of another one, at one instant
 ///
 /// At every instant, DST is the old tree or the new one. A reader that opens several files by their paths can meet both.
-/// The command prints a path that stays fixed: the new tree, whatever is published later.
+/// The command prints a permanent path, which leads to the new tree, whatever is published later.
 ///
 /// Directories get the policies of those that they replace, unless they have their own. The old tree is removed under the
 /// name STAGING.replaced-by-publish, and can be restored. If there is no DST yet, STAGING is moved there.
@@ -85,7 +85,7 @@ impl Publish {
         if !self.json.json {
             let fixed = quoted(fixed_path);
             out.line(format_args!(
-                "{destination}: stays fixed as {fixed} in a mount of /, and with --at {at}"
+                "{destination}: published; read this version with --at {at}, or as {fixed} in a mount of /"
             ))?;
             return out.finish();
         }

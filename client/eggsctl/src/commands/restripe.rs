@@ -25,7 +25,7 @@ pub struct Restripe {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::cli::path(), required = true)]
     path: Option<ClusterPath>,
-    /// Wait until it is done, without end unless --timeout is given
+    /// Wait until it is done, indefinitely unless --timeout is given
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub struct Restripe {
 
 #[derive(Debug, Subcommand)]
 enum RestripeCommand {
-    /// List the jobs that are under way, and the last finished ones
+    /// List the jobs in progress, and the last finished ones
     Ls(RestripeList),
     /// Cancel a job; files that it has rewritten stay as they are now
     Cancel(RestripeCancel),

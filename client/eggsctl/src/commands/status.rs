@@ -22,7 +22,7 @@ pub struct Status {
     /// behind. In a healthy cluster no file depends on one host, unless the disks allow nothing better
     #[arg(long)]
     check: bool,
-    /// Wait until that is so, without end unless --timeout is given
+    /// Wait until that is so, indefinitely unless --timeout is given
     #[arg(long)]
     wait: bool,
 }

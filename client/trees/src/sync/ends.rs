@@ -300,7 +300,7 @@ impl PageReader {
                         // Now it was removed since it was listed. In the past it was there, and was purged after it
                         // had been moved: it must not be removed from the destination.
                         if self.is_past {
-                            let reason = "what was there then is not kept any more";
+                            let reason = "that version is not kept any more";
                             self.run.tolerate(Error::refused(path.join(&entry.name), reason))?;
                             broken = true;
                         }
