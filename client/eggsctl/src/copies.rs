@@ -15,9 +15,9 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
             (path, format!("checking the {} already copied", size(bytes)))
         }
         Event::StartedOver { path, reason } => (path, format!("{reason}; starting over")),
-        Event::Interrupted { path, bytes, in_cluster } => {
+        Event::Interrupted { path, in_cluster } => {
             let within = if in_cluster { " within an hour" } else { "" };
-            (path, format!("stopped at {}; run the same command{flags}{within} to continue", size(bytes)))
+            (path, format!("interrupted; run the same command{flags}{within} to continue"))
         }
         _ => return,
     };

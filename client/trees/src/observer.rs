@@ -47,9 +47,9 @@ pub enum Event<'a> {
     CheckingPartial { path: &'a str, bytes: u64 },
     /// What an interrupted run has copied of a large file cannot be continued.
     StartedOver { path: &'a str, reason: Restart },
-    /// The copy of a large file has failed or was dropped. The same call continues it after `bytes`. If the copy is `in_cluster`, that
-    /// works for an hour.
-    Interrupted { path: &'a str, bytes: u64, in_cluster: bool },
+    /// The copy of a large file has failed or was dropped. The same call continues it after its last whole span. If the copy is
+    /// `in_cluster`, that works for an hour.
+    Interrupted { path: &'a str, in_cluster: bool },
     /// A dry run of a sync would change this path below the destination.
     WouldSync { change: SyncChange, path: &'a [u8], is_directory: bool },
 }

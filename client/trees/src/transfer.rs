@@ -6,7 +6,6 @@ pub(crate) mod sending;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use eggs_client::{Client, ClientError, Refusal};
 use parking_lot::{Mutex, MutexGuard};
@@ -118,34 +117,25 @@ pub(crate) struct Underway<'a> {
     transfer: &'a Transfer,
     path: String,
     in_cluster: bool,
-    bytes: AtomicU64,
+    /// Enough is copied for the next run to continue.
+    pub(crate) is_resumable: bool,
 }
 
 impl Underway<'_> {
     pub(crate) fn new(transfer: &Transfer, path: impl Display, in_cluster: bool) -> Underway<'_> {
-        Underway { transfer, path: path.to_string(), in_cluster, bytes: AtomicU64::new(0) }
-    }
-
-    pub(crate) fn has(&self, bytes: u64) {
-        self.bytes.store(bytes, Relaxed);
-    }
-
-    /// Whether nothing was copied so far.
-    pub(crate) fn is_at_beginning(&self) -> bool {
-        self.bytes.load(Relaxed) == 0
+        Underway { transfer, path: path.to_string(), in_cluster, is_resumable: false }
     }
 
     /// The file is complete, or what was copied has been removed.
-    pub(crate) fn end(self) {
-        self.has(0);
+    pub(crate) fn end(mut self) {
+        self.is_resumable = false;
     }
 }
 
 impl Drop for Underway<'_> {
     fn drop(&mut self) {
-        let bytes = self.bytes.load(Relaxed);
-        if bytes > 0 {
-            self.transfer.inform(Event::Interrupted { path: &self.path, bytes, in_cluster: self.in_cluster });
+        if self.is_resumable {
+            self.transfer.inform(Event::Interrupted { path: &self.path, in_cluster: self.in_cluster });
         }
     }
 }

@@ -64,19 +64,17 @@ pub(crate) async fn fetch_resumable(
         return Ok(false);
     }
     let twin = output.try_clone().map_err(on_local)?;
-    let underway = Underway::new(transfer, path, false);
-    underway.has(beginning.bytes());
+    let mut underway = Underway::new(transfer, path, false);
+    underway.is_resumable = beginning.bytes() > 0;
     let mut count = transfer.progress.counter(beginning.bytes(), 1.0);
     let mut progress = |bytes: u64| {
         note.renew();
-        if bytes >= first_span {
-            underway.has(bytes);
-        }
+        underway.is_resumable |= bytes >= first_span;
         count(bytes);
     };
     let copied = file.copy_rest_to_file(twin, beginning, &mut progress).await;
     if let Err(error) = copied {
-        if underway.is_at_beginning() || !can_continue(&error) {
+        if !underway.is_resumable || !can_continue(&error) {
             underway.end();
             partial.remove();
             note.remove();

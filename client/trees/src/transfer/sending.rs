@@ -95,12 +95,12 @@ impl Sending<'_> {
                 (writer, unfinished)
             }
         };
-        let underway = Underway::new(self.transfer, self.to, true);
-        underway.has(writer.written());
+        let mut underway = Underway::new(self.transfer, self.to, true);
+        underway.is_resumable = writer.written() > 0;
         let mut count = self.transfer.progress.counter(writer.written(), self.share);
         let mut progress = |bytes| {
             note.renew();
-            underway.has(self.kept(bytes));
+            underway.is_resumable = self.has_sent_some(bytes);
             count(bytes);
         };
         let written = self.write(&mut writer, &mut progress).await;
@@ -186,13 +186,11 @@ impl Sending<'_> {
         }
     }
 
-    /// How many of the bytes that were taken in another run can continue after. A copy within the cluster takes in a whole span before
-    /// it sends it.
-    fn kept(&self, bytes: u64) -> u64 {
-        let span = span_bytes_max(self.directory).max(1);
+    /// Whether some of the bytes that were taken in are in the cluster. A copy within it takes in a whole span before it sends it.
+    fn has_sent_some(&self, bytes: u64) -> bool {
         match self.source {
-            Original::Local(..) => bytes,
-            Original::Cluster(..) => bytes.saturating_sub(1) / span * span,
+            Original::Local(..) => bytes > 0,
+            Original::Cluster(..) => bytes > span_bytes_max(self.directory).max(1),
         }
     }
 
