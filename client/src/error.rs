@@ -266,11 +266,7 @@ impl ClientError {
         // The next whole second, in a form that people can ask for.
         let oldest = Duration::from_secs(oldest.div_ceil(1_000_000_000));
         let oldest = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + oldest);
-        ClientError::refused(
-            Refusal::Other,
-            format_args!("history before {oldest} is {NOT_KEPT}"),
-            path,
-        )
+        ClientError::refused(Refusal::Other, format_args!("history before {oldest} is {NOT_KEPT}"), path)
     }
 
     pub(crate) fn from_crossdir(error: &pb::Error, path: impl fmt::Display) -> ClientError {

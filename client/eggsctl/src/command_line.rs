@@ -233,6 +233,7 @@ mod tests {
             &["close", "--yes"],
             &["disk", "ls", "--json"],
             &["disk", "drain", "0x12", "/disks/01", "--wait"],
+            &["disk", "remove", "12", "--yes"],
             &["disk", "decommission", "12", "--yes"],
             &["disk", "set-flags", "12", "--set", "no_read,NO_WRITE", "--clear", "decommissioned"],
             &["repairs", "--watch"],

@@ -133,7 +133,7 @@ fn words(disks: &[BlockServiceId]) -> String {
 
 fn removal(disks: &[BlockServiceId]) -> String {
     let (ids, yes) = (words(disks), if disks.len() > 1 { " --yes" } else { "" });
-    format!("  eggsctl disk decommission{yes} --wait {ids}\n  eggsctl disk forget {ids}")
+    format!("  eggsctl disk remove{yes} --wait {ids}\n  eggsctl disk forget {ids}")
 }
 
 #[cfg(test)]
@@ -195,14 +195,11 @@ mod tests {
                 &format!("for id in 0x0000000000000001 0x0000000000000003; do {ADD_REPLACED}; done"),
                 "systemctl restart eggs-blockd",
                 "sleep 10",
-                "eggsctl disk decommission --yes --wait 0x0000000000000001 0x0000000000000003",
+                "eggsctl disk remove --yes --wait 0x0000000000000001 0x0000000000000003",
                 "eggsctl disk forget 0x0000000000000001 0x0000000000000003",
             ]
         );
-        assert!(
-            disks_down(&host.disks[..1]).contains("decommission --wait 0x"),
-            "--yes is for several at once"
-        );
+        assert!(disks_down(&host.disks[..1]).contains("remove --wait 0x"), "--yes is for several at once");
     }
 
     /// What `eggs-blockd` reads in its file.

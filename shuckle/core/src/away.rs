@@ -71,7 +71,7 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
         pb::RepairHold::Manual => Some("automatic removal of disks is turned off"),
     });
     if let Some(why) = why {
-        return Some(format!("repair begins only with `eggsctl disk decommission`: {why}"));
+        return Some(format!("repair begins only with `eggsctl disk remove`: {why}"));
     }
     let seconds = || outlooks().map(|outlook| outlook.seconds_left);
     let (first, last) = (duration(seconds().min()?), duration(seconds().max()?));

@@ -32,7 +32,7 @@ impl Health {
 }
 
 pub(crate) fn still_in_use(id: BlockServiceId) -> String {
-    format!("disk {id} is still in use: drain or remove it first (`eggsctl disk decommission`)")
+    format!("disk {id} is still in use: drain or remove it first (`eggsctl disk remove`)")
 }
 
 fn may_be_forgotten(map: &pb::ClusterMapReply, id: BlockServiceId) -> Result<(), pb::Error> {

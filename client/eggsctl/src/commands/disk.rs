@@ -34,11 +34,13 @@ enum DiskCommand {
     /// Remove disks that are lost for good or cannot be trusted: their blocks are rebuilt on others
     ///
     /// The janitor does this by itself for a disk that was down for --lost-after, unless too many are down. These disks
-    /// are not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk decommission
+    /// are not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk remove
     /// 0x00c0ffee00c0ffee --wait
-    Decommission(DiskDecommission),
-    /// Remove disks from the list that were drained or removed, are down or lost, and have no blocks left to rebuild
+    #[command(visible_alias = "decommission")]
+    Remove(DiskRemove),
+    /// Take drained or removed disks off the list
     ///
+    /// They must be down or lost, and have no blocks left to rebuild.
     /// Until then `disk ls` shows them, so that you do not overlook what must still be repaired. A disk that comes
     /// back later counts as a new one. `eggsctl up` makes a new disk in the empty or missing folder of a disk that
     /// is off the list, or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
@@ -83,7 +85,7 @@ struct DiskDrain {
 }
 
 #[derive(Debug, Args)]
-struct DiskDecommission {
+struct DiskRemove {
     #[command(flatten)]
     chosen: Chosen,
     /// Also remove disks that can be read, or several at once
@@ -131,7 +133,7 @@ impl Disk {
                 let ids = chosen.change(context, flags::DECOMMISSIONED, 0, false).await?;
                 until_empty(context, &ids, wait).await
             }
-            DiskCommand::Decommission(DiskDecommission { chosen, yes, wait }) => {
+            DiskCommand::Remove(DiskRemove { chosen, yes, wait }) => {
                 let ids = chosen.change(context, flags::DECOMMISSIONED | flags::NO_READ, 0, !yes).await?;
                 until_empty(context, &ids, wait).await
             }

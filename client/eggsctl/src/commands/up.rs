@@ -29,8 +29,8 @@ use crate::output::count;
 /// data survives restarts.
 ///
 /// Disks are the folders disks/00, disks/01, … in the data directory. If such a folder is missing, its disk is lost.
-/// The cluster creates a new disk there at its next start only if the old one was decommissioned and is empty (`eggsctl
-/// disk ls`), or was removed (`eggsctl disk forget`).
+/// The cluster creates a new disk there at its next start only if the old one was drained or removed and is empty (`eggsctl
+/// disk ls`), or is off the list (`eggsctl disk forget`).
 #[derive(Debug, Args)]
 pub struct Up {
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, created if missing [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]

@@ -127,7 +127,7 @@ fn a_lost_disk_is_named_with_its_host_and_the_beginning_of_its_repair() {
     assert_eq!(registry.about_disks(), no_janitor);
     registry.janitor(1, Vec::new(), Vec::new());
     assert_eq!(registry.about_disks(), lost(""), "as with a janitor of an earlier version");
-    let by_people = "; repair begins only with `eggsctl disk decommission`";
+    let by_people = "; repair begins only with `eggsctl disk remove`";
     for (hold, rest) in [
         (pb::RepairHold::TooMany, format!("{by_people}: too many disks are down")),
         (pb::RepairHold::Manual, format!("{by_people}: automatic removal of disks is turned off")),
