@@ -212,6 +212,28 @@ fn an_undelete_names_the_directory_that_lacks_names_of_then() {
     up.stop();
 }
 
+#[test]
+fn a_closed_pipe_is_no_failure_and_hides_none() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let code = |words: &str| {
+        let (_, closed) = std::io::pipe().unwrap();
+        ctl.command(words.split(' ')).stdout(closed).status().unwrap().code()
+    };
+    ctl.ok("mkdir /d");
+    put(&ctl, "/d/f", "old");
+    let then = now(&up);
+    put(&ctl, "/d/f", "new");
+    // The name is taken.
+    assert_eq!(code(&format!("undelete -n -r --at {then} /d")), Some(1));
+    for command in ["ls", "du", "find", "cat", "stat", "checksum", "verify"] {
+        assert_eq!(code(&format!("{command} /d/f")), Some(0), "{command}");
+        assert_eq!(code(&format!("{command} /missing /d/f")), Some(1), "{command}");
+    }
+    up.stop();
+}
+
 /// Purges what died under a name. The directory may be deleted itself, and then it has no path.
 fn purge_in(up: &Up, directory: InodeId, name: &str) {
     runtime().block_on(async {

@@ -15,7 +15,7 @@ use eggs_trees::{RESUMED_BYTES_MIN, times};
 
 use crate::context::{Context, failure};
 use crate::failure::Failure;
-use crate::output::{complain, count, size, table, table_text};
+use crate::output::{count, size, table, table_text};
 use crate::progress::Line;
 
 impl From<Error> for Failure {
@@ -48,7 +48,7 @@ pub fn close_advice(shuckle: &[String]) -> String {
 pub async fn explain_unfinished(context: &Context) {
     let Ok(trees) = context.trees().await else { return };
     if let Some(what) = unfinished::named(trees.unfinished_files().await, RESUMED_BYTES_MIN, times::now()) {
-        complain(&format!("eggsctl: {}: {what}; {}", context.command, unfinished::ADVICE));
+        context.out.remark(format_args!("{what}; {}", unfinished::ADVICE));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use eggs_client::{
@@ -15,7 +15,8 @@ use eggs_trees::{Event, Trees};
 
 use crate::failure::{Failure, Outcome, was_denied};
 use crate::global::{Global, SecretArgs, data_directory};
-use crate::output::{Out, complain};
+use crate::output::Out;
+use crate::printer::Printer;
 
 /// A cluster that has not answered for this long is worth a message.
 const FIRST_WORD: Duration = Duration::from_millis(700);
@@ -25,7 +26,7 @@ const FIRST_WORD_OF_SEVERAL: Duration = Duration::from_secs(3);
 /// One per process.
 #[derive(Debug)]
 pub struct Context {
-    pub command: &'static str,
+    pub out: Arc<Out>,
     pub global: Global,
     /// Builds the description of all commands, for those that complete or document them.
     pub command_line: fn() -> clap::Command,
@@ -36,7 +37,8 @@ pub struct Context {
 
 impl Context {
     pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> Context {
-        Context { command, global, command_line, client: OnceLock::new(), no_secret: OnceLock::new() }
+        let out = Arc::new(Out::new(command, global.color));
+        Context { out, global, command_line, client: OnceLock::new(), no_secret: OnceLock::new() }
     }
 
     /// Connects at the first call.
@@ -50,8 +52,16 @@ impl Context {
 
     /// The operations on trees. What they refuse is printed.
     pub async fn trees(&self) -> Outcome<Trees> {
-        let command = self.command;
-        Ok(Trees::new(self.client().await?).observer(move |event: Event<'_>| print_event(command, event)))
+        Ok(self.printing(self.client().await?, |_, _| Ok(())))
+    }
+
+    /// The same, and `print` gets all their events.
+    pub fn printing(
+        &self,
+        client: &Client,
+        print: impl FnMut(&Out, Event<'_>) -> Outcome + Send + 'static,
+    ) -> Trees {
+        Trees::new(client).observer(Printer::new(&self.out, "", print))
     }
 
     /// A client that sends the cluster's secret where it is needed, if the secret is found here. For commands that have not
@@ -147,14 +157,14 @@ impl Context {
         match tokio::time::timeout(first_word, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                complain(&self.waiting_words(shuckle, timeout));
+                self.out.remark(Self::waiting_words(shuckle, timeout));
                 connecting.await
             }
         }
     }
 
     /// Said when there is no answer yet.
-    fn waiting_words(&self, shuckle: &[String], timeout: Duration) -> String {
+    fn waiting_words(shuckle: &[String], timeout: Duration) -> String {
         let here =
             |address: &String| ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here));
         let advice = match shuckle.iter().all(here) {
@@ -162,18 +172,14 @@ impl Context {
             false => "",
         };
         let (shuckle, seconds) = (shuckle.join(", "), timeout.as_secs_f64());
-        format!(
-            "eggsctl: {}: no cluster answers at {shuckle} yet, trying for {seconds} s{advice}",
-            self.command
-        )
+        format!("no cluster answers at {shuckle} yet, trying for {seconds} s{advice}")
     }
 
     /// Says what a command that changes the cluster lacked, if it was refused.
     pub fn explain_refusal(&self) {
         if let Some(path) = self.no_secret.get().filter(|_| was_denied()) {
-            complain(&format!(
-                "eggsctl: {}: this changes the cluster and needs its secret: name its file with --secret-file (not found, or not readable: {})",
-                self.command,
+            self.out.remark(format_args!(
+                "this changes the cluster and needs its secret: name its file with --secret-file (not found, or not readable: {})",
                 path.display()
             ));
         }
@@ -198,18 +204,6 @@ impl Context {
         if tokio::time::timeout(patience, giving_up).await.is_err() {
             tracing::debug!("half-written files were not given up; they go by their deadlines");
         }
-    }
-
-    pub fn out(&self) -> Out {
-        Out::new(self.global.color)
-    }
-}
-
-/// Prints the events that all commands treat alike.
-pub fn print_event(command: &str, event: Event<'_>) {
-    match event {
-        Event::Refused(error) => Failure::from(error.clone()).print(command),
-        event => crate::copies::print_event(command, event, ""),
     }
 }
 

@@ -3,7 +3,7 @@
 use eggs_trees::{Copied, Event, Failed, NotKept};
 
 use crate::failure::{Failure, Outcome};
-use crate::output::{complain, count, size};
+use crate::output::{Out, complain, count, size};
 
 /// Prints an event of a copy. `flags` must be added to the command to continue it, as in " with -T".
 pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
@@ -26,11 +26,11 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
 }
 
 /// Prints what was overwritten without being named, and which attributes the copies lack. Neither is a failure.
-pub fn print_remarks(command: &str, copied: &Copied) {
+pub fn print_remarks(out: &Out, copied: &Copied) {
     let files = |files| count(files, "file", "files");
     if copied.overwritten_same > 0 {
         let files = files(copied.overwritten_same);
-        complain(&format!("eggsctl: {command}: overwritten: {files} with the same size and time"));
+        out.remark(format_args!("overwritten: {files} with the same size and time"));
     }
     let NotKept { hard_links, xattrs, access, times, .. } = copied.not_kept;
     let lacking = [
@@ -42,12 +42,12 @@ pub fn print_remarks(command: &str, copied: &Copied) {
     let lacking = lacking.iter().filter(|(_, number)| *number > 0);
     let lacking: Vec<String> = lacking.map(|(what, number)| format!("{what} {}", files(*number))).collect();
     if !lacking.is_empty() {
-        complain(&format!("eggsctl: {command}: not kept: {}", lacking.join(", ")));
+        out.remark(format_args!("not kept: {}", lacking.join(", ")));
     }
 }
 
 /// Ends a command with the result of its copy.
-pub fn finish(command: &str, result: Result<Copied, Failed<Copied>>) -> Outcome {
-    print_remarks(command, result.as_ref().unwrap_or_else(|failed| failed.summary()));
+pub fn finish(out: &Out, result: Result<Copied, Failed<Copied>>) -> Outcome {
+    print_remarks(out, result.as_ref().unwrap_or_else(|failed| failed.summary()));
     Ok(result.map(drop)?)
 }

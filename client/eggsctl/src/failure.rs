@@ -57,7 +57,7 @@ pub fn stop_printing() {
 }
 
 /// The end of a command that failed.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Failure {
     /// `subject` is the path (or address, or disk) that was refused.
     Refused { subject: String, reason: String },
@@ -71,6 +71,8 @@ pub enum Failure {
     Ended(u8),
     /// The reader of standard output has ended (`| head`), which is no failure.
     OutputClosed,
+    /// Why else standard output could not be written.
+    OutputFailed(String),
 }
 
 /// What commands return.
@@ -91,13 +93,13 @@ impl Failure {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Failure::OutputClosed
         } else {
-            Failure::io("standard output", error)
+            Failure::OutputFailed(format!("standard output: {}", posix_words(error)))
         }
     }
 
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Refused { .. } | Failure::Reported => REFUSED,
+            Failure::Refused { .. } | Failure::Reported | Failure::OutputFailed(_) => REFUSED,
             Failure::Usage(_) => USAGE,
             Failure::Unreachable(_) => UNREACHABLE,
             Failure::Ended(code) => *code,
@@ -113,9 +115,10 @@ impl Failure {
     /// Why, in words of one line, without the subject; empty when there is nothing to say.
     pub fn reason(&self) -> String {
         match self {
-            Failure::Refused { reason: words, .. } | Failure::Usage(words) | Failure::Unreachable(words) => {
-                one_line(words)
-            }
+            Failure::Refused { reason: words, .. }
+            | Failure::Usage(words)
+            | Failure::Unreachable(words)
+            | Failure::OutputFailed(words) => one_line(words),
             Failure::Reported | Failure::Ended(_) | Failure::OutputClosed => String::new(),
         }
     }
@@ -123,16 +126,11 @@ impl Failure {
     /// The line for standard error; `None` when there is nothing to say.
     pub fn line(&self, command: &str) -> Option<String> {
         match self {
-            Failure::Refused { subject, reason } if subject.is_empty() => {
-                Some(format!("eggsctl: {command}: {}", one_line(reason)))
-            }
-            Failure::Refused { subject, reason } => {
-                Some(format!("eggsctl: {command}: {}: {}", one_line(subject), one_line(reason)))
-            }
-            Failure::Usage(message) | Failure::Unreachable(message) => {
-                Some(format!("eggsctl: {command}: {}", one_line(message)))
-            }
             Failure::Reported | Failure::Ended(_) | Failure::OutputClosed => None,
+            Failure::Refused { subject, .. } if !subject.is_empty() => {
+                Some(format!("eggsctl: {command}: {}: {}", one_line(subject), self.reason()))
+            }
+            _ => Some(format!("eggsctl: {command}: {}", self.reason())),
         }
     }
 
@@ -215,36 +213,6 @@ fn escaped(letter: char) -> Box<dyn Iterator<Item = char>> {
     if letter.is_control() { Box::new(letter.escape_default()) } else { Box::new(std::iter::once(letter)) }
 }
 
-/// Lets a command continue with its other operands after a refusal, as `rm` and `cat` do, and fail at the end.
-#[derive(Debug)]
-pub struct Operands {
-    command: &'static str,
-    refused: bool,
-}
-
-impl Operands {
-    pub fn new(command: &'static str) -> Operands {
-        Operands { command, refused: false }
-    }
-
-    /// Prints a refusal and continues. Returns a failure that is final.
-    pub fn note(&mut self, outcome: Outcome) -> Outcome {
-        match outcome {
-            Err(failure) if failure.is_final() => Err(failure),
-            Err(failure) => {
-                failure.print(self.command);
-                self.refused = true;
-                Ok(())
-            }
-            Ok(()) => Ok(()),
-        }
-    }
-
-    pub fn finish(self) -> Outcome {
-        if self.refused { Err(Failure::Reported) } else { Ok(()) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,14 +242,5 @@ mod tests {
         let failure = Failure::output(&io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!(failure.exit_code(), DONE);
         assert!(failure.line("ls").is_none());
-    }
-
-    #[test]
-    fn operands_after_a_refusal_are_still_done() {
-        let mut operands = Operands::new("rm");
-        operands.note(Err(Failure::refused("/a", "no such file or directory"))).unwrap();
-        operands.note(Ok(())).unwrap();
-        assert!(operands.note(Err(Failure::Unreachable("x".into()))).is_err());
-        assert!(matches!(operands.finish(), Err(Failure::Reported)));
     }
 }

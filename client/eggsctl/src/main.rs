@@ -32,7 +32,7 @@ use clap::{CommandFactory as _, Parser as _};
 
 use crate::command_line::{Cli, Command};
 use crate::context::Context;
-use crate::failure::{DONE, Failure, Outcome};
+use crate::failure::{DONE, Failure};
 
 /// How long background work of the library may take after a command is over.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,19 +46,12 @@ fn main() -> ExitCode {
     let arguments = match mount_helper::arguments(std::env::args_os().collect()) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,
-        Err(failure) => {
-            failure.print("mount");
-            return ExitCode::from(failure.exit_code());
-        }
+        Err(failure) => return report(&failure, "mount").into(),
     };
     let Cli { global, command } = Cli::parse_from(arguments);
     let name = command.name();
     match logs::check() {
-        Err(why) if matches!(command, Command::Up(_)) => {
-            let failure = Failure::Usage(why);
-            failure.print(name);
-            return ExitCode::from(failure.exit_code());
-        }
+        Err(why) if matches!(command, Command::Up(_)) => return report(&Failure::Usage(why), name).into(),
         // Scripts that set such a filter worked with 0.2.0.
         Err(why) => output::complain(&format!("eggsctl: {name}: warning: ignoring {why}")),
         Ok(()) => {}
@@ -71,10 +64,7 @@ fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => {
-            Failure::io("cannot start threads", &error).print(name);
-            return ExitCode::FAILURE;
-        }
+        Err(error) => return report(&Failure::io("cannot start threads", &error), name).into(),
     };
     let context = Context::new(name, global, Cli::command);
     let code = runtime.block_on(run(command, &context));
@@ -84,22 +74,26 @@ fn main() -> ExitCode {
 }
 
 async fn run(command: Command, context: &Context) -> u8 {
-    let code = if command.is_service() {
-        report(command.run(context).await, context)
+    let is_service = command.is_service();
+    let outcome = if is_service {
+        command.run(context).await
     } else {
         let interrupted = interrupt::interrupted();
         tokio::select! {
-            outcome = command.run(context) => report(outcome, context),
+            outcome = command.run(context) => outcome,
             signal = interrupted => {
                 output::take_bar();
                 context.give_up(CLEANUP_TIMEOUT).await;
+                let _ = context.out.flush();
                 return 128 + signal;
             }
         }
     };
+    let outcome = context.out.finish(outcome, is_service);
+    let code = outcome.map_or_else(|failure| report(&failure, context.out.command), |()| DONE);
     output::take_bar();
     if failure::is_cluster_full() {
-        output::complain(&format!("eggsctl: {}: {}", context.command, commands::gc::ADVICE));
+        context.out.remark(commands::gc::ADVICE);
         cluster::explain_unfinished(context).await;
     }
     context.explain_refusal();
@@ -107,12 +101,8 @@ async fn run(command: Command, context: &Context) -> u8 {
     code
 }
 
-fn report(outcome: Outcome, context: &Context) -> u8 {
-    match outcome {
-        Ok(()) => DONE,
-        Err(failure) => {
-            failure.print(context.command);
-            failure.exit_code()
-        }
-    }
+/// Prints a failure, and returns its exit code.
+fn report(failure: &Failure, command: &str) -> u8 {
+    failure.print(command);
+    failure.exit_code()
 }

@@ -7,12 +7,15 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_client::Metadata;
 use eggs_proto::{InodeId, InodeType, SpecialFile, Time};
 pub use eggs_shuckle_core::repairs::{bytes as size, count};
 use eggs_trees::path::escape;
-use eggs_trees::times;
+use eggs_trees::{Failed, times};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -30,102 +33,144 @@ pub enum Color {
     Never,
 }
 
-/// Standard output.
+/// What a command prints, and whether it has failed so far. There is one per process, and `main` ends it with [`Out::finish`].
 #[derive(Debug)]
 pub struct Out {
-    writer: BufWriter<Held<Stdout>>,
+    /// The name that messages start with.
+    pub command: &'static str,
+    writer: Mutex<Writer>,
     terminal: bool,
     color: bool,
-    /// The number of rows of the JSON array that is being printed.
-    rows: u64,
+    /// A JSON array is being printed.
+    has_rows: AtomicBool,
+    has_failed: AtomicBool,
+    /// The first write that has failed. All later ones fail in the same way.
+    broken: OnceLock<Failure>,
 }
 
+type Writer = BufWriter<Held<Stdout>>;
+
 impl Out {
-    pub fn new(color: Color) -> Out {
+    pub fn new(command: &'static str, color: Color) -> Out {
         let terminal = io::stdout().is_terminal();
         let color = match color {
             Color::Always => true,
             Color::Never => false,
             Color::Auto => terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
         };
-        let writer = BufWriter::with_capacity(64 << 10, Held(io::stdout()));
-        Out { writer, terminal, color, rows: 0 }
+        let writer = Mutex::new(BufWriter::with_capacity(64 << 10, Held(io::stdout())));
+        let (has_rows, has_failed, broken) = Default::default();
+        Out { command, writer, terminal, color, has_rows, has_failed, broken }
+    }
+
+    fn write(&self, write: impl FnOnce(&mut Writer) -> io::Result<()>) -> Outcome {
+        if !self.is_broken()
+            && let Err(error) = write(&mut self.writer.lock())
+        {
+            let _ = self.broken.set(Failure::output(&error));
+        }
+        self.broken.get().cloned().map_or(Ok(()), Err)
+    }
+
+    pub fn is_broken(&self) -> bool {
+        self.broken.get().is_some()
     }
 
     /// Raw bytes: file contents.
-    pub fn bytes(&mut self, bytes: &[u8]) -> Outcome {
-        self.writer.write_all(bytes).map_err(|error| Failure::output(&error))
+    pub fn bytes(&self, bytes: &[u8]) -> Outcome {
+        self.write(|writer| writer.write_all(bytes))
     }
 
     /// A line of text.
-    pub fn line(&mut self, text: impl fmt::Display) -> Outcome {
-        writeln!(self.writer, "{text}").map_err(|error| Failure::output(&error))
+    pub fn line(&self, text: impl fmt::Display) -> Outcome {
+        self.write(|writer| writeln!(writer, "{text}"))
     }
 
     /// A line that ends with a name.
-    pub fn named_line(
-        &mut self,
-        before: &str,
-        name: &[u8],
-        kind: Option<InodeType>,
-        after: &[u8],
-    ) -> Outcome {
-        self.bytes(before.as_bytes())?;
-        let name = self.shown(name).into_owned();
-        match kind.filter(|_| self.color).and_then(color_of) {
-            Some(color) => {
-                self.bytes(color.as_bytes())?;
-                self.bytes(&name)?;
-                self.bytes(b"\x1b[0m")?;
-            }
-            None => self.bytes(&name)?,
-        }
-        let after = self.shown(after).into_owned();
-        self.bytes(&after)?;
-        self.bytes(b"\n")
+    pub fn named_line(&self, before: &str, name: &[u8], kind: Option<InodeType>, after: &[u8]) -> Outcome {
+        let (color, reset): (&[u8], &[u8]) = match kind.filter(|_| self.color) {
+            Some(InodeType::Directory) => (b"\x1b[1;34m", b"\x1b[0m"),
+            Some(InodeType::Symlink) => (b"\x1b[36m", b"\x1b[0m"),
+            Some(InodeType::File) | None => (b"", b""),
+        };
+        self.bytes(&[before.as_bytes(), color, &self.shown(name), reset, &self.shown(after), b"\n"].concat())
     }
 
     /// One document.
-    pub fn json(&mut self, document: &impl Serialize) -> Outcome {
-        serde_json::to_writer_pretty(&mut self.writer, document)
-            .map_err(|error| Failure::output(&io::Error::from(error)))?;
+    pub fn json(&self, document: &impl Serialize) -> Outcome {
+        self.write(|writer| Ok(serde_json::to_writer_pretty(writer, document)?))?;
         self.bytes(b"\n")
     }
 
     /// One row of an array, printed at once: an array of millions needs no memory. [`Out::json_end`] closes the array.
-    pub fn json_row(&mut self, row: &impl Serialize) -> Outcome {
-        self.bytes(if self.rows == 0 { b"[\n" } else { b",\n" })?;
-        self.rows += 1;
-        serde_json::to_writer(&mut self.writer, row).map_err(|error| Failure::output(&io::Error::from(error)))
+    pub fn json_row(&self, row: &impl Serialize) -> Outcome {
+        self.bytes(if self.has_rows.swap(true, Relaxed) { b",\n" } else { b"[\n" })?;
+        self.write(|writer| Ok(serde_json::to_writer(writer, row)?))
     }
 
     /// Closes the array of the rows printed so far, which may be none.
-    pub fn json_end(&mut self) -> Outcome {
-        let end: &[u8] = if self.rows == 0 { b"[]\n" } else { b"\n]\n" };
-        self.rows = 0;
-        self.bytes(end)
+    pub fn json_end(&self) -> Outcome {
+        self.bytes(if self.has_rows.swap(false, Relaxed) { b"\n]\n" } else { b"[]\n" })
     }
 
-    /// Flushes everything that was printed.
-    pub fn finish(mut self) -> Outcome {
-        self.flush()
+    pub fn flush(&self) -> Outcome {
+        self.write(Write::flush)
     }
 
-    pub fn flush(&mut self) -> Outcome {
-        self.writer.flush().map_err(|error| Failure::output(&error))
+    /// Prints a message that is no failure to standard error, after all output so far.
+    pub fn remark(&self, words: impl fmt::Display) {
+        let _ = self.flush();
+        complain(&format!("eggsctl: {}: {words}", self.command));
+    }
+
+    /// Makes the command fail at its end, even if the reader of its output leaves before then.
+    pub fn fail(&self) {
+        self.has_failed.store(true, Relaxed);
+    }
+
+    /// The same, with a message after all output so far.
+    pub fn refuse(&self, failure: &Failure) {
+        self.fail();
+        let _ = self.flush();
+        failure.print(self.command);
+    }
+
+    /// Takes the result of one operand. A refusal is printed and becomes `None`, so that the command continues with the others, as
+    /// `rm` and `cat` do. Returns a failure that is final.
+    pub fn note<T>(&self, result: Result<T, impl Into<Failure>>) -> Outcome<Option<T>> {
+        match result.map_err(Into::into) {
+            Err(failure) if !failure.is_final() => {
+                self.refuse(&failure);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// The same for an operation that has a summary also after a refusal. Flushes what it has printed.
+    pub fn summary<S: Copy>(&self, result: Result<S, Failed<S>>) -> Outcome<S> {
+        let summary = *result.as_ref().unwrap_or_else(|failed| failed.summary());
+        self.note(result)?;
+        self.flush().map(|()| summary)
+    }
+
+    /// Flushes, and returns how the command ends. A closed pipe is no failure, and hides none. Nor does a service fail because of
+    /// output that it has ignored.
+    pub fn finish(&self, outcome: Outcome, is_service: bool) -> Outcome {
+        match (outcome, self.flush()) {
+            (Ok(()) | Err(Failure::OutputClosed), Err(failure @ Failure::OutputFailed(_))) if !is_service => {
+                Err(failure)
+            }
+            (Ok(()) | Err(Failure::OutputClosed), _) if self.has_failed.load(Relaxed) => {
+                Err(Failure::Reported)
+            }
+            (outcome, _) => outcome,
+        }
     }
 
     /// A name for the reader: escaped on a terminal, unchanged for programs.
     fn shown<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
         if self.terminal { Cow::Owned(escape(name).into_bytes()) } else { Cow::Borrowed(name) }
-    }
-}
-
-fn color_of(kind: InodeType) -> Option<&'static str> {
-    match kind {
-        InodeType::Directory => Some("\x1b[1;34m"),
-        InodeType::Symlink => Some("\x1b[36m"),
-        InodeType::File => None,
     }
 }
 
@@ -324,6 +369,16 @@ pub fn table_text(table: &comfy_table::Table) -> String {
 mod tests {
     use super::*;
     use eggs_proto::ShardId;
+
+    #[test]
+    fn operands_after_a_refusal_are_still_done() {
+        let out = Out::new("rm", Color::Never);
+        let note = |outcome: Outcome| out.note(outcome);
+        note(Err(Failure::refused("/a", "no such file or directory"))).unwrap();
+        note(Ok(())).unwrap();
+        assert!(note(Err(Failure::Unreachable("x".into()))).is_err());
+        assert!(matches!(out.finish(Ok(()), false), Err(Failure::Reported)));
+    }
 
     #[test]
     fn permissions_read_as_in_ls() {

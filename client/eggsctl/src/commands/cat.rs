@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::output::Out;
 use eggs_trees::{ClusterPath, glob};
 
@@ -63,31 +63,25 @@ impl Source {
 
 impl Cat {
     pub async fn run(self, context: &Context) -> Outcome {
-        let mut out = context.out();
-        let mut operands = Operands::new(context.command);
+        let out = &context.out;
         // Standard input needs no cluster.
         let view = OnceCell::new();
         let files: Vec<ClusterPath> = self.paths.iter().filter_map(Source::file).cloned().collect();
         for source in &self.paths {
             let Source::File(path) = source else {
-                let printed = self.stdin(&mut out).await;
-                out.flush()?;
-                operands.note(printed)?;
+                out.note(self.stdin(out).await)?;
                 continue;
             };
             let view = view.get_or_try_init(|| self.at.view(context, &files)).await?;
             for path in &glob::expand(view, std::slice::from_ref(path)).await? {
-                let printed = self.file(view, path, &mut out).await;
-                // Output before a refusal must appear before its message.
+                out.note(self.file(view, path, out).await)?;
                 out.flush()?;
-                operands.note(printed)?;
             }
         }
-        out.finish()?;
-        operands.finish()
+        Ok(())
     }
 
-    async fn file(&self, view: &View, path: &ClusterPath, out: &mut Out) -> Outcome {
+    async fn file(&self, view: &View, path: &ClusterPath, out: &Out) -> Outcome {
         let file = view.open(path.as_bytes()).await.map_err(|error| failure(path, error))?;
         let mut left = self.length.unwrap_or(u64::MAX).min(file.size().saturating_sub(self.offset));
         if left == 0 {
@@ -104,7 +98,7 @@ impl Cat {
         Ok(())
     }
 
-    async fn stdin(&self, out: &mut Out) -> Outcome {
+    async fn stdin(&self, out: &Out) -> Outcome {
         let mut input = tokio::io::stdin();
         let mut buffer = vec![0; STDIN_BYTES];
         let (mut skip, mut left) = (self.offset, self.length.unwrap_or(u64::MAX));

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::knobs::KnobArgs;
 use crate::context::Context;
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
 /// 128 + SIGINT, as shells report it.
@@ -90,14 +90,13 @@ impl Umount {
             }
             None => {}
         }
-        let mut operands = Operands::new(context.command);
         for mountpoint in &self.mountpoints {
-            operands.note(eggs_chaos::unmount(mountpoint).map_err(refused).map(|was_mounted| {
+            context.out.note(eggs_chaos::unmount(mountpoint).map_err(refused).map(|was_mounted| {
                 let did = if was_mounted { "unmounted" } else { "nothing is mounted at" };
                 tell(context, format!("{did} {}", mountpoint.display()));
             }))?;
         }
-        operands.finish()
+        Ok(())
     }
 }
 
@@ -213,8 +212,7 @@ fn refused(error: eggs_chaos::Error) -> Failure {
 
 /// Prints a line at once. Mounts must be cleaned up also if nobody reads it.
 fn tell(context: &Context, line: impl std::fmt::Display) {
-    let mut out = context.out();
-    let _ = out.line(line).and_then(|()| out.finish());
+    let _ = context.out.line(line).and_then(|()| context.out.flush());
 }
 
 fn warn(text: &str) {

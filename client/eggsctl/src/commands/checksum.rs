@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 use crate::output::{json_crc, with_path};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -49,30 +49,27 @@ pub struct Checksum {
 impl Checksum {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
-        let (trees, mut out) = (context.trees().await?, context.out());
+        let trees = context.trees().await?;
         let options = ChecksumOptions::new().always_read(self.read).algorithm(match self.algorithm {
             Algorithm::Crc32 => eggs_trees::Algorithm::Crc32,
             Algorithm::Sha256 => eggs_trees::Algorithm::Sha256,
             Algorithm::Blake3 => eggs_trees::Algorithm::Blake3,
         });
-        let mut operands = Operands::new(context.command);
         let mut documents = Vec::new();
         for path in &glob::expand(&view, &self.paths).await? {
-            match trees.checksum(&view, path, &options).await {
-                Ok(sum) if self.json.json => documents.push(self.document(path, &sum)),
-                Ok(sum) => {
-                    let (mark, name) = one_line(path.as_bytes());
-                    out.named_line(&format!("{mark}{}  ", sum.hex), &name, None, b"")?;
-                    out.flush()?;
-                }
-                Err(error) => operands.note(Err(error.into()))?,
+            let Some(sum) = context.out.note(trees.checksum(&view, path, &options).await)? else { continue };
+            if self.json.json {
+                documents.push(self.document(path, &sum));
+            } else {
+                let (mark, name) = one_line(path.as_bytes());
+                context.out.named_line(&format!("{mark}{}  ", sum.hex), &name, None, b"")?;
+                context.out.flush()?;
             }
         }
         if self.json.json {
-            out.json(&documents)?;
+            context.out.json(&documents)?;
         }
-        out.finish()?;
-        operands.finish()
+        Ok(())
     }
 
     fn document(&self, path: &ClusterPath, sum: &eggs_trees::Checksum) -> Value {

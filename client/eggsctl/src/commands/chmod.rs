@@ -7,7 +7,7 @@ use eggs_trees::ClusterPath;
 use eggs_trees::path::behind_links;
 
 use crate::context::{Context, failure};
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 use crate::modes::octal_mode;
 
 /// Change permissions; links are followed
@@ -24,11 +24,10 @@ pub struct Chmod {
 impl Chmod {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut operands = Operands::new(context.command);
         for path in &self.paths {
-            operands.note(self.change(client, path).await)?;
+            context.out.note(self.change(client, path).await)?;
         }
-        operands.finish()
+        Ok(())
     }
 
     async fn change(&self, client: &Client, path: &ClusterPath) -> Outcome {

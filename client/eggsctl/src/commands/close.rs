@@ -37,16 +37,14 @@ impl Close {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let map = client.cluster_map().await.map_err(|error| failure("", error))?;
-        let mut out = context.out();
         if is_closed(&map) {
-            out.line("the cluster is already closed")?;
-            return out.finish();
+            return context.out.line("the cluster is already closed");
         }
         if !self.yes {
             let users = client.users().await.map_err(|error| failure("", error))?.len() as u64;
             let question = format!(
                 "eggsctl: {}: {} (`eggsctl user ls`). Whoever has no login is refused from now on, and this cannot be undone. Close the cluster?",
-                context.command,
+                context.out.command,
                 count(users, "user has a login", "users have a login")
             );
             if !prompt::yes(&question).await? {
@@ -54,20 +52,20 @@ impl Close {
             }
         }
         client.close_cluster().await.map_err(|error| failure("", error))?;
-        out.line("the cluster is closed")?;
+        context.out.line("the cluster is closed")?;
         // A host that went down a moment ago may be in the new map only.
         let map = client.cluster_map().await.unwrap_or(map);
         let unreachable = unreachable(&map);
         if !unreachable.is_empty() {
             let names = unreachable.into_iter().collect::<Vec<_>>().join(", ");
-            out.line(format_args!(
+            context.out.line(format_args!(
                 "unreachable now, and open to everybody until they reach the registry again: {names}"
             ))?;
         }
         if is_of_earlier_version(&map) {
-            out.line(SECRET_WAS_SENT)?;
+            context.out.line(SECRET_WAS_SENT)?;
         }
-        out.finish()
+        Ok(())
     }
 }
 

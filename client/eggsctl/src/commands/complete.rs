@@ -43,13 +43,12 @@ impl Complete {
         let (kept, shuckle) = (self.kept(), shuckle(&asked, context));
         let (kept, shuckle) = kept.zip(shuckle).ok_or(Failure::Reported)?;
         let names = names(&asked, shuckle).await;
-        let mut out = context.out();
-        out.line(if asked.files { "files" } else { "only" })?;
+        context.out.line(if asked.files { "files" } else { "only" })?;
         let words = names.into_iter().map(|name| asked.lead.clone() + &name);
         for word in words.filter(|word| !word.contains(char::is_control)) {
-            word.strip_prefix(kept.as_str()).map_or(Ok(()), |rest| out.line(rest))?;
+            word.strip_prefix(kept.as_str()).map_or(Ok(()), |rest| context.out.line(rest))?;
         }
-        out.finish()?;
+        context.out.flush()?;
         // An ordinary end would wait for background work, such as the look-up of a host name.
         std::process::exit(DONE.into())
     }

@@ -32,9 +32,7 @@ pub struct Completions {
 impl Completions {
     #[allow(clippy::unused_async)]
     pub async fn run(self, context: &Context) -> Outcome {
-        let mut out = context.out();
-        out.bytes(script(self.shell, &(context.command_line)()).as_bytes())?;
-        out.finish()
+        context.out.bytes(script(self.shell, &(context.command_line)()).as_bytes())
     }
 }
 

@@ -1,13 +1,14 @@
 //! `cp`: copies within the cluster.
 
 use clap::Args;
-use eggs_trees::{ClusterPath, CopyOptions, Event, glob};
+use eggs_trees::{ClusterPath, CopyOptions, Trees, glob};
 
 use crate::cli::AtArg;
-use crate::context::{Context, print_event};
+use crate::context::Context;
 use crate::destination::{inside, into_directory, split};
-use crate::failure::{Failure, Operands, Outcome};
-use crate::{copies, progress};
+use crate::failure::Outcome;
+use crate::printer::Printer;
+use crate::progress;
 
 /// Copy files, links and (with -r) directories within the cluster
 ///
@@ -50,18 +51,14 @@ impl Cp {
             .preserve(self.preserve)
             .at(view.time());
         // The next run would find the directory that this one makes, and copy into it.
-        let (command, needs_flag) = (context.command, self.recursive && !into && !self.no_target_directory);
+        let needs_flag = self.recursive && !into && !self.no_target_directory;
         let (progress, _shown) = progress::start();
-        let trees =
-            context.trees().await?.progress(&progress).observer(move |event: Event<'_>| match event {
-                Event::Interrupted { .. } if needs_flag => copies::print_event(command, event, " with -T"),
-                event => print_event(command, event),
-            });
-        let mut operands = Operands::new(command);
+        let printer = Printer::new(&context.out, if needs_flag { " with -T" } else { "" }, |_, _| Ok(()));
+        let trees = Trees::new(view.client()).observer(printer).progress(&progress);
         for source in &sources {
             let to = if into { inside(source, destination)? } else { destination.clone() };
-            operands.note(trees.copy(source, &to, &options).await.map(drop).map_err(Failure::from))?;
+            context.out.note(trees.copy(source, &to, &options).await)?;
         }
-        operands.finish()
+        Ok(())
     }
 }

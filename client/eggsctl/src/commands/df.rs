@@ -36,19 +36,18 @@ impl Df {
         let collection = Collection::of(&map);
         sort_disks(&mut map);
         let classes = ClassSpace::all(&map.block_services);
-        let mut out = context.out();
+        let out = &context.out;
         if self.json.json {
-            out.json(&JsonDf { classes, disks: Disk::all(&map), collection })?;
+            out.json(&JsonDf { classes, disks: Disk::all(&map), collection })
         } else if map.block_services.is_empty() {
-            out.line("no disks have registered yet")?;
+            out.line("no disks have registered yet")
         } else {
             out.line(class_table(&classes))?;
             out.line("")?;
             out.line(disk_table(&map.block_services))?;
             out.line("")?;
-            out.line(format_args!("deleted files: {}", collection_line(&collection)))?;
+            out.line(format_args!("deleted files: {}", collection_line(&collection)))
         }
-        out.finish()
     }
 }
 

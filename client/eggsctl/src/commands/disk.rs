@@ -170,6 +170,7 @@ impl Chosen {
             _ => Vec::new(),
         };
         print(context, map, &ids, self.json.json)?;
+        context.out.flush()?;
         for warning in warnings {
             complain(&format!("warning: {warning}"));
         }
@@ -205,20 +206,20 @@ async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {
 fn print(context: &Context, mut map: pb::ClusterMapReply, ids: &[u64], json: bool) -> Outcome {
     map.block_services.retain(|info| ids.is_empty() || ids.contains(&info.id));
     sort_disks(&mut map);
-    let (disks, mut out) = (eggs_report::Disk::all(&map), context.out());
+    let disks = eggs_report::Disk::all(&map);
     if json {
-        out.json(&disks)?;
+        context.out.json(&disks)?;
     } else if disks.is_empty() {
-        out.line("no disks have registered yet")?;
+        context.out.line("no disks have registered yet")?;
     } else {
-        out.line(disk_table(&map.block_services))?;
+        context.out.line(disk_table(&map.block_services))?;
         for disk in disks {
             if let Some(progress) = disk.progress {
-                out.line(format_args!("{}: {progress}", disk.id))?;
+                context.out.line(format_args!("{}: {progress}", disk.id))?;
             }
         }
     }
-    out.finish()
+    Ok(())
 }
 
 #[cfg(test)]

@@ -35,7 +35,10 @@ impl Doctor {
 
     async fn diagnose(self, context: &Context) -> Outcome {
         let diagnosis = eggs_report::Doctor::new(context.client().await?).write(self.write).run().await?;
-        let mut out = context.out();
+        let out = &context.out;
+        if !diagnosis.problems.is_empty() {
+            out.fail();
+        }
         if self.json.json {
             out.json(&diagnosis)?;
         } else {
@@ -57,7 +60,6 @@ impl Doctor {
                 "cluster: {access}; services that answered: {answered}; problems: {problems}; notes: {notes}"
             ))?;
         }
-        out.finish()?;
-        if diagnosis.problems.is_empty() { Ok(()) } else { Err(Failure::Reported) }
+        Ok(())
     }
 }

@@ -30,13 +30,11 @@ impl Down {
         let running = Running::wait_for(&data, context.global.timeout()).await.map_err(on_data)?;
         let started = Instant::now();
         running.stop(context.global.timeout()).await.map_err(on_data)?;
-        let mut out = context.out();
-        out.line(format_args!(
+        context.out.line(format_args!(
             "stopped process {} in {:.2} s",
             running.pid,
             started.elapsed().as_secs_f64()
-        ))?;
-        out.finish()
+        ))
     }
 
     /// The data directory of the cluster to stop.

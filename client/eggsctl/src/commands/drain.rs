@@ -54,20 +54,18 @@ impl Drain {
             cluster::wait(context, client).until_drained(&self.host).await?;
         }
         let left = LeftOnHost::of(&client.cluster_map().await.map_err(on_host)?, &self.host);
-        let mut out = context.out();
         if self.json.json {
-            out.json(&JsonDrain {
+            context.out.json(&JsonDrain {
                 host: &self.host,
                 draining: !self.undo,
                 empty: left.is_empty(),
                 replicas: left.replicas,
                 leaders: left.leaders,
                 block_services: disks.iter().map(|&id| BlockServiceId(id).to_string()).collect(),
-            })?;
+            })
         } else {
-            out.line(self.text(left, disks.len() as u64))?;
+            context.out.line(self.text(left, disks.len() as u64))
         }
-        out.finish()
     }
 
     fn text(&self, left: LeftOnHost, disks: u64) -> String {

@@ -8,7 +8,6 @@ use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, size};
-use crate::printer::Printer;
 
 /// Print the sizes of directories
 ///
@@ -52,7 +51,7 @@ impl Du {
         let depth = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };
         let (options, json, human) =
             (TotalsOptions::new().report_depth(depth), self.json.json, self.human.human);
-        let mut printer = Printer::new(context, view.client(), move |out, event| {
+        let trees = context.printing(view.client(), move |out, event| {
             let Event::Summed { path, totals } = event else { return Ok(()) };
             let (path, Totals { bytes, files, links, directories, .. }) = (path.to_bytes(), totals);
             if json {
@@ -63,8 +62,8 @@ impl Du {
             out.named_line(&format!("{size}\t"), &path, None, b"")
         });
         for path in &glob::expand(&view, &self.paths).await? {
-            printer.note(printer.trees.totals(&view, path, &options).await)?;
+            context.out.summary(trees.totals(&view, path, &options).await)?;
         }
-        printer.finish(|out| if json { out.json_end() } else { Ok(()) })
+        if json { context.out.json_end() } else { Ok(()) }
     }
 }

@@ -10,7 +10,6 @@ use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonAttributes, JsonPath};
-use crate::printer::Printer;
 
 /// Find files, links and directories
 ///
@@ -87,7 +86,7 @@ impl Find {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let (options, json, null) = (self.options(view.client()).await?, self.json.json, self.null);
-        let mut printer = Printer::new(context, view.client(), move |out, event| {
+        let trees = context.printing(view.client(), move |out, event| {
             let Event::Matched { path, metadata } = event else { return Ok(()) };
             let path = path.to_bytes();
             if json {
@@ -104,9 +103,9 @@ impl Find {
             }
         });
         for path in &glob::expand(&view, &self.paths).await? {
-            printer.note(printer.trees.find(&view, path, &options).await)?;
+            context.out.summary(trees.find(&view, path, &options).await)?;
         }
-        printer.finish(|out| if json { out.json_end() } else { Ok(()) })
+        if json { context.out.json_end() } else { Ok(()) }
     }
 
     async fn options(&self, client: &Client) -> Outcome<FindOptions> {

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::count;
 
 /// Check the whole cluster's metadata; exit code 1 when something is wrong
@@ -67,18 +67,18 @@ impl Fsck {
             bar.finish_and_clear();
         }
         let report = report.map_err(|error| failure("", error))?;
-        let clean = report.findings.is_empty();
-        let mut out = context.out();
+        let out = &context.out;
+        if !report.findings.is_empty() {
+            out.fail();
+        }
         if self.json.json {
-            out.json(&json(report))?;
+            out.json(&json(report))
         } else {
             for finding in &report.findings {
                 out.line(format_args!("{}: {}: {}", finding.place, finding.invariant, finding.message))?;
             }
-            out.line(summary(&report))?;
+            out.line(summary(&report))
         }
-        out.finish()?;
-        if clean { Ok(()) } else { Err(Failure::Reported) }
     }
 }
 

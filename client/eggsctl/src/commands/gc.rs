@@ -12,7 +12,6 @@ use crate::cluster::{collection_line, more_old_policies};
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
-use crate::printer::Printer;
 
 /// What to do about a full cluster.
 pub const ADVICE: &str = "deleted files take space until they are collected (`eggsctl gc status`); \
@@ -95,10 +94,10 @@ impl GcStatus {
     async fn run(&self, context: &Context) -> Outcome {
         let client = context.client().await?;
         let map = heard_map(client).await?;
-        let (collection, mut out) = (Collection::of(&map), context.out());
+        let collection = Collection::of(&map);
+        let out = &context.out;
         if self.json.json {
-            out.json(&collection)?;
-            return out.finish();
+            return out.json(&collection);
         }
         out.line(collection_line(&collection))?;
         // The line above says whether it is paused.
@@ -111,7 +110,7 @@ impl GcStatus {
         if let Some(more) = more_old_policies(&collection) {
             out.line(more)?;
         }
-        out.finish()
+        Ok(())
     }
 }
 
@@ -139,38 +138,29 @@ impl GcRun {
         }
         let words = escape(self.path.as_bytes());
         let job = Upkeep::new(&client).put_collection(directory, &words).await.map_err(on_path)?;
-        let mut out = context.out();
         match self.json.json {
-            true => out.json(&Job::of(&job))?,
-            false => out.line(format_args!("{words}: `eggsctl gc status` shows the progress"))?,
+            true => context.out.json(&Job::of(&job)),
+            false => context.out.line(format_args!("{words}: `eggsctl gc status` shows the progress")),
         }
-        out.finish()
     }
 
     async fn look(&self, context: &Context) -> Outcome {
-        let json = self.json.json;
-        let mut printer =
-            Printer::new(context, context.client().await?, move |out, event| print(out, event, json));
-        let found = printer.trees.collectable(&self.path).await;
-        let is_whole = found.is_ok();
-        let found = printer.note(found)?;
-        printer.finish(|out| {
-            if !is_whole {
-                return Ok(());
-            } else if json {
-                return out.json_end();
-            }
-            let names = count(found.names, "deleted name", "deleted names");
-            out.line(format_args!("{names} would be removed, freeing {}", size(found.bytes)))?;
-            if found.pinned_names > 0 {
-                out.line(format_args!("{} is kept only by snapshots", size(found.pinned_bytes)))?;
-            }
-            Ok(())
-        })
+        let (out, json) = (&context.out, self.json.json);
+        let trees = context.printing(context.client().await?, move |out, event| print(out, event, json));
+        let found = trees.collectable(&self.path).await?;
+        if json {
+            return out.json_end();
+        }
+        let names = count(found.names, "deleted name", "deleted names");
+        out.line(format_args!("{names} would be removed, freeing {}", size(found.bytes)))?;
+        if found.pinned_names > 0 {
+            out.line(format_args!("{} is kept only by snapshots", size(found.pinned_bytes)))?;
+        }
+        Ok(())
     }
 }
 
-fn print(out: &mut Out, event: Event<'_>, json: bool) -> Outcome {
+fn print(out: &Out, event: Event<'_>, json: bool) -> Outcome {
     let Event::Collectable { path, inode, died_at, size } = event else { return Ok(()) };
     if json {
         return out.json_row(&JsonDue {

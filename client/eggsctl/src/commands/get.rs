@@ -57,6 +57,6 @@ impl Get {
         let options =
             CopyOptions::new().recursive(self.recursive).no_clobber(self.no_clobber).at(view.time());
         let trees = context.trees().await?.progress(&progress);
-        copies::finish(context.command, trees.get(&sources, &self.destination, &options).await)
+        copies::finish(&context.out, trees.get(&sources, &self.destination, &options).await)
     }
 }

@@ -55,14 +55,12 @@ impl Host {
         };
         let client = context.client().await?;
         let map = heard_map(client).await?;
-        let mut out = context.out();
         if json {
-            out.json(&eggs_report::Host::all(&map))?;
+            context.out.json(&eggs_report::Host::all(&map))
         } else if map.stores.is_empty() {
-            out.line("no host has registered yet")?;
+            context.out.line("no host has registered yet")
         } else {
-            out.line(host_table(&map))?;
+            context.out.line(host_table(&map))
         }
-        out.finish()
     }
 }

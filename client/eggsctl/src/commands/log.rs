@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::{Context, failure};
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, json_crc, json_time, size};
 
 /// Print the versions of a name, newest first
@@ -72,24 +72,18 @@ impl Log {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, std::slice::from_ref(&self.path)).await?;
         let paths = glob::expand(&view, std::slice::from_ref(&self.path)).await?;
-        let (mut out, mut places) = (context.out(), DirectoryPaths::new(view.client()));
-        let trees = context.trees().await?;
-        let mut operands = Operands::new(context.command);
+        let (out, trees) = (&context.out, context.trees().await?);
+        let mut places = DirectoryPaths::new(view.client());
         for (index, path) in paths.iter().enumerate() {
             if paths.len() > 1 && !self.json.json {
-                out.bytes(if index > 0 { b"\n" } else { b"" })?;
-                out.named_line("", path.as_bytes(), None, b":")?;
+                out.named_line(if index > 0 { "\n" } else { "" }, path.as_bytes(), None, b":")?;
             }
-            if let Err(error) = self.versions(&trees, view.time(), path, &mut places, &mut out).await {
-                out.flush()?;
-                operands.note(Err(error))?;
-            }
+            out.note(self.versions(&trees, view.time(), path, &mut places, out).await)?;
         }
         if self.json.json {
             out.json_end()?;
         }
-        out.finish()?;
-        operands.finish()
+        Ok(())
     }
 
     async fn versions(
@@ -98,7 +92,7 @@ impl Log {
         at: Time,
         path: &ClusterPath,
         places: &mut DirectoryPaths,
-        out: &mut Out,
+        out: &Out,
     ) -> Outcome {
         let on_path = |error| failure(path, error);
         let (mut history, zone) = (trees.history(path, at).await?, TimeZone::system());
@@ -123,7 +117,7 @@ impl Log {
         Ok(())
     }
 
-    fn print(&self, row: &Row, zone: &TimeZone, out: &mut Out) -> Outcome {
+    fn print(&self, row: &Row, zone: &TimeZone, out: &Out) -> Outcome {
         let size = match &row.version.metadata {
             Some(found) if found.is_directory() => "-".to_owned(),
             Some(found) if self.human.human => size(found.size),

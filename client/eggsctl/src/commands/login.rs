@@ -49,15 +49,13 @@ impl Login {
                 // EGGS_SHUCKLE may still name the cluster that was used before.
                 Err(there) => {
                     let role = role_at(context, &login, &login.addresses).await;
-                    role.inspect_err(|_| there.print(context.command))?
+                    role.inspect_err(|_| there.print(context.out.command))?
                 }
             }
         };
         login.save(&file).map_err(|error| failure("", error))?;
-        let mut out = context.out();
         let addresses = login.addresses.join(", ");
-        out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role.name()))?;
-        out.finish()
+        context.out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role.name()))
     }
 }
 

@@ -7,7 +7,6 @@ use eggs_client::Login;
 
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::complain;
 
 /// Remove the login that `eggsctl login` has saved
 ///
@@ -20,7 +19,7 @@ impl Logout {
         let Some(file) = Login::file() else { return Ok(()) };
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                complain(&format!("eggsctl: {}: you were not logged in", context.command));
+                context.out.remark("you were not logged in");
                 Ok(())
             }
             removed => removed.map_err(|error| Failure::io(file.display(), &error)),

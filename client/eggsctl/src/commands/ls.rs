@@ -18,7 +18,6 @@ use crate::failure::Outcome;
 use crate::output::{
     JsonAttributes, JsonLink, JsonName, JsonPath, Out, device, json_time, known, permissions, size,
 };
-use crate::printer::Printer;
 
 /// List directories
 #[derive(Debug, Args)]
@@ -153,15 +152,15 @@ impl Ls {
             is_first: true,
             has_heading: false,
         };
-        let mut printer = Printer::new(context, view.client(), move |out, event| match event {
+        let trees = context.printing(view.client(), move |out, event| match event {
             Event::Listing(path) if titled => lines.title(out, path),
             Event::Listed(page) => lines.page(out, page),
             _ => Ok(()),
         });
         for path in &paths {
-            printer.note(printer.trees.list(&view, path, &options).await)?;
+            context.out.summary(trees.list(&view, path, &options).await)?;
         }
-        printer.finish(|out| if json { out.json_end() } else { Ok(()) })
+        if json { context.out.json_end() } else { Ok(()) }
     }
 
     fn order(&self) -> Order {
@@ -192,13 +191,13 @@ struct Lines {
 }
 
 impl Lines {
-    fn title(&mut self, out: &mut Out, path: &TreePath) -> Outcome {
+    fn title(&mut self, out: &Out, path: &TreePath) -> Outcome {
         self.has_heading = false;
         let gap = if std::mem::take(&mut self.is_first) { "" } else { "\n" };
         out.named_line(gap, &path.to_bytes(), None, b":")
     }
 
-    fn page(&mut self, out: &mut Out, page: &[ListedEntry]) -> Outcome {
+    fn page(&mut self, out: &Out, page: &[ListedEntry]) -> Outcome {
         let entries = page.iter().map(|row| &row.entry);
         let before = match self.form {
             Form::Json => {

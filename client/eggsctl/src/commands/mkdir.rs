@@ -8,7 +8,7 @@ use eggs_proto::balance::SPREAD;
 use eggs_trees::ClusterPath;
 
 use crate::context::{Context, attributes, failure};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::modes::octal_mode;
 
 /// Create directories
@@ -37,7 +37,6 @@ pub struct Mkdir {
 impl Mkdir {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut operands = Operands::new(context.command);
         let mark: Vec<_> =
             self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from_static(b"1"))).into_iter().collect();
         for path in &self.paths {
@@ -46,9 +45,9 @@ impl Mkdir {
             } else {
                 make(client, path, attributes(self.mode, None), &mark).await
             };
-            operands.note(made)?;
+            context.out.note(made)?;
         }
-        operands.finish()
+        Ok(())
     }
 }
 

@@ -185,9 +185,8 @@ impl Mount {
             // It shares our standard error.
             return ended(parent.wait().await.map_err(|error| self.refused(&error))?.code());
         }
-        let mut out = context.out();
-        out.bytes(&said)?;
-        out.finish()
+        context.out.bytes(&said)?;
+        context.out.flush()
     }
 
     /// This command once more, as another process.
@@ -351,7 +350,7 @@ impl Mount {
             }
             ServeError::CutOff => Failure::refused(mountpoint.display(), error),
             ServeError::Lost(_) => {
-                Failure::refused(mountpoint.display(), error).print(context.command);
+                Failure::refused(mountpoint.display(), error).print(context.out.command);
                 Failure::Ended(eggs_mount::LOST)
             }
         })

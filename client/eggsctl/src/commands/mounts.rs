@@ -18,7 +18,7 @@ use serde::Serialize;
 use crate::cli::{JsonFlag, shuckle_address};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::output::{JsonPath, complain, json_time, table, table_text};
+use crate::output::{JsonPath, json_time, table, table_text};
 
 /// How long the registry is asked at most: people also look at their mounts when the cluster is down.
 const ASK_MAX: Duration = Duration::from_secs(3);
@@ -191,21 +191,18 @@ impl Mounts {
                 Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                     outcome = Err(failure("", error));
                 }
-                Err(ClientError::Refused { .. }) => complain(&format!(
-                    "eggsctl: {}: the registry runs an earlier version, which cannot list the mounts of other hosts",
-                    context.command
-                )),
+                Err(ClientError::Refused { .. }) => context.out.remark(
+                    "the registry runs an earlier version, which cannot list the mounts of other hosts",
+                ),
                 Err(error) => outcome = Err(failure("", error)),
             }
         }
         mounts.sort_by(|a, b| (&a.host, &a.mountpoint.path).cmp(&(&b.host, &b.mountpoint.path)));
-        let mut out = context.out();
         if self.json.json {
-            out.json(&mounts)?;
+            context.out.json(&mounts)?;
         } else if !mounts.is_empty() {
-            out.line(text(&mounts, now))?;
+            context.out.line(text(&mounts, now))?;
         }
-        out.finish()?;
         outcome
     }
 }

@@ -6,7 +6,7 @@ use eggs_proto::Time;
 
 use crate::context::{Context, failure};
 use crate::destination::{inside, into_directory, split};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 use eggs_trees::{ClusterPath, glob};
 
 /// Move or rename files, links and directories
@@ -43,11 +43,10 @@ impl Mv {
             if self.glob { glob::expand(&client.at(Time::ZERO), sources).await? } else { sources.to_vec() };
         let into = into_directory(client, sources.len(), destination, self.no_target_directory).await?;
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
-        let mut operands = Operands::new(context.command);
         for source in &sources {
-            operands.note(move_one(client, source, destination, into, replace).await)?;
+            context.out.note(move_one(client, source, destination, into, replace).await)?;
         }
-        operands.finish()
+        Ok(())
     }
 }
 

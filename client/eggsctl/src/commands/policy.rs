@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
-use crate::failure::{Operands, Outcome};
-use crate::output::{Out, complain, count, json_time, size, with_path};
+use crate::failure::Outcome;
+use crate::output::{Out, count, json_time, size, with_path};
 
 /// Show and change policies: how files are cut, stored and kept
 ///
@@ -118,19 +118,18 @@ impl Policy {
         };
         let changed = trees.change_policies(&path, &change).await?;
         let former = trees.former_policies(&path).await?;
-        let mut out = context.out();
+        let out = &context.out;
         if json.json {
             let mut document = document(&path, &changed.policies, &former);
             document["warnings"] = changed.shortages.iter().flatten().map(ToString::to_string).collect();
             if let Some(estimate) = &changed.collectable {
                 document["collects"] = json_estimate(estimate);
             }
-            out.json(&document)?;
+            out.json(&document)
         } else {
-            print(&mut out, &changed.policies)?;
-            print_notes(&mut out, &path, &changed, &former)?;
+            print(out, &changed.policies)?;
+            print_notes(out, &path, &changed, &former)
         }
-        out.finish()
     }
 }
 
@@ -139,16 +138,9 @@ async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) 
     let paths = glob::expand(&trees.client().at(Time::ZERO), std::slice::from_ref(typed)).await?;
     // Even with a single match.
     let is_pattern = paths != [typed.clone()];
-    let (mut out, mut operands) = (context.out(), Operands::new(context.command));
+    let out = &context.out;
     for (index, path) in paths.iter().enumerate() {
-        let (found, former) = match read(trees, path).await {
-            Ok(read) => read,
-            Err(error) => {
-                out.flush()?;
-                operands.note(Err(error))?;
-                continue;
-            }
-        };
+        let Some((found, former)) = out.note(read(trees, path).await)? else { continue };
         if json {
             let document = document(path, &found, &former);
             match is_pattern {
@@ -157,24 +149,20 @@ async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) 
             }
             continue;
         }
-        if index > 0 {
-            out.bytes(b"\n")?;
-        }
         if paths.len() > 1 {
-            out.named_line("", path.as_bytes(), None, b":")?;
+            out.named_line(if index > 0 { "\n" } else { "" }, path.as_bytes(), None, b":")?;
         }
-        print(&mut out, &found)?;
+        print(out, &found)?;
         out.flush()?;
         // Scripts pass the lines of `policy get` to `policy set`, so these go to standard error.
         for former in &former {
-            complain(&format!("eggsctl: {}: {path}: {}", context.command, still_holds(former)));
+            context.out.remark(format_args!("{path}: {}", still_holds(former)));
         }
     }
     if json && is_pattern {
         out.json_end()?;
     }
-    out.finish()?;
-    operands.finish()
+    Ok(())
 }
 
 async fn read(trees: &Trees, path: &ClusterPath) -> Outcome<(DirectoryPolicies, Vec<FormerPolicy>)> {
@@ -208,7 +196,7 @@ fn json_estimate(estimate: &Collectable) -> Value {
     })
 }
 
-fn print(out: &mut Out, found: &DirectoryPolicies) -> Outcome {
+fn print(out: &Out, found: &DirectoryPolicies) -> Outcome {
     for Line { name, text, is_own, .. } in policy::lines(found) {
         out.line(format_args!("{name}={text}{}", if is_own { "" } else { " (inherited)" }))?;
     }
@@ -216,12 +204,7 @@ fn print(out: &mut Out, found: &DirectoryPolicies) -> Outcome {
 }
 
 /// Prints what follows from a change.
-fn print_notes(
-    out: &mut Out,
-    path: &ClusterPath,
-    changed: &PoliciesChanged,
-    former: &[FormerPolicy],
-) -> Outcome {
+fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former: &[FormerPolicy]) -> Outcome {
     for shortage in changed.shortages.iter().flatten() {
         out.line(format_args!("warning: {shortage}"))?;
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
-use crate::output::{JsonPath, complain, json_time};
+use crate::output::{JsonPath, json_time};
 
 /// Put a finished directory or file in the place of another one, at one instant
 ///
@@ -65,36 +65,32 @@ impl Publish {
         self.print(context, &publication, &fixed_path)?;
         let Some(error) = publication.not_removed else { return Ok(()) };
         let what = "is published, but the old one could not be removed";
-        complain(&format!("eggsctl: {}: {destination}: {what}", context.command));
+        context.out.remark(format_args!("{destination}: {what}"));
         Err(failure(&self.staging, error))
     }
 
     fn print(&self, context: &Context, published: &Publication, fixed_path: &[u8]) -> Outcome {
         for DroppedPolicy { path, policy, reason, .. } in &published.dropped {
-            let (command, path) = (context.command, escape(path));
-            complain(&format!(
-                "eggsctl: {command}: warning: {path}: the policy {policy} is dropped: {reason}"
-            ));
+            let path = escape(path);
+            context.out.remark(format_args!("warning: {path}: the policy {policy} is dropped: {reason}"));
         }
         let (at, destination) = (times::rfc3339(published.at), &self.destination);
         if let Some(error) = &published.not_read {
             let what = "policies may be dropped, since a part of the old tree could not be read";
-            complain(&format!("eggsctl: {}: warning: {destination}: {what}: {error}", context.command));
+            context.out.remark(format_args!("warning: {destination}: {what}: {error}"));
         }
-        let mut out = context.out();
         if !self.json.json {
             let fixed = quoted(fixed_path);
-            out.line(format_args!(
+            return context.out.line(format_args!(
                 "{destination}: published; read this version with --at {at}, or as {fixed} in a mount of /"
-            ))?;
-            return out.finish();
+            ));
         }
         let dropped = |dropped: &DroppedPolicy| JsonDropped {
             path: JsonPath::of(&dropped.path),
             policy: dropped.policy,
             reason: dropped.reason.clone(),
         };
-        out.json(&JsonPublication {
+        context.out.json(&JsonPublication {
             path: JsonPath::of(destination.as_bytes()),
             inode: published.inode.to_string(),
             at_ns: published.at.0,
@@ -102,8 +98,7 @@ impl Publish {
             fixed_path: String::from_utf8_lossy(fixed_path).into_owned(),
             replaced: published.replaced.map(|inode| inode.to_string()),
             dropped_policies: published.dropped.iter().map(dropped).collect(),
-        })?;
-        out.finish()
+        })
     }
 
     fn refusal(&self, error: PublishError) -> Failure {

@@ -100,14 +100,12 @@ impl Purge {
             (None, _) if error.is_some() => "nothing can be purged".to_owned(),
             (None, _) => "nothing to purge".to_owned(),
         };
-        let mut out = context.out();
         if self.json.json {
             let path = JsonPath::of(self.path.as_bytes());
-            out.json(&JsonReport { path, done: self.yes, names, files, directories, refused })?;
+            context.out.json(&JsonReport { path, done: self.yes, names, files, directories, refused })?;
         } else if self.yes {
-            out.line(format_args!("{}: {words}", self.path))?;
+            context.out.line(format_args!("{}: {words}", self.path))?;
         }
-        out.finish()?;
         match error {
             // Without --yes, the rest was counted although some entries would stay.
             Some(error) if self.yes || error.kind() != ErrorKind::Incomplete => Err(error.into()),

@@ -48,6 +48,6 @@ impl Put {
         let trees = context.trees().await?;
         let (progress, _shown) = progress::start();
         let result = trees.progress(&progress).put(inputs.collect(), &destination, &options).await;
-        copies::finish(context.command, result)
+        copies::finish(&context.out, result)
     }
 }

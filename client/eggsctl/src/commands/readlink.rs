@@ -4,7 +4,7 @@ use clap::Args;
 use eggs_proto::Time;
 
 use crate::context::{Context, failure};
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 use eggs_trees::{ClusterPath, glob};
 
 /// Print the targets of symbolic links
@@ -18,15 +18,14 @@ pub struct Readlink {
 impl Readlink {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut out = context.out();
-        let mut operands = Operands::new(context.command);
+        let out = &context.out;
         for path in &glob::expand(&client.at(Time::ZERO), &self.paths).await? {
-            match client.read_link(path.as_bytes()).await {
-                Ok(target) => out.named_line("", &target, None, b"")?,
-                Err(error) => operands.note(Err(failure(path, error)))?,
+            if let Some(target) =
+                out.note(client.read_link(path).await.map_err(|error| failure(path, error)))?
+            {
+                out.named_line("", &target, None, b"")?;
             }
         }
-        out.finish()?;
-        operands.finish()
+        Ok(())
     }
 }

@@ -88,22 +88,21 @@ impl Recover {
                 groups,
             })
             .collect();
-        let mut out = context.out();
+        let out = &context.out;
         if self.json.json {
             let Fates { live, alone, elsewhere, no_vote, .. } = fates;
-            out.json(&JsonRecover { hosts, entries, live, alone, elsewhere, no_vote, recovered })?;
+            out.json(&JsonRecover { hosts, entries, live, alone, elsewhere, no_vote, recovered })
         } else if is_alone {
-            out.line("No other host has a vote here, so nothing has to be recovered. Start the services of this host.")?;
+            out.line("No other host has a vote here, so nothing has to be recovered. Start the services of this host.")
         } else if lost.is_empty() {
-            print_hosts(&mut out, &hosts, entries)?;
+            print_hosts(out, &hosts, entries)
         } else {
-            print_fates(&mut out, &self.data, &fates, &lost, recovered)?;
+            print_fates(out, &self.data, &fates, &lost, recovered)
         }
-        out.finish()
     }
 }
 
-fn print_hosts(out: &mut Out, hosts: &[JsonHost], entries: u64) -> Outcome {
+fn print_hosts(out: &Out, hosts: &[JsonHost], entries: u64) -> Outcome {
     let mut rows = table(&["HOST", "GROUPS"], &[1]);
     for host in hosts {
         let name = if host.name.is_empty() { "(this one)" } else { &host.name };
@@ -114,13 +113,7 @@ fn print_hosts(out: &mut Out, hosts: &[JsonHost], entries: u64) -> Outcome {
     out.line("Name the hosts that are lost for good with --lost, to see what can be recovered.")
 }
 
-fn print_fates(
-    out: &mut Out,
-    data: &Path,
-    fates: &Fates,
-    lost: &BTreeSet<String>,
-    recovered: bool,
-) -> Outcome {
+fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, recovered: bool) -> Outcome {
     let names = lost.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
     if fates.live > 0 {
         out.line(format_args!(

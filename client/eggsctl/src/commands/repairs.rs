@@ -38,13 +38,12 @@ impl Repairs {
         let client = context.client().await?;
         loop {
             let map = heard_map(client).await?;
-            let mut out = context.out();
             if self.json.json {
-                out.json(&eggs_report::Repairs::of(&map))?;
+                context.out.json(&eggs_report::Repairs::of(&map))?;
             } else {
-                out.line(text(&map))?;
+                context.out.line(text(&map))?;
             }
-            out.finish()?;
+            context.out.flush()?;
             if !self.watch {
                 return Ok(());
             }

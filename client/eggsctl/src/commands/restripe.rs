@@ -93,11 +93,10 @@ impl Restripe {
 }
 
 fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
-    let mut out = context.out();
     if json {
-        out.json(&jobs.iter().map(Job::of).collect::<Vec<_>>())?;
+        context.out.json(&jobs.iter().map(Job::of).collect::<Vec<_>>())
     } else if jobs.is_empty() {
-        out.line("no jobs")?;
+        context.out.line("no jobs")
     } else {
         let mut table = table(&["JOB", "STATE", "FILES", "FAILED", "BYTES", "PATH"], &[0, 2, 3, 4]);
         for job in jobs {
@@ -116,7 +115,6 @@ fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
                 job.path.clone(),
             ]);
         }
-        out.line(table_text(&table))?;
+        context.out.line(table_text(&table))
     }
-    out.finish()
 }

@@ -5,7 +5,7 @@ use eggs_proto::Time;
 use eggs_trees::{ClusterPath, RemoveOptions, Trees, glob};
 
 use crate::context::Context;
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::prompt;
 
 /// Remove files, links and (with -r) directories
@@ -41,18 +41,17 @@ impl Rm {
             return Ok(());
         }
         let trees = context.trees().await?;
-        let mut operands = Operands::new(context.command);
         let paths = if self.glob {
             glob::expand(&trees.client().at(Time::ZERO), &self.paths).await?
         } else {
             self.paths.clone()
         };
         for path in &paths {
-            if !self.interactive || asked(context.command, path).await? {
-                operands.note(self.remove(&trees, path).await)?;
+            if !self.interactive || asked(context.out.command, path).await? {
+                context.out.note(self.remove(&trees, path).await)?;
             }
         }
-        operands.finish()
+        Ok(())
     }
 
     async fn remove(&self, trees: &Trees, path: &ClusterPath) -> Outcome {

@@ -4,7 +4,7 @@ use clap::Args;
 use eggs_trees::ClusterPath;
 
 use crate::context::{Context, failure};
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 
 /// Remove empty directories
 ///
@@ -22,19 +22,19 @@ pub struct Rmdir {
 impl Rmdir {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut operands = Operands::new(context.command);
         for path in &self.paths {
             let mut path = path.clone();
-            loop {
-                let removed = client.rmdir(path.as_bytes()).await;
-                let done = removed.is_ok();
-                operands.note(removed.map(drop).map_err(|error| failure(&path, error)))?;
+            while context
+                .out
+                .note(client.rmdir(&path).await.map_err(|error| failure(&path, error)))?
+                .is_some()
+            {
                 path = path.parent();
-                if !(self.parents && done) || path.is_root() {
+                if !self.parents || path.is_root() {
                     break;
                 }
             }
         }
-        operands.finish()
+        Ok(())
     }
 }

@@ -43,20 +43,18 @@ impl Scrub {
         let task = janitor.tasks.into_iter().find(|task| task.kind() == JanitorTaskScrub).unwrap_or_default();
         let bad_blocks = map.block_services.iter().map(|info| info.reported_blocks).sum::<u64>();
         let state = if task.state.is_empty() { "no round has begun yet".to_owned() } else { task.state };
-        let mut out = context.out();
         if self.json.json {
-            out.json(&JsonScrub {
+            context.out.json(&JsonScrub {
                 shards_done: task.spans_done,
                 bytes_checked: task.bytes_done,
                 bytes_done: task.bytes_done,
                 bytes_per_second: task.bytes_per_second,
                 state,
                 bad_blocks,
-            })?;
+            })
         } else {
             let bad = count(bad_blocks, "bad block waits", "bad blocks wait");
-            out.line(format_args!("{state}\n{bad} for repair"))?;
+            context.out.line(format_args!("{state}\n{bad} for repair"))
         }
-        out.finish()
     }
 }

@@ -145,15 +145,13 @@ fn print(context: &Context, map: &pb::ClusterMapReply, groups: &[GroupId], json:
     let view = View::new(map);
     let places = groups.iter().map(|&group| view.group(group).ok_or(Error::NoGroup(group)));
     let places = places.collect::<Result<Vec<_>, _>>()?;
-    let mut out = context.out();
     if json.json {
-        out.json(&places.iter().map(|place| GroupReplicas::of(&view, place)).collect::<Vec<_>>())?;
+        context.out.json(&places.iter().map(|place| GroupReplicas::of(&view, place)).collect::<Vec<_>>())
     } else if places.is_empty() {
-        out.line("no group has replicas yet: too few hosts have registered")?;
+        context.out.line("no group has replicas yet: too few hosts have registered")
     } else {
-        out.line(group_table(&view, &places))?;
+        context.out.line(group_table(&view, &places))
     }
-    out.finish()
 }
 
 fn group_table(view: &View<'_>, places: &[&pb::GroupPlace]) -> String {

@@ -176,28 +176,25 @@ impl SnapshotCreate {
         if Typed::parse(&made.name).is_ok() {
             warn(&moment::is_a_time(&made.name));
         }
-        let mut out = context.out();
         match self.json.json {
-            true => out.json(&JsonSnapshot::of(&made))?,
-            false => out.line(format_args!(
+            true => context.out.json(&JsonSnapshot::of(&made)),
+            false => context.out.line(format_args!(
                 "{}: read it with --at {} or --at {}",
                 escape(made.name.as_bytes()),
                 quoted(Moment::of_snapshot(&made.name)),
                 times::rfc3339(made.instant)
-            ))?,
+            )),
         }
-        out.finish()
     }
 }
 
 impl SnapshotList {
     async fn run(&self, context: &Context, trees: &Trees) -> Outcome {
         let snapshots = trees.snapshots(self.path.as_ref()).await?;
-        let mut out = context.out();
         if self.json.json {
-            out.json(&snapshots.iter().map(JsonSnapshot::of).collect::<Vec<_>>())?;
+            context.out.json(&snapshots.iter().map(JsonSnapshot::of).collect::<Vec<_>>())
         } else if snapshots.is_empty() {
-            out.line("no snapshots")?;
+            context.out.line("no snapshots")
         } else {
             let (zone, mut table) =
                 (TimeZone::system(), table(&["NAME", "TIME", "UNTIL", "BY", "PATH"], &[]));
@@ -210,9 +207,8 @@ impl SnapshotList {
                     snapshot.path.clone(),
                 ]);
             }
-            out.line(table_text(&table))?;
+            context.out.line(table_text(&table))
         }
-        out.finish()
     }
 }
 

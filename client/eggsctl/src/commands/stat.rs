@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
 use crate::spans::{disk_words, json_span};
 
@@ -45,24 +45,16 @@ struct Description {
 
 impl Stat {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (trees, mut out) = (context.trees().await?, context.out());
-        let mut operands = Operands::new(context.command);
+        let trees = context.trees().await?;
+        let out = &context.out;
         let mut documents = Vec::new();
         let view = self.at.view(context, &self.paths).await?;
         let paths = glob::expand(&view, &self.paths).await?;
         for (index, path) in paths.iter().enumerate() {
-            match describe(&trees, &view, path).await {
-                Ok(found) if self.json.json => documents.push(json(&found)),
-                Ok(found) => {
-                    if index > 0 {
-                        out.bytes(b"\n")?;
-                    }
-                    out.line(text(&found))?;
-                }
-                Err(error) => {
-                    out.flush()?;
-                    operands.note(Err(error))?;
-                }
+            let Some(found) = out.note(describe(&trees, &view, path).await)? else { continue };
+            match self.json.json {
+                true => documents.push(json(&found)),
+                false => out.line(format_args!("{}{}", if index > 0 { "\n" } else { "" }, text(&found)))?,
             }
         }
         if self.json.json {
@@ -74,8 +66,7 @@ impl Stat {
                 all => out.json(&all)?,
             }
         }
-        out.finish()?;
-        operands.finish()
+        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use eggs_report::{GroupCounts, Status as Report, check_health, heard_map, old_po
 use crate::cli::JsonFlag;
 use crate::cluster::{self, collection_line, disk_table, host_table, more_old_policies, sort_disks};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::count;
 
 /// Print the health of the cluster: what it can lose, replicas, leaders, hosts, disks
@@ -37,7 +37,10 @@ impl Status {
         };
         sort_disks(&mut map);
         let status = Report::of(client.cluster_id(), &map);
-        let mut out = context.out();
+        let out = &context.out;
+        if !well {
+            out.fail();
+        }
         if self.json.json {
             out.json(&status)?;
         } else {
@@ -65,8 +68,7 @@ impl Status {
                 out.line(disk_table(&map.block_services))?;
             }
         }
-        out.finish()?;
-        if well { Ok(()) } else { Err(Failure::Reported) }
+        Ok(())
     }
 }
 

@@ -10,8 +10,7 @@ use serde::Serialize;
 use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{Out, complain, count, size};
-use crate::printer::Printer;
+use crate::output::{Out, count, size};
 use crate::{copies, progress};
 
 /// Make a directory like another one: copy what differs
@@ -100,27 +99,24 @@ impl Sync {
         let options = self.exclude.iter().cloned().fold(options, SyncOptions::exclude);
         let options = self.include.iter().cloned().fold(options, SyncOptions::include);
         let (progress, shown) = progress::start();
-        let mut printer = Printer::new(context, view.client(), print_plan);
-        let result = printer.trees.clone().progress(&progress).sync(&source, &destination, &options).await;
+        let trees = context.printing(view.client(), print_plan);
+        let result = trees.progress(&progress).sync(&source, &destination, &options).await;
         drop(shown);
-        // The error of the sync comes last, after the report.
-        printer.note(Ok(()))?;
         let synced = result.as_ref().unwrap_or_else(|failed| failed.summary());
         if synced.has_skipped_removal {
             let why = match self.dry_run {
                 true => "nothing would be removed, since not everything could be read",
                 false => "nothing was removed, since not everything could be copied",
             };
-            complain(&format!("eggsctl: {}: {why}", context.command));
+            context.out.remark(why);
         }
-        copies::print_remarks(context.command, &synced.copied);
-        if synced.has_started {
-            printer.finish(|out| self.report(synced, out))?;
-        }
-        Ok(result.map(drop)?)
+        copies::print_remarks(&context.out, &synced.copied);
+        let reported = if synced.has_started { self.report(synced, &context.out) } else { Ok(()) };
+        // The error of the sync is printed last, after the report.
+        result.map_err(Failure::from).and(reported)
     }
 
-    fn report(&self, synced: &Synced, out: &mut Out) -> Outcome {
+    fn report(&self, synced: &Synced, out: &Out) -> Outcome {
         let &Synced { copied, same_files, changed_attributes, removed, .. } = synced;
         let (copied_files, copied_bytes) = (copied.files, copied.bytes);
         if self.json.json {
@@ -149,7 +145,7 @@ async fn expand(source: Location, view: &View) -> Outcome<Location> {
 }
 
 /// Prints a line of a dry run.
-fn print_plan(out: &mut Out, event: Event<'_>) -> Outcome {
+fn print_plan(out: &Out, event: Event<'_>) -> Outcome {
     let Event::WouldSync { change, path, is_directory } = event else { return Ok(()) };
     let mark = match change {
         SyncChange::Add => "+ ",

@@ -10,7 +10,7 @@ use eggs_trees::ClusterPath;
 use eggs_trees::path::behind_links;
 
 use crate::context::{Context, create_options, failure};
-use crate::failure::{Operands, Outcome};
+use crate::failure::Outcome;
 
 /// Set modification times, and create files that do not exist; links are followed
 #[derive(Debug, Args)]
@@ -29,11 +29,10 @@ pub struct Touch {
 impl Touch {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut operands = Operands::new(context.command);
         for path in &self.paths {
-            operands.note(self.touch(client, path).await)?;
+            context.out.note(self.touch(client, path).await)?;
         }
-        operands.finish()
+        Ok(())
     }
 
     async fn touch(&self, client: &Client, path: &ClusterPath) -> Outcome {

@@ -9,7 +9,6 @@ use crate::cli::{AtArg, HumanFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{Out, count, size};
-use crate::printer::Printer;
 
 /// Draw directories and what is in them
 ///
@@ -43,26 +42,26 @@ impl Tree {
             .only_directories(self.directories)
             .attributes(self.size || human)
             .max_depth(self.level);
-        let mut printer = Printer::new(context, view.client(), move |out, event| match event {
+        let trees = context.printing(view.client(), move |out, event| match event {
             Event::Listing(path) => out.named_line("", &path.to_bytes(), Some(InodeType::Directory), b""),
             Event::Walked { entry, has_more, .. } => draw(out, entry, has_more, human),
             _ => Ok(()),
         });
         let (mut directories, mut files) = (0, 0);
         for path in &glob::expand(&view, &self.paths).await? {
-            let drawn = printer.note(printer.trees.walk(&view, path, &options).await)?;
+            let drawn = context.out.summary(trees.walk(&view, path, &options).await)?;
             directories += drawn.directories;
             files += drawn.files + drawn.links;
         }
         let directories = count(directories, "directory", "directories");
         let files =
             if self.directories { String::new() } else { format!(", {}", count(files, "file", "files")) };
-        printer.finish(|out| out.line(format_args!("\n{directories}{files}")))
+        context.out.line(format_args!("\n{directories}{files}"))
     }
 }
 
 /// Draws one line, with the size of a file if the entry has attributes.
-fn draw(out: &mut Out, entry: &Entry, has_more: &[bool], human: bool) -> Outcome {
+fn draw(out: &Out, entry: &Entry, has_more: &[bool], human: bool) -> Outcome {
     let Some((&has_more, above)) = has_more.split_last() else { return Ok(()) };
     let mut before: String = above.iter().map(|&more| if more { "│   " } else { "    " }).collect();
     before += if has_more { "├── " } else { "└── " };

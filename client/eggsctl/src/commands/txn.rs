@@ -48,7 +48,6 @@ impl Txn {
         let client = context.client().await?;
         let mut transactions = client.transactions().await.map_err(|error| failure("", error))?;
         transactions.retain(|found| all || !found.finished);
-        let mut out = context.out();
         let id = |id: u64| TransactionId(id).to_string();
         if json {
             let rows = transactions.into_iter().map(|found| JsonTransaction {
@@ -59,9 +58,9 @@ impl Txn {
                 step: found.step,
                 finished: found.finished,
             });
-            out.json(&rows.collect::<Vec<_>>())?;
+            context.out.json(&rows.collect::<Vec<_>>())
         } else if transactions.is_empty() {
-            out.line("no transactions in flight")?;
+            context.out.line("no transactions in flight")
         } else {
             let now = client.now();
             let mut table = table(&["TRANSACTION", "KIND", "STARTED", "STEP"], &[]);
@@ -74,8 +73,7 @@ impl Txn {
                     step,
                 ]);
             }
-            out.line(table_text(&table))?;
+            context.out.line(table_text(&table))
         }
-        out.finish()
     }
 }

@@ -7,7 +7,7 @@ use eggs_mount::UmountError;
 use eggs_trees::posix_words;
 
 use crate::context::Context;
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 
 /// Unmount what `eggsctl mount` has mounted
 ///
@@ -26,7 +26,7 @@ pub struct Umount {
 
 impl Umount {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (mut operands, global) = (Operands::new(context.command), &context.global);
+        let global = &context.global;
         for path in &self.mountpoints {
             let unmounted =
                 eggs_mount::umount(path, self.lazy, global.timeout(), global.wait_timeout()).await;
@@ -35,8 +35,8 @@ impl Umount {
                 UmountError::Busy(_) => format!("{error}; --lazy unmounts it anyway"),
                 error => error.to_string(),
             });
-            operands.note(reason.map_err(|reason| Failure::refused(path.display(), reason)))?;
+            context.out.note(reason.map_err(|reason| Failure::refused(path.display(), reason)))?;
         }
-        operands.finish()
+        Ok(())
     }
 }

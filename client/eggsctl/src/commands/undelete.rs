@@ -8,7 +8,6 @@ use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, Out, counts, json_time};
-use crate::printer::Printer;
 use crate::progress;
 
 /// Restore what was deleted
@@ -81,11 +80,10 @@ enum JsonContents {
 
 impl Undelete {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (command, dry_run, progress) = (context.command, self.dry_run, Progress::new());
-        let mut printer = Printer::new(context, context.client().await?, move |out, event| {
-            print_event(command, dry_run, out, event)
-        });
-        let trees = printer.trees.clone().progress(&progress);
+        let (dry_run, progress) = (self.dry_run, Progress::new());
+        let trees = context
+            .printing(context.client().await?, move |out, event| print_event(dry_run, out, event))
+            .progress(&progress);
         let options = UndeleteOptions::new()
             .at(self.at.time(trees.client(), std::slice::from_ref(&self.path)).await?)
             .to(self.to.clone())
@@ -94,16 +92,11 @@ impl Undelete {
             .copy_moved(self.copy)
             .dry_run(dry_run);
         let result = progress::beside(&progress, trees.undelete(&self.path, &options)).await;
-        let (undeleted, has_failed) =
-            (*result.as_ref().unwrap_or_else(|failed| failed.summary()), result.is_err());
-        match printer.note(result).and(printer.finish(|out| self.print(out, &undeleted))) {
-            // A closed pipe is no failure, and must not hide one.
-            Err(Failure::OutputClosed) if has_failed && !dry_run => Err(Failure::Reported),
-            outcome => outcome,
-        }
+        let undeleted = *result.as_ref().unwrap_or_else(|failed| failed.summary());
+        context.out.note(result).and(self.print(&context.out, &undeleted))
     }
 
-    fn print(&self, out: &mut Out, undeleted: &Undeleted) -> Outcome {
+    fn print(&self, out: &Out, undeleted: &Undeleted) -> Outcome {
         let path = self.to.as_ref().unwrap_or(&self.path);
         let &Undeleted { inode, contents, directories, files, refused, elsewhere, copied, .. } = undeleted;
         if let Some(inode) = inode.filter(|_| self.json.json) {
@@ -132,7 +125,7 @@ impl Undelete {
     }
 }
 
-fn print_event(command: &str, dry_run: bool, out: &mut Out, event: Event<'_>) -> Outcome {
+fn print_event(dry_run: bool, out: &Out, event: Event<'_>) -> Outcome {
     let (mark, path, inode) = match event {
         Event::Undeleted { path, inode } if dry_run => ("+ ", path, inode),
         Event::Displaced { path, inode } if dry_run => ("- ", path, inode),
@@ -143,7 +136,7 @@ fn print_event(command: &str, dry_run: bool, out: &mut Out, event: Event<'_>) ->
                 ),
                 false => format!("was moved to {now} and stays there; --copy puts a copy here"),
             };
-            Failure::refused(path, words).print(command);
+            Failure::refused(path, words).print(out.command);
             return Ok(());
         }
         _ => return Ok(()),

@@ -111,7 +111,7 @@ impl Up {
             tracing::warn!(%error, "the root directory still belongs to root");
         }
         let text = ready(seconds, &data, &log, cluster.address(), &usual, &hosts, is_open, self.background);
-        let mut out = context.out();
+        let out = &context.out;
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
         if self.background {
@@ -128,7 +128,7 @@ impl Up {
         cluster.stop().await;
         drop(pid_file);
         let _ = out.line(format_args!("stopped in {:.2} s", stopping.elapsed().as_secs_f64()));
-        let _ = out.finish();
+        let _ = out.flush();
         ended
     }
 
@@ -174,9 +174,8 @@ impl Up {
                 None => Failure::refused(data.display(), format!("the background process ended: {status}")),
             });
         }
-        let mut out = context.out();
-        out.bytes(&said)?;
-        out.finish()
+        context.out.bytes(&said)?;
+        context.out.flush()
     }
 
     fn spawn(&self, context: &Context, data: &Path) -> std::io::Result<Child> {

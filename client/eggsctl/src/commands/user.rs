@@ -111,9 +111,8 @@ impl UserAdd {
         let client = context.admin(&self.secret).await?;
         let login = client.add_user(&self.name, self.role.into()).await;
         let login = login.map_err(|error| failure(&self.name, error))?;
-        let mut out = context.out();
-        out.line(login.to_line())?;
-        out.finish()?;
+        context.out.line(login.to_line())?;
+        context.out.flush()?;
         if std::io::stdout().is_terminal() {
             complain(&format!(
                 "This line is the login of {}: send it as you would a password. `eggsctl login` takes it.",
@@ -128,7 +127,6 @@ impl UserList {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let users = client.users().await.map_err(|error| failure("", error))?;
-        let mut out = context.out();
         if self.json.json {
             let json = |user: &eggs_client::User| JsonUser {
                 name: user.name.clone(),
@@ -136,17 +134,16 @@ impl UserList {
                 added_at_ns: user.added_at.0,
                 added_at: json_time(user.added_at),
             };
-            out.json(&users.iter().map(json).collect::<Vec<_>>())?;
+            context.out.json(&users.iter().map(json).collect::<Vec<_>>())
         } else if users.is_empty() {
-            out.line("no users")?;
+            context.out.line("no users")
         } else {
             let (now, mut table) = (client.now(), table(&["NAME", "ROLE", "ADDED"], &[]));
             for user in &users {
                 let added = times::age(user.added_at, now);
                 table.add_row([user.name.clone(), user.role.name().to_owned(), added]);
             }
-            out.line(table_text(&table))?;
+            context.out.line(table_text(&table))
         }
-        out.finish()
     }
 }

@@ -14,7 +14,6 @@ use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{count, size, with_path};
-use crate::printer::Printer;
 use crate::spans::{disk_words, json_block};
 
 /// The most findings and refusals in the JSON document; all are counted.
@@ -63,7 +62,10 @@ impl Verify {
         let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
         let lists = Arc::new(Mutex::new(JsonLists::default()));
         let filled = lists.clone();
-        let mut printer = Printer::new(context, client, move |out, event| {
+        let trees = context.printing(client, move |out, event| {
+            if matches!(event, Event::Verified { verified, .. } if !verified.findings.is_empty()) {
+                out.fail();
+            }
             match event {
                 _ if json => filled.lock().add(event, &disks),
                 Event::Verified { path, verified } if !verified.findings.is_empty() => {
@@ -82,12 +84,9 @@ impl Verify {
         });
         let (progress, shown) = crate::progress::start();
         let options = VerifyOptions::new().recursive(self.recursive).no_repair(!self.report);
-        let sum = printer.note(printer.trees.clone().progress(&progress).verify(&paths, &options).await)?;
+        let sum = context.out.summary(trees.progress(&progress).verify(&paths, &options).await)?;
         drop(shown);
-        printer.finish(|out| {
-            if json { out.json(&lists.lock().document(&sum)) } else { out.line(last_line(&sum)) }
-        })?;
-        if sum.faults > 0 { Err(Failure::Reported) } else { Ok(()) }
+        if json { context.out.json(&lists.lock().document(&sum)) } else { context.out.line(last_line(&sum)) }
     }
 }
 

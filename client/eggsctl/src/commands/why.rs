@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
-use crate::failure::{Failure, Operands, Outcome};
+use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, extend, json_crc, size, with_path};
 use crate::spans::{disk_words, json_block, json_span};
 
@@ -46,21 +46,17 @@ impl Why {
         let paths = glob::expand(&client.at(Time::ZERO), std::slice::from_ref(&self.path)).await?;
         // Even with a single match.
         let is_pattern = paths != [self.path.clone()];
-        let (mut out, mut operands) = (context.out(), Operands::new(context.command));
+        let out = &context.out;
         for path in &paths {
-            if let Err(error) = self.explain(client, path, is_pattern, &mut out).await {
-                out.flush()?;
-                operands.note(Err(error))?;
-            }
+            out.note(self.explain(client, path, is_pattern, out).await)?;
         }
         if self.json.json && is_pattern {
             out.json_end()?;
         }
-        out.finish()?;
-        operands.finish()
+        Ok(())
     }
 
-    async fn explain(&self, client: &Client, path: &ClusterPath, is_pattern: bool, out: &mut Out) -> Outcome {
+    async fn explain(&self, client: &Client, path: &ClusterPath, is_pattern: bool, out: &Out) -> Outcome {
         let length = self.length.unwrap_or(u64::MAX);
         let told = client.explain(path.as_bytes(), self.offset, length).await;
         let mut told = told.map_err(|error| failure(path, error))?;

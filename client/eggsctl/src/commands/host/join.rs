@@ -35,9 +35,8 @@ impl HostInvite {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let invitation = client.invite_host().await.map_err(|error| failure("", error))?;
-        let mut out = context.out();
-        out.line(invitation.to_line())?;
-        out.finish()?;
+        context.out.line(invitation.to_line())?;
+        context.out.flush()?;
         if !client.is_closed() {
             complain(&close_advice(&context.global.shuckle()));
         }
@@ -65,9 +64,7 @@ impl HostJoin {
             let secret = eggs_daemon::Secret::load(path).map_err(|error| Failure::refused("", error))?;
             secret.gate().learn_closed();
         }
-        let mut out = context.out();
-        out.line(next_steps(&member.cluster.to_string(), path, &invitation.addresses))?;
-        out.finish()
+        context.out.line(next_steps(&member.cluster.to_string(), path, &invitation.addresses))
     }
 }
 
