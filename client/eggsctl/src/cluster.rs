@@ -13,7 +13,7 @@ use eggs_shuckle_core::{hosts, kind_name};
 use eggs_trees::path::escape;
 use eggs_trees::{RESUMED_BYTES_MIN, times};
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{count, size, table, table_text};
 use crate::progress::Line;
@@ -21,7 +21,7 @@ use crate::progress::Line;
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let advice = match error {
-            Error::Client(error) => return failure("", error),
+            Error::Client(error) => return error.into(),
             Error::NoDisk(_) | Error::NoDiskOnHost(_) => "; `eggsctl disk ls` lists them",
             Error::DiskReadable(_) => {
                 ": `eggsctl disk drain` moves its blocks and keeps all files safe; --yes removes it anyway"

@@ -89,7 +89,7 @@ impl Context {
     /// The secret that `up` has made: in the data directory of this cluster if `up` runs it here, else in the usual one. A closed
     /// cluster knows who asks, and decides by that.
     async fn find_secret(&self, client: &Client) -> Outcome<Option<PathBuf>> {
-        let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+        let map = client.cluster_map().await?;
         if is_closed(&map) {
             return Ok(None);
         }
@@ -127,13 +127,13 @@ impl Context {
                 let with_secret = self.connect_with_secret(&path).await;
                 with_secret.or_else(|refused| connected.map_err(|_| refused))
             }
-            None => connected.map_err(|error| failure("", error)),
+            None => connected.map_err(Failure::from),
         }
     }
 
     async fn connect_with_secret(&self, path: &Path) -> Outcome<Client> {
         let secret = eggs_embedded::load_secret(path).map_err(|error| Failure::refused("", error))?;
-        self.connect(Some(secret)).await.map_err(|error| failure("", error))
+        self.connect(Some(secret)).await.map_err(Failure::from)
     }
 
     async fn connect(&self, secret: Option<ClusterSecret>) -> Result<Client, ClientError> {

@@ -7,7 +7,7 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use eggs_client::Refusal;
+use eggs_client::{ClientError, Refusal};
 use eggs_proto::Time;
 use eggs_trees::moment::CreatedLater;
 use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, posix_words, times};
@@ -165,6 +165,13 @@ impl From<eggs_trees::Error> for Failure {
             ErrorKind::Stopped => Failure::OutputClosed,
             _ => Failure::refused(error.subject(), reason),
         }
+    }
+}
+
+/// For an error that is about no path.
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        eggs_trees::Error::of("", error).into()
     }
 }
 

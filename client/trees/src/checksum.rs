@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use sha2::Digest as _;
 
 use crate::options::options;
-use crate::{ClusterPath, Error, Result, Trees};
+use crate::{About, ClusterPath, Error, Result, Trees};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
@@ -46,7 +46,7 @@ impl Trees {
         options: &'a ChecksumOptions,
     ) -> BoxFuture<'a, Result<Checksum>> {
         Box::pin(async move {
-            let file = view.open(path.as_bytes()).await.map_err(|error| Error::of(path, error))?;
+            let file = view.open(path.as_bytes()).await.about(path)?;
             let metadata = file.metadata().clone();
             if let Some(crc) =
                 metadata.crc.filter(|_| options.algorithm == Algorithm::Crc32 && !options.always_read)
@@ -54,7 +54,7 @@ impl Trees {
                 return Ok(Checksum { hex: format!("{crc:08x}"), metadata });
             }
             let (mut sum, mut stream) = (Sum::new(options.algorithm), file.stream(0));
-            while let Some(bytes) = stream.next().await.map_err(|error| Error::of(path, error))? {
+            while let Some(bytes) = stream.next().await.about(path)? {
                 // Computing takes longer than reading, so it runs on a thread where no other task waits.
                 let summed = tokio::task::spawn_blocking(move || {
                     sum.update(&bytes);

@@ -15,7 +15,7 @@ use crate::transfer::Transfer;
 use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
 use crate::transfer::sending::{Original, Sending};
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Result, TreePath, Trees, xattrs};
+use crate::{About, ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Result, TreePath, Trees, xattrs};
 
 impl Trees {
     /// Copies a file, link or directory within the cluster, with its permissions and the extended attributes of users.
@@ -77,7 +77,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
     };
     // Writing now does not change the past.
     let is_now = view.time().is_unset();
-    let found = view.stat(source).await.map_err(|error| Error::of(source, error))?;
+    let found = view.stat(source).await.about(source)?;
     if !found.is_directory() {
         let is_read = !recursive || !is_link_or_special(found.inode);
         if is_now && (source == to || is_read && is_same_file(client, source, to).await?) {
@@ -86,7 +86,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
         if is_read {
             return copier.copy_file(source, to).await;
         }
-        let into = client.directory(to.parent()).await.map_err(|error| Error::of(to, error))?;
+        let into = client.directory(to.parent()).await.about(to)?;
         return copier.copy_inode(found.inode, Some(&found), &source.into(), &to.into(), &into).await;
     }
     if !recursive {
@@ -96,11 +96,11 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
         return Err(Error::refused(to, INTO_ITSELF));
     }
     let above = to.parent();
-    let parent = client.directory(&above).await.map_err(|error| Error::of(&above, error))?;
+    let parent = client.directory(&above).await.about(&above)?;
     // Its path may lead there through links.
     let existing = client.directory(to).await.ok();
     let nearest = existing.as_ref().unwrap_or(&parent).inode();
-    if is_now && is_below(client, nearest, found.inode).await.map_err(|error| Error::of(&above, error))? {
+    if is_now && is_below(client, nearest, found.inode).await.about(&above)? {
         return Err(Error::refused(to, INTO_ITSELF));
     }
     let node = copier.node(found.inode, Some(&found), source.into(), to.into(), parent);
@@ -120,7 +120,7 @@ async fn is_same_file(client: &Client, one: &ClusterPath, other: &ClusterPath) -
         Err(error) if error.refusal().is_some() => return Ok(false),
         Err(error) => return Err(Error::of(other, error)),
     };
-    let one = client.open(one.as_bytes()).await.map_err(|error| Error::of(one, error))?;
+    let one = client.open(one.as_bytes()).await.about(one)?;
     Ok(one.inode() == other)
 }
 
@@ -206,9 +206,9 @@ impl CopyTree {
     async fn copy_file(&self, from: &ClusterPath, to: &ClusterPath) -> Result {
         let client = self.view.client();
         let to = &named_file(client, to, self.replace).await?;
-        let file = self.view.open(from).await.map_err(|error| Error::of(from, error))?;
+        let file = self.view.open(from).await.about(from)?;
         self.transfer.progress.expect_bytes(file.size());
-        let into = client.directory(to.parent()).await.map_err(|error| Error::of(to, error))?;
+        let into = client.directory(to.parent()).await.about(to)?;
         self.send(&file, Some(file.metadata()), &from.into(), &to.into(), &into).await
     }
 
@@ -223,24 +223,23 @@ impl CopyTree {
     ) -> Result {
         let (client, name, options) =
             (self.view.client(), to.name().unwrap_or_default(), self.options(found, None));
-        let (on_source, on_copy) = (|error| Error::of(from, error), |error| Error::of(to, error));
         let made = match inode.special_file() {
             Some(special) => {
                 let device = match found {
                     Some(found) => found.device,
-                    None => self.view.stat_inode(inode).await.map_err(on_source)?.device,
+                    None => self.view.stat_inode(inode).await.about(from)?.device,
                 };
-                into.mknod(name, special, device, &options).await.map_err(on_copy)?.inode
+                into.mknod(name, special, device, &options).await.about(to)?.inode
             }
             None => {
-                let target = client.read_link_inode(inode).await.map_err(on_source)?;
-                into.symlink(name, &target, &options).await.map_err(on_copy)?
+                let target = client.read_link_inode(inode).await.about(from)?;
+                into.symlink(name, &target, &options).await.about(to)?
             }
         };
         // These do not get their access times when they are made.
         if let Some(atime) = self.access_time(found) {
             let changes = AttributeChanges { atime: Some(atime), ..AttributeChanges::default() };
-            client.set_attributes_inode(made, changes).await.map_err(on_copy)?;
+            client.set_attributes_inode(made, changes).await.about(to)?;
         }
         self.transfer.copied(0);
         Ok(())
@@ -263,7 +262,7 @@ impl CopyTree {
         let _room = self.transfer.budget.room(size).await;
         self.transfer.progress.expect_bytes(size);
         let opened = walk::open_listed(&self.view, listed_in, &entry).await;
-        let Some(file) = opened.map_err(|error| Error::of(&from, error))? else { return Ok(()) };
+        let Some(file) = opened.about(&from)? else { return Ok(()) };
         // The file may have replaced the one that was listed.
         let found = if file.inode() == entry.target { listed } else { Some(file.metadata()) };
         self.send(&file, found, &from, &to, into).await
@@ -292,7 +291,7 @@ impl Visitor for CopyTree {
             Some(name) => make_or_find(&node.parent, name, node.attributes, node.more.clone()).await,
             None => Ok(node.parent.clone()),
         };
-        let directory = directory.map_err(|error| Error::of(&node.to, error))?;
+        let directory = directory.about(&node.to)?;
         node.made = Some(directory.inode());
         let mut listing = self.view.list_inode(node.source, with_attributes());
         while let Some(page) =
@@ -321,8 +320,7 @@ impl Visitor for CopyTree {
             atime: node.more.atime,
             ..AttributeChanges::default()
         };
-        let set = self.view.client().set_attributes_inode(made, changes).await;
-        set.map_err(|error| Error::of(&node.to, error))
+        self.view.client().set_attributes_inode(made, changes).await.about(&node.to)
     }
 }
 

@@ -212,6 +212,23 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+/// Names the subject of an error of the client or of this host.
+pub trait About<T> {
+    fn about(self, subject: impl fmt::Display) -> Result<T>;
+}
+
+impl<T> About<T> for Result<T, ClientError> {
+    fn about(self, subject: impl fmt::Display) -> Result<T> {
+        self.map_err(|error| Error::of(subject, error))
+    }
+}
+
+impl<T> About<T> for io::Result<T> {
+    fn about(self, subject: impl fmt::Display) -> Result<T> {
+        self.map_err(|error| Error::io(subject, &error))
+    }
+}
+
 /// The error of an operation, with the summary of what it did all the same.
 #[derive(Debug, Clone)]
 pub struct Failed<S>(Box<(Error, S)>);

@@ -23,7 +23,7 @@ use crate::overlap::{CopyEnds, Direction};
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{ClusterPath, Copied, CopyOptions, Error, Event, Failed, Hint, Result, Trees};
+use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Failed, Hint, Result, Trees};
 use files::{Downloader, Listed};
 use large::{begin_to_fill, is_half_filled};
 
@@ -68,7 +68,7 @@ async fn get(
         run.is_refused(plan.add(source).await)?;
     }
     let fetch = |(path, local): (ClusterPath, PathBuf)| async move {
-        let file = downloader.view.open(&path).await.map_err(|error| Error::of(&path, error))?;
+        let file = downloader.view.open(&path).await.about(&path)?;
         progress.expect_bytes(file.size());
         let _room = budget.room(file.size()).await;
         match is_directory {
@@ -116,11 +116,11 @@ impl GetPlan<'_> {
     /// Decides what to do with a source. A pipe, socket or device is made at once.
     async fn add(&mut self, source: &ClusterPath) -> Result {
         let Downloader { transfer, view, no_clobber } = self.downloader;
-        let mut found = view.stat(source).await.map_err(|error| Error::of(source, error))?;
+        let mut found = view.stat(source).await.about(source)?;
         if found.is_symlink()
             && let Ok(directory) = view.directory(source).await
         {
-            found = view.stat_inode(directory.inode()).await.map_err(|error| Error::of(source, error))?;
+            found = view.stat_inode(directory.inode()).await.about(source)?;
         }
         let local = |is_inside: bool| match source.name() {
             _ if !is_inside => Ok(self.destination.to_owned()),
@@ -175,11 +175,10 @@ impl Visitor for Downloader {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let on_local = |error: std::io::Error| Error::io(node.local.display(), &error);
-        let short = ShortPath::to(&node.local).map_err(on_local)?;
+        let short = ShortPath::to(&node.local).about(node.local.display())?;
         let may_overwrite = !self.no_clobber && short.path().is_dir();
         match node.attributes {
-            Some(_) => make_or_tidy(short.path()).map_err(on_local)?,
+            Some(_) => make_or_tidy(short.path()).about(node.local.display())?,
             None => remove_leftovers(short.path()),
         }
         let mut listing = self.view.list_inode(node.inode, with_attributes());
@@ -220,7 +219,7 @@ impl Visitor for Downloader {
     async fn leave(&self, node: &Node, _: bool) -> Result {
         let Some(attributes) = &node.attributes else { return Ok(()) };
         let given = attributes.give_to_path(&node.local);
-        self.transfer.lacks(given.map_err(|error| Error::io(node.local.display(), &error))?);
+        self.transfer.lacks(given.about(node.local.display())?);
         Ok(())
     }
 }

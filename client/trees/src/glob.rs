@@ -4,7 +4,7 @@ use eggs_client::{ListOptions, Refusal, View};
 use eggs_glob::Pattern;
 
 use crate::path::ClusterPath;
-use crate::{Error, Result};
+use crate::{About, Error, Result};
 
 /// The most paths that one pattern may match: they are held in memory.
 const MATCHES_MAX: usize = 1_000_000;
@@ -122,7 +122,7 @@ async fn names_in(
         }
         Err(error) => return Err(Error::of(directory, error)),
     };
-    while let Some(page) = listing.next_page().await.map_err(|error| Error::of(directory, error))? {
+    while let Some(page) = listing.next_page().await.about(directory)? {
         let names = page.into_iter().map(|entry| entry.name);
         let names = names.filter(|name| pattern.matches(name) && (name[0] != b'.' || text[0] == b'.'));
         let mut paths: Vec<ClusterPath> = names.map(|name| directory.join(&name)).collect();

@@ -4,7 +4,7 @@ use eggs_client::{Came, Client, Version, Versions};
 use eggs_proto::Time;
 use futures_util::future::BoxFuture;
 
-use crate::{ClusterPath, Error, Hint, Result, Trees};
+use crate::{About, ClusterPath, Error, Hint, Result, Trees};
 
 /// The versions of one name, newest first. They are read as they are asked for, since a name may have had millions.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Trees {
     /// Fails if the name has no version that is kept.
     pub fn history<'a>(&'a self, path: &'a ClusterPath, at: Time) -> BoxFuture<'a, Result<History>> {
         Box::pin(async move {
-            let (client, on_path) = (self.client.clone(), |error| Error::of(path, error));
+            let client = self.client.clone();
             if path.is_root() {
                 return Err(Error::refused(path, "the root directory has no versions"));
             }
@@ -54,17 +54,17 @@ impl Trees {
                     return Err(Error::refused(path.parent(), "no such file or directory")
                         .with_hint(Hint::LookEarlier));
                 }
-                versions => versions.map_err(on_path)?,
+                versions => versions.about(path)?,
             };
             let is_at_newest = at.is_unset() || {
                 let now = client.directory(path.parent().as_bytes()).await;
                 now.is_ok_and(|now| now.inode() == versions.directory())
             };
-            let next = versions.next().await.map_err(on_path)?;
+            let next = versions.next().await.about(path)?;
             let is_free = is_at_newest && next.as_ref().is_some_and(|newest| newest.died_at.is_some());
             let history = History { client, path: path.clone(), versions, next, is_at_newest, is_free };
             if history.next.is_none() {
-                history.check_kept(Time::ZERO.next()).await.map_err(on_path)?;
+                history.check_kept(Time::ZERO.next()).await.about(path)?;
                 return Err(Error::refused(path, "no such file or directory, now or in the past"));
             }
             Ok(history)
@@ -76,7 +76,7 @@ impl History {
     /// The next older version; `None` after the oldest.
     pub async fn next(&mut self) -> Result<Option<Revision>> {
         let Some(version) = self.next.take() else { return Ok(None) };
-        self.next = self.versions.next().await.map_err(|error| Error::of(&self.path, error))?;
+        self.next = self.versions.next().await.about(&self.path)?;
         let earlier = match self.next.is_none() && version.came == Came::Created {
             true => self.earlier(version.created_at).await,
             false => Earlier::Known,

@@ -13,7 +13,7 @@ use crate::options::options;
 use crate::path::behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees};
 
 options! {
     /// Options of [`Trees::walk`]. All are off at first.
@@ -47,7 +47,7 @@ impl Trees {
             });
             let result = async {
                 let real = behind_links(&tree.view, path).await?;
-                let root = tree.view.directory(&real).await.map_err(|error| Error::of(path, error))?;
+                let root = tree.view.directory(&real).await.about(path)?;
                 tree.run.report(Event::Listing(&path.into()))?;
                 let root = tree.open(root.inode(), path.into(), 1).await?;
                 walk::visit(tree.clone(), vec![root], &tree.run).await

@@ -7,7 +7,7 @@ use eggs_client::{DirectoryPolicies, Explanation, FetchEnd, Metadata, Span, View
 use eggs_proto::{InodeType, policy};
 use futures_util::future::BoxFuture;
 
-use crate::{ClusterPath, Disks, Error, Result, Trees};
+use crate::{About, ClusterPath, Disks, Error, Result, Trees};
 
 /// The result of [`Trees::inspect`].
 #[derive(Debug)]
@@ -31,8 +31,8 @@ impl Trees {
     /// Everything about a path. A link at its end is not followed.
     pub fn inspect<'a>(&'a self, view: &'a View, path: &'a ClusterPath) -> BoxFuture<'a, Result<Inspection>> {
         Box::pin(async move {
-            let (client, on_path) = (view.client(), |error| Error::of(path, error));
-            let resolved = view.lookup(path.as_bytes()).await.map_err(on_path)?;
+            let client = view.client();
+            let resolved = view.lookup(path.as_bytes()).await.about(path)?;
             let metadata = resolved.metadata;
             if path.means_directory() && !metadata.is_directory() {
                 return Err(Error::refused(path, "not a directory"));
@@ -43,15 +43,15 @@ impl Trees {
                     effective: policy::inherit(resolved.policies, &policy::defaults()),
                 })),
                 InodeType::File => {
-                    let spans = client.spans(resolved.inode).await.map_err(on_path)?;
+                    let spans = client.spans(resolved.inode).await.about(path)?;
                     let disks = match spans.iter().any(|span| span.blocks.is_some()) {
-                        true => Disks::of(client.cluster_map().await.map_err(on_path)?),
+                        true => Disks::of(client.cluster_map().await.about(path)?),
                         false => Disks::default(),
                     };
                     Details::File(spans, disks)
                 }
                 InodeType::Symlink => {
-                    Details::Symlink(client.read_link_inode(resolved.inode).await.map_err(on_path)?)
+                    Details::Symlink(client.read_link_inode(resolved.inode).await.about(path)?)
                 }
             };
             Ok(Inspection { metadata, details })

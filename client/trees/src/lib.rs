@@ -87,7 +87,7 @@ pub use copy_options::{Copied, CopyOptions, NotKept};
 pub use directory_paths::DirectoryPaths;
 pub use eggs_glob::Pattern;
 pub use entries::{ListedEntry, Totals};
-pub use error::{Error, ErrorKind, Failed, Hint, Result, posix_words};
+pub use error::{About, Error, ErrorKind, Failed, Hint, Result, posix_words};
 pub use find::FindOptions;
 pub use history::{Earlier, History, Revision};
 pub use in_order::WalkOptions;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees};
 
 /// Symbolic links read at the same time.
 const LINKS_AT_ONCE: usize = 16;
@@ -105,7 +105,7 @@ impl Lister {
         if self.options.dead && is_gone && self.deaths(path).await? {
             return Ok(());
         }
-        let found = found.map_err(|error| Error::of(path, error))?;
+        let found = found.about(path)?;
         let mut inode = found.inode;
         if inode.is_symlink() && (path.means_directory() || self.options.follow_link) {
             inode = self.view.directory(path.as_bytes()).await.map_or(inode, |directory| directory.inode());
@@ -139,7 +139,7 @@ impl Lister {
         let options = ListOptions { dead, since, until, attributes, ..ListOptions::default() };
         let (mut listing, mut all) = (self.view.list_inode(inode, options), Vec::new());
         let end = loop {
-            let page = match listing.next_page().await.map_err(|error| Error::of(path, error)) {
+            let page = match listing.next_page().await.about(path) {
                 Ok(Some(page)) => page,
                 Ok(None) => break Ok(()),
                 // Some names have lost their versions of then. The others are reported before that error.
@@ -177,10 +177,9 @@ impl Lister {
         // The cluster gets no period, so that a name that died at another time is not called missing.
         let (prefix, attributes) = (name.to_vec().into(), self.options.details);
         let options = ListOptions { dead: true, prefix, attributes, ..ListOptions::default() };
-        let on_path = |error| Error::of(path, error);
-        let mut listing = self.view.list(path.parent().as_bytes(), options).await.map_err(on_path)?;
+        let mut listing = self.view.list(path.parent().as_bytes(), options).await.about(path)?;
         let mut has_died = false;
-        while let Some(page) = listing.next_page().await.map_err(on_path)? {
+        while let Some(page) = listing.next_page().await.about(path)? {
             // Longer names that begin with this one come after it.
             let count = page.iter().take_while(|entry| entry.name[..] == *name).count();
             let is_last = count < page.len();

@@ -18,7 +18,7 @@ use eggs_proto::{Device, SpecialFile};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::{Error, Result};
+use crate::{About, Error, Result};
 
 /// Why the root cannot be copied into a directory.
 pub(crate) const NO_NAME: &str = "has no name; give the full path of the destination";
@@ -119,7 +119,7 @@ pub(crate) fn special_file(found: &std::fs::Metadata) -> Option<(SpecialFile, De
 pub(crate) fn own_name(path: &Path) -> Result<Bytes> {
     let real = match path.file_name() {
         Some(_) => path.to_owned(),
-        None => path.canonicalize().map_err(|error| Error::io(path.display(), &error))?,
+        None => path.canonicalize().about(path.display())?,
     };
     let name = real.file_name().ok_or_else(|| Error::refused(path.display(), NO_NAME))?;
     Ok(Bytes::copy_from_slice(name.as_bytes()))

@@ -9,7 +9,7 @@ use eggs_proto::Time;
 
 use crate::path::quoted;
 use crate::times::Typed;
-use crate::{ClusterPath, Error, Hint, Result};
+use crate::{About, ClusterPath, Error, Hint, Result};
 
 /// Says that the name of a snapshot follows, also if that reads as a time.
 const SNAPSHOT: &str = "snapshot:";
@@ -75,7 +75,7 @@ impl Moment {
             Err(why) => return self.snapshot(client, paths, why).await.map(of_instant),
         };
         // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
-        client.resolve("/").await.map_err(|error| Error::of("/", error))?;
+        client.resolve("/").await.about("/")?;
         of_time(time, client.now()).map_err(Error::invalid)
     }
 

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 use crate::path::unescape;
 use crate::transfer::destination::INTO_ITSELF;
-use crate::{ClusterPath, Error, Hint, Result, local};
+use crate::{About, ClusterPath, Error, Hint, Result, local};
 
 /// Why a sync that removes files is refused.
 pub(crate) const SOURCE_INSIDE: &str = "the source is inside the destination";
@@ -196,7 +196,7 @@ async fn is_of(client: &Client, mounted: &Mounted) -> Result<bool> {
     if known.iter().any(|known| known.alive && known.report.host == host && known.report.source == source) {
         return Ok(true);
     }
-    let map = client.cluster_map().await.map_err(|error| Error::of("", error))?;
+    let map = client.cluster_map().await.about("")?;
     let mut ours = resolved(map.stores.into_iter().map(|store| store.address).collect()).await;
     // The cluster may be on another host, and then these addresses mean something else here.
     ours.retain(|address| !address.ip().is_loopback());

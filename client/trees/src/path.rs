@@ -9,7 +9,7 @@ use std::str::FromStr;
 use eggs_client::{Metadata, View};
 use eggs_proto::names::{self, NameError};
 
-use crate::{Error, Hint, Result};
+use crate::{About, Error, Hint, Result};
 
 /// Marks a path as one in the cluster. `sync` needs it, and the other commands accept it.
 pub const IN_CLUSTER: &str = "eggs:";
@@ -120,7 +120,7 @@ pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath
 /// The attributes of what a path leads to, behind links.
 pub(crate) async fn stat_behind_links(view: &View, path: &ClusterPath) -> Result<Metadata> {
     let real = behind_links(view, path).await?;
-    view.stat(real.as_bytes()).await.map_err(|error| Error::of(path, error))
+    view.stat(real.as_bytes()).await.about(path)
 }
 
 /// The path in `eggs:/path`, for an operand that is not always a path in the cluster.

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::policy_text::{self as text, KINDS, Parsed};
 use crate::retention::collect_and_estimate;
 use crate::run::Run;
-use crate::{ClusterPath, Collectable, Error, Result, Trees};
+use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
 /// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `keep=30d`,
 /// `versions=100`, `daily=7`, `weekly=5`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
@@ -141,22 +141,22 @@ impl Trees {
         change: &'a PolicyChange,
     ) -> BoxFuture<'a, Result<PoliciesChanged>> {
         Box::pin(async move {
-            let (client, on_path) = (&self.client, |error| Error::of(path, error));
+            let client = &self.client;
             let PolicyChange { stored, kept, unset_words, at_once } = change;
             let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
             // This comes first: if it is refused, nothing has been changed.
             if is_about_past {
                 let Kept { keep_ns, versions, daily, weekly } = *kept;
                 let past = KeptPast { time: keep_ns.map(Duration::from_nanos), versions, daily, weekly };
-                client.set_retention(path, past, unset_words, *at_once).await.map_err(on_path)?;
+                client.set_retention(path, past, unset_words, *at_once).await.about(path)?;
             }
             for (kind, value) in stored {
-                client.set_policy(path, *kind, value.clone()).await.map_err(on_path)?;
+                client.set_policy(path, *kind, value.clone()).await.about(path)?;
             }
-            let policies = client.policies(path).await.map_err(on_path)?;
+            let policies = client.policies(path).await.about(path)?;
             let mut changed = PoliciesChanged { policies, shortages: None, collectable: None };
             if !stored.is_empty() {
-                let map = client.cluster_map().await.map_err(|error| Error::of("", error))?;
+                let map = client.cluster_map().await.about("")?;
                 changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
             }
             if is_about_past {

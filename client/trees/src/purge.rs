@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -123,7 +123,7 @@ impl Visitor for PurgeTree {
         }
         let mut listing =
             self.run.client().list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
-        while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
+        while let Some(page) = listing.next_page().await.about(&node.path)? {
             let deaths = page.iter().filter_map(|entry| Death::of(node.inode, entry)).collect();
             self.purge(node.inode, &node.path, deaths, entered).await?;
         }
@@ -164,7 +164,7 @@ impl PurgeTree {
         let mut listing = None;
         if !path.is_root() {
             let deaths = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await;
-            listing = Some(deaths.map_err(|error| Error::of(path, error))?);
+            listing = Some(deaths.about(path)?);
         }
         let mut deaths = self.due(path, &mut listing).await?;
         match only {
@@ -211,7 +211,7 @@ impl PurgeTree {
     async fn due(&self, path: &ClusterPath, listing: &mut Option<Deaths>) -> Result<Vec<Death>> {
         let mut due = Vec::new();
         while let Some(deaths) = listing.as_mut().filter(|_| due.len() < NAMES_AT_ONCE) {
-            match deaths.next().await.map_err(|error| Error::of(path, error))? {
+            match deaths.next().await.about(path)? {
                 Some(death) => due.extend(Some(death).filter(|death| self.is_due(death))),
                 None => *listing = None,
             }
@@ -221,7 +221,7 @@ impl PurgeTree {
 
     async fn living(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
         let mut listing = self.run.client().list_inode(node.inode, ListOptions::default());
-        while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
+        while let Some(page) = listing.next_page().await.about(&node.path)? {
             let directories = page.into_iter().filter(|entry| entry.target.is_directory());
             entered.children.extend(directories.map(|entry| Node {
                 inode: entry.target,

@@ -28,7 +28,7 @@ use crate::transfer::destination::{make_or_find, named_file, own_attributes};
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
 use crate::xattrs::{self, Xattrs};
-use crate::{ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Progress, Result, Trees};
+use crate::{About, ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Progress, Result, Trees};
 use files::{Uploader, attributes_of};
 
 /// What [`Trees::put`] copies. Every path converts into one.
@@ -134,9 +134,8 @@ impl PutPlan<'_> {
     /// Decides what to do with a source. A pipe or device is copied at once.
     async fn add(&mut self, source: &Path) -> Result {
         let (transfer, destination) = (&self.uploader.transfer, self.destination);
-        let on_local = |error: std::io::Error| Error::io(source.display(), &error);
         check_local(source)?;
-        let metadata = std::fs::metadata(source).map_err(on_local)?;
+        let metadata = std::fs::metadata(source).about(source.display())?;
         // Nothing can be read from a socket, so a recursive copy treats it as in a directory.
         let is_socket = special_file(&metadata).is_some_and(|(special, _)| special == SpecialFile::Socket);
         if is_socket && !self.recursive {
@@ -148,7 +147,7 @@ impl PutPlan<'_> {
                 Some(_) => destination.join(&own_name(source)?),
                 None => destination.clone(),
             };
-            let mut input = tokio::fs::File::open(source).await.map_err(on_local)?;
+            let mut input = tokio::fs::File::open(source).await.about(source.display())?;
             return put_stream(self.uploader, &mut input, &source.display().to_string(), &to).await;
         }
         // A link that was named is followed. An open file that was deleted has no path.
@@ -170,7 +169,7 @@ impl PutPlan<'_> {
             None => {
                 let above = destination.parent();
                 let parent = transfer.client().directory(&above).await;
-                (destination.clone(), Target::In(parent.map_err(|error| Error::of(&above, error))?))
+                (destination.clone(), Target::In(parent.about(&above)?))
             }
         };
         CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
@@ -191,7 +190,7 @@ impl PutPlan<'_> {
         let to = named_file(client, self.destination, uploader.replace).await?;
         let name = to.name().ok_or_else(|| Error::refused(&to, "is a directory"))?;
         let (above, file) = (to.parent(), LocalFile { name: Bytes::copy_from_slice(name), ..file });
-        let parent = client.directory(&above).await.map_err(|error| Error::of(&to, error))?;
+        let parent = client.directory(&above).await.about(&to)?;
         match file.metadata.is_file() {
             true => uploader.put_large(&parent, &above, file).await,
             false => uploader.put_other(&parent, &above, file).await,
@@ -207,7 +206,7 @@ async fn find_directory(client: &Client, path: &ClusterPath, is_needed: bool) ->
             Err(Error::of(path, error))
         }
         Err(_) if is_needed => {
-            client.stat(path).await.map_err(|error| Error::of(path, error))?;
+            client.stat(path).await.about(path)?;
             Err(Error::refused(path, "not a directory"))
         }
         Err(_) => Ok(None),
@@ -258,19 +257,17 @@ impl Visitor for Uploader {
             (Target::Existing(directory), _) => directory.clone(),
             (Target::In(parent), Some(name)) => {
                 let (attributes, more) = (attributes_of(&node.local_metadata), xattrs::more(&node.xattrs));
-                let made = make_or_find(parent, name, attributes, more).await;
-                made.map_err(|error| Error::of(&node.path, error))?
+                make_or_find(parent, name, attributes, more).await.about(&node.path)?
             }
             (Target::In(parent), None) => parent.clone(),
         };
         node.made = Some(directory.inode());
-        let on_local = |error: std::io::Error| Error::io(node.local.display(), &error);
-        let short = ShortPath::to(&node.local).map_err(on_local)?;
+        let short = ShortPath::to(&node.local).about(node.local.display())?;
         let mut entries = None;
         loop {
             let local = short.path().to_owned();
             let page = blocking(move || read_some(&local, entries)).await?;
-            let LocalPage { found, unreadable, not_kept, rest } = page.map_err(on_local)?;
+            let LocalPage { found, unreadable, not_kept, rest } = page.about(node.local.display())?;
             for error in unreadable {
                 entered.broken |= self.transfer.run.is_refused(Err(error))?;
             }
@@ -297,7 +294,6 @@ impl Visitor for Uploader {
         let (Target::In(_), Some(made)) = (&node.target, node.made) else { return Ok(()) };
         let Ok(modified) = node.local_metadata.modified() else { return Ok(()) };
         let changes = AttributeChanges { mtime: Some(file_time(modified)), ..AttributeChanges::default() };
-        let set = self.transfer.client().set_attributes_inode(made, changes).await;
-        set.map_err(|error| Error::of(&node.path, error))
+        self.transfer.client().set_attributes_inode(made, changes).await.about(&node.path)
     }
 }

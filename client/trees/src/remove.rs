@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -66,7 +66,7 @@ async fn remove(run: &Run, path: &ClusterPath, options: &RemoveOptions, removed:
         Some(Refusal::NotFound) if options.ignore_missing => Ok(()),
         Some(Refusal::IsDirectory) if options.recursive => {
             let above = path.parent();
-            let parent = client.directory(&above).await.map_err(|error| Error::of(&above, error))?;
+            let parent = client.directory(&above).await.about(&above)?;
             remove_tree(run, parent, path.into(), options.ignore_missing, removed).await
         }
         Some(Refusal::IsDirectory) => {
@@ -86,7 +86,7 @@ pub(crate) async fn remove_tree(
 ) -> Result {
     let found = match parent.lookup(path.name().unwrap_or_default()).await {
         Err(error) if error.is_not_found() && force => return Ok(()),
-        found => found.map_err(|error| Error::of(&path, error))?,
+        found => found.about(&path)?,
     };
     // This is only a hint for `undelete`, so a refusal, as by a full disk, does not matter.
     match run.client().begin_removal(&found).await {
@@ -129,7 +129,7 @@ impl Visitor for RemoveTree {
         };
         let mut listing = directory.list(ListOptions::default());
         let mut last: Vec<Bytes> = Vec::new();
-        while let Some(page) = listing.next_page().await.map_err(|error| Error::of(&node.path, error))? {
+        while let Some(page) = listing.next_page().await.about(&node.path)? {
             let (below, files): (Vec<_>, Vec<_>) =
                 page.into_iter().partition(|entry| entry.target.is_directory());
             entered.children.extend(below.into_iter().map(|entry| Node {

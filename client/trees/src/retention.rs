@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 pub use self::preview::Collectable;
 pub(crate) use self::preview::collect_and_estimate;
 use crate::policy_text::value_text;
-use crate::{ClusterPath, Error, Result, Trees};
+use crate::{About, ClusterPath, Error, Result, Trees};
 
 /// How long the cluster keeps something that was deleted, as policies and snapshots are now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,20 +48,17 @@ impl Trees {
         path: &'a ClusterPath,
         at: Time,
     ) -> BoxFuture<'a, Result<Option<KeptUntil>>> {
-        Box::pin(
-            async move { kept_until(&self.client, path, at).await.map_err(|error| Error::of(path, error)) },
-        )
+        Box::pin(async move { kept_until(&self.client, path, at).await.about(path) })
     }
 
     /// What still holds in a directory of policies that were set before, on it or on one above.
     pub fn former_policies<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<FormerPolicy>>> {
         Box::pin(async move {
-            let on_path = |error| Error::of(path, error);
-            let Some(retention) = Retention::read(&self.client).await.map_err(on_path)? else {
+            let Some(retention) = Retention::read(&self.client).await.about(path)? else {
                 return Ok(Vec::new());
             };
-            let directory = self.client.directory(path).await.map_err(on_path)?.inode();
-            Ok(former(&retention.rule(directory).await.map_err(on_path)?, retention.now))
+            let directory = self.client.directory(path).await.about(path)?.inode();
+            Ok(former(&retention.rule(directory).await.about(path)?, retention.now))
         })
     }
 }

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::{Error, ErrorKind, Event, Failed, Progress, Result, Trees};
+use crate::{About, Error, ErrorKind, Event, Failed, Progress, Result, Trees};
 
 /// Files of one directory waiting for their turn at the same time.
 const FILES_AT_ONCE: usize = 32;
@@ -69,7 +69,7 @@ impl Run {
         path: impl Display,
         broken: &mut bool,
     ) -> Result<Option<Vec<Entry>>> {
-        match listing.next_page().await.map_err(|error| Error::of(path, error)) {
+        match listing.next_page().await.about(path) {
             Err(error) if listing.has_ended() => {
                 *broken = true;
                 self.tolerate(error).map(|()| None)

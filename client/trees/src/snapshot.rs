@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use crate::options::options;
 use crate::path::escape;
 use crate::retention::collect_soon;
-use crate::{ClusterPath, DirectoryPaths, Error, Result, Trees, times};
+use crate::{About, ClusterPath, DirectoryPaths, Error, Result, Trees, times};
 
 /// The most directories that a refusal names.
 const NAMED_MAX: usize = 8;
@@ -53,8 +53,8 @@ impl Trees {
         options: &'a SnapshotOptions,
     ) -> BoxFuture<'a, Result<Snapshot>> {
         Box::pin(async move {
-            let (client, on_path) = (&self.client, |error| Error::of(path, error));
-            let directory = client.at(options.at).directory(path).await.map_err(on_path)?;
+            let client = &self.client;
+            let directory = client.at(options.at).directory(path).await.about(path)?;
             if !options.at.is_unset() {
                 // No snapshot brings back what was purged. The first page is refused if the directory lacks names. Single names cannot lack
                 // their versions, since the collector takes nothing that died as recently as the oldest instant of a new snapshot.
@@ -64,7 +64,7 @@ impl Trees {
                     .list(ListOptions { page: 1, ..ListOptions::default() })
                     .next_page()
                     .await
-                    .map_err(on_path)?;
+                    .about(path)?;
             }
             let new = Snapshot {
                 name: name.to_owned(),
@@ -78,7 +78,7 @@ impl Trees {
                 },
                 path: escape(path.as_bytes()),
             };
-            client.create_snapshot(new).await.map_err(on_path)
+            client.create_snapshot(new).await.about(path)
         })
     }
 
@@ -86,15 +86,14 @@ impl Trees {
     /// present path of their directory, or `inode 0x…` if it was deleted.
     pub fn snapshots<'a>(&'a self, path: Option<&'a ClusterPath>) -> BoxFuture<'a, Result<Vec<Snapshot>>> {
         Box::pin(async move {
-            let failed = |error| Error::of("", error);
             let mut snapshots = match path {
                 Some(path) => Candidates::by(&self.client, path, None).await?.snapshots,
-                None => self.client.snapshots().await.map_err(failed)?,
+                None => self.client.snapshots().await.about("")?,
             };
             let mut paths = DirectoryPaths::new(&self.client);
             // The janitor knows only the inode.
             for snapshot in snapshots.iter_mut().filter(|snapshot| snapshot.path.is_empty()) {
-                snapshot.path = escape(&paths.directory(snapshot.directory).await.map_err(failed)?);
+                snapshot.path = escape(&paths.directory(snapshot.directory).await.about("")?);
             }
             snapshots.sort_by(|a, b| (&a.path, a.instant).cmp(&(&b.path, b.instant)));
             Ok(snapshots)
@@ -108,13 +107,13 @@ impl Trees {
             let candidates = match of {
                 SnapshotOf::Path(path) => Candidates::by(client, path, Some(name)).await?,
                 SnapshotOf::Inode(inode) => {
-                    let mut snapshots = client.snapshots().await.map_err(|error| Error::of("", error))?;
+                    let mut snapshots = client.snapshots().await.about("")?;
                     snapshots.retain(|snapshot| snapshot.directory == *inode && snapshot.name == name);
                     Candidates { there: None, snapshots }
                 }
             };
             let directory = candidates.only_one(name).map_err(|reason| Error::refused(of, reason))?;
-            client.remove_snapshot(directory, name).await.map_err(|error| Error::of(of, error))?;
+            client.remove_snapshot(directory, name).await.about(of)?;
             collect_soon(client, directory, of).await
         })
     }
@@ -137,7 +136,7 @@ impl Candidates {
             directory => directory.map(|directory| directory.inode()),
         };
         let there = directory.as_ref().ok().copied();
-        let mut all = client.snapshots().await.map_err(|error| Error::of("", error))?;
+        let mut all = client.snapshots().await.about("")?;
         all.retain(|snapshot| name.is_none_or(|name| snapshot.name == name));
         let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
         // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots have no path are listed
@@ -200,7 +199,6 @@ async fn of_deleted(
     path: &ClusterPath,
     mut snapshots: Vec<Snapshot>,
 ) -> Result<Vec<Snapshot>> {
-    let on_path = |error| Error::of(path, error);
     let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|snapshot| snapshot.directory).collect();
     // The directories above may have been deleted, too. They were there at the instant of the snapshot. All snapshots together have at
     // most `PINS_MAX` instants.
@@ -214,13 +212,13 @@ async fn of_deleted(
         let mut deaths = match client.list_deaths(path.as_bytes(), at).await {
             // There was no such directory then.
             Err(error) if error.refusal().is_some() => continue,
-            deaths => deaths.map_err(on_path)?,
+            deaths => deaths.about(path)?,
         };
         if !looked_at.insert(deaths.directory()) {
             continue;
         }
         while !missing.is_empty()
-            && let Some(death) = deaths.next().await.map_err(on_path)?
+            && let Some(death) = deaths.next().await.about(path)?
         {
             if death.owned {
                 missing.remove(&death.target);

@@ -17,7 +17,7 @@ use crate::copy::CopyTree;
 use crate::options::options;
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::{ClusterPath, Error, Failed, Hint, Result, Trees};
+use crate::{About, ClusterPath, Error, Failed, Hint, Result, Trees};
 
 options! {
     /// Options of [`Trees::undelete`]. All are off at first.
@@ -147,7 +147,7 @@ async fn living_directory(
     path: &ClusterPath,
     options: &UndeleteOptions,
 ) -> Result<Option<Top>> {
-    let (at, on_path) = (options.at, |error| Error::of(path, error));
+    let at = options.at;
     if !options.recursive || options.to.is_some() || path.is_root() && at.is_unset() {
         return Ok(None);
     }
@@ -156,17 +156,17 @@ async fn living_directory(
             Ok(undone) => Ok(undone
                 .map(|(inode, since, until)| (inode, Some(UndeletedContents::Removed { since, until })))),
             Err(error) if error.refusal().is_some() => Ok(None),
-            Err(error) => Err(on_path(error)),
+            Err(error) => Err(Error::of(path, error)),
         };
     }
     match client.resolve(path).await {
         Ok(inode) if inode.is_directory() => {
             // Only if it is the directory that was there at that time.
-            let then = client.resolve_at(path, at).await.map_err(on_path)?;
+            let then = client.resolve_at(path, at).await.about(path)?;
             Ok((then.inode == inode).then_some((inode, Some(UndeletedContents::AsOf(at)))))
         }
         Err(error) if !matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => {
-            Err(on_path(error))
+            Err(Error::of(path, error))
         }
         _ => Ok(None),
     }
@@ -174,31 +174,31 @@ async fn living_directory(
 
 /// Restores the name itself.
 async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &UndeleteOptions) -> Result<Top> {
-    let (client, at, on_path) = (tree.run.client(), options.at, |error| Error::of(path, error));
+    let (client, at) = (tree.run.client(), options.at);
     let (inode, mut directory, death) = match client.death_of(path, at).await {
         Ok(death) => (death.target, death.directory, Some(death)),
         Err(error) if error.is_not_found() && at.is_unset() => {
             return Err(not_found(client, path, error).await);
         }
         Err(error) if error.refusal() == Some(Refusal::NotOwned) && !at.is_unset() => {
-            let there = client.resolve_at(path, at).await.map_err(on_path)?;
+            let there = client.resolve_at(path, at).await.about(path)?;
             // Most likely it was given another name near by.
             let near = (there.directory, &(&path.parent()).into());
             let mut found =
                 search(&tree.run, near, at.next(), BTreeSet::from([there.inode]), ENTRIES_MAX).await?;
             let death = found.deaths.remove(&there.inode);
             if death.is_none() && !options.copy_moved {
-                return Err(on_path(error).with_hint(Hint::CopyMoved));
+                return Err(Error::of(path, error).with_hint(Hint::CopyMoved));
             }
             (there.inode, there.directory, death)
         }
-        Err(error) => return Err(on_path(error)),
+        Err(error) => return Err(Error::of(path, error)),
     };
     let to = options.to.as_ref().unwrap_or(path);
     to.name().ok_or_else(|| Error::refused(to, "file exists"))?;
     if options.to.is_some() {
         let above = to.parent();
-        directory = client.directory(&above).await.map_err(|error| Error::of(&above, error))?.inode();
+        directory = client.directory(&above).await.about(&above)?.inode();
     }
     let node = Node { directory, inode, path: to.into() };
     let Some(death) = death else {
@@ -213,7 +213,7 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
     let contents = match at.is_unset() {
         false => Some(UndeletedContents::AsOf(at)),
         true if inode.is_directory() && options.recursive => {
-            let since = client.removal_began(&death).await.map_err(on_path)?;
+            let since = client.removal_began(&death).await.about(path)?;
             Some(UndeletedContents::Removed { since, until: death.died_at })
         }
         true => None,

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 
 use crate::local::notes::{Begun, Note};
-use crate::{ClusterPath, Error, Result, Trees};
+use crate::{About, ClusterPath, Error, Result, Trees};
 
 /// Shards that are asked at the same time.
 const SHARDS_AT_ONCE: usize = 32;
@@ -52,14 +52,14 @@ impl Trees {
     pub fn remove_unfinished<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let (client, above, name) = (&self.client, path.parent(), path.name().unwrap_or_default());
-            let directory = client.directory(&above).await.map_err(|error| Error::of(&above, error))?;
+            let directory = client.directory(&above).await.about(&above)?;
             let (note, file, cookie) = match Note::take_put(client.cluster_id(), directory.inode(), name) {
                 Some((note, Some(Begun::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),
                 Some(_) => return Ok(false),
                 None => return Err(Error::refused(path, "a copy to it is in progress")),
             };
             client.abandon(Unfinished { file, cookie }).await;
-            let left = client.eden_files(file.shard().0).await.map_err(|error| Error::of(path, error))?;
+            let left = client.eden_files(file.shard().0).await.about(path)?;
             if left.iter().any(|left| left.file == file.0 && !left.expired) {
                 return Err(Error::refused(path, "the cluster has not removed it yet; try again"));
             }

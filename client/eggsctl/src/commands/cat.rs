@@ -9,10 +9,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::OnceCell;
 
 use crate::cli::AtArg;
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::Context;
+use crate::failure::Outcome;
 use crate::output::Out;
-use eggs_trees::{ClusterPath, glob};
+use eggs_trees::{About, ClusterPath, glob};
 
 const STDIN_BYTES: usize = 256 << 10;
 
@@ -82,14 +82,14 @@ impl Cat {
     }
 
     async fn file(&self, view: &View, path: &ClusterPath, out: &Out) -> Outcome {
-        let file = view.open(path.as_bytes()).await.map_err(|error| failure(path, error))?;
+        let file = view.open(path.as_bytes()).await.about(path)?;
         let mut left = self.length.unwrap_or(u64::MAX).min(file.size().saturating_sub(self.offset));
         if left == 0 {
             return Ok(());
         }
         let mut stream = file.stream(self.offset);
         while left > 0
-            && let Some(bytes) = stream.next().await.map_err(|error| failure(path, error))?
+            && let Some(bytes) = stream.next().await.about(path)?
         {
             let taken = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
             left -= taken as u64;
@@ -103,8 +103,7 @@ impl Cat {
         let mut buffer = vec![0; STDIN_BYTES];
         let (mut skip, mut left) = (self.offset, self.length.unwrap_or(u64::MAX));
         while left > 0 {
-            let read =
-                input.read(&mut buffer).await.map_err(|error| Failure::io("standard input", &error))?;
+            let read = input.read(&mut buffer).await.about("standard input")?;
             if read == 0 {
                 break;
             }

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use eggs_chaos::{Settings, Verdict};
 use eggs_daemon::CancellationToken;
+use eggs_trees::About;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::knobs::KnobArgs;
@@ -182,10 +183,9 @@ impl Demo {
 /// Prepares for work that has mounts: returns what a signal cancels, and allows many open files.
 fn signals() -> Outcome<CancellationToken> {
     eggs_daemon::descriptors::raise_limit();
-    let failure = |error| Failure::io("signals", &error);
-    let stop = eggs_daemon::signal::shutdown().map_err(failure)?;
+    let stop = eggs_daemon::signal::shutdown().about("signals")?;
     if !ignores_hangup() {
-        let (mut hangup, stop) = (signal(SignalKind::hangup()).map_err(failure)?, stop.clone());
+        let (mut hangup, stop) = (signal(SignalKind::hangup()).about("signals")?, stop.clone());
         // This task is not joined: it waits as long as the process lives.
         tokio::spawn(async move {
             hangup.recv().await;

@@ -8,7 +8,7 @@ use eggs_report::view::is_closed;
 use eggs_shuckle_core::hosts;
 
 use crate::cli::SecretArgs;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::count;
 use crate::prompt;
@@ -36,12 +36,12 @@ pub struct Close {
 impl Close {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+        let map = client.cluster_map().await?;
         if is_closed(&map) {
             return context.out.line("the cluster is already closed");
         }
         if !self.yes {
-            let users = client.users().await.map_err(|error| failure("", error))?.len() as u64;
+            let users = client.users().await?.len() as u64;
             let question = format!(
                 "eggsctl: {}: {} (`eggsctl user ls`). Whoever has no login is refused from now on, and this cannot be undone. Close the cluster?",
                 context.out.command,
@@ -51,7 +51,7 @@ impl Close {
                 return Err(Failure::refused("", "not confirmed: the cluster stays open"));
             }
         }
-        client.close_cluster().await.map_err(|error| failure("", error))?;
+        client.close_cluster().await?;
         context.out.line("the cluster is closed")?;
         // A host that went down a moment ago may be in the new map only.
         let map = client.cluster_map().await.unwrap_or(map);

@@ -1,9 +1,9 @@
 //! `create-test-file`: a small file stored in every way there is.
 
 use clap::Args;
-use eggs_trees::ClusterPath;
+use eggs_trees::{About, ClusterPath};
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 
 /// Create a small file of three spans, each stored in a different way
@@ -21,7 +21,7 @@ impl CreateTestFile {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
         let path = &self.path;
-        client.create_test_file(path.as_bytes()).await.map_err(|error| failure(path, error))?;
+        client.create_test_file(path.as_bytes()).await.about(path)?;
         Ok(())
     }
 }

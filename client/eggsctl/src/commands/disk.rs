@@ -7,7 +7,7 @@ use eggs_trees::policy::shortages;
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster::{self, disk_table, sort_disks};
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
@@ -162,8 +162,8 @@ impl Chosen {
         if is_careful {
             disks::check_removal(&map, &ids)?;
         }
-        client.set_flags(&ids, set, clear).await.map_err(|error| failure("", error))?;
-        let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+        client.set_flags(&ids, set, clear).await?;
+        let map = client.cluster_map().await?;
         let takes_away = set & (flags::DECOMMISSIONED | flags::NO_WRITE) != 0;
         let warnings = match client.policies("/").await {
             Ok(policies) if takes_away => shortages(&policies.effective, &map.block_services),
@@ -181,7 +181,7 @@ impl Chosen {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
-        client.forget_block_services(&ids).await.map_err(|error| failure("", error))?;
+        client.forget_block_services(&ids).await?;
         if self.json.json { print(context, map, &ids, true) } else { Ok(()) }
     }
 

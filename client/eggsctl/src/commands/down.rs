@@ -6,7 +6,7 @@ use std::time::Instant;
 use clap::Args;
 use eggs_embedded::{Running, StopError};
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 
@@ -50,7 +50,7 @@ impl Down {
         };
         let found = async {
             let client = context.client().await?;
-            let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+            let map = client.cluster_map().await?;
             Ok(eggs_embedded::data_of(client.cluster_id(), &map))
         };
         match found.await {

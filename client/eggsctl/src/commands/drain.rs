@@ -3,11 +3,12 @@
 use clap::Args;
 use eggs_proto::BlockServiceId;
 use eggs_report::{LeftOnHost, drain_host};
+use eggs_trees::About;
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::count;
 
@@ -48,12 +49,11 @@ struct JsonDrain<'a> {
 impl Drain {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let on_host = |error| failure(&self.host, error);
-        let disks = drain_host(client, &self.host, self.undo).await.map_err(on_host)?;
+        let disks = drain_host(client, &self.host, self.undo).await.about(&self.host)?;
         if !self.undo && !self.no_wait {
             cluster::wait(context, client).until_drained(&self.host).await?;
         }
-        let left = LeftOnHost::of(&client.cluster_map().await.map_err(on_host)?, &self.host);
+        let left = LeftOnHost::of(&client.cluster_map().await.about(&self.host)?, &self.host);
         if self.json.json {
             context.out.json(&JsonDrain {
                 host: &self.host,

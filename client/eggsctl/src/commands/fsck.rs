@@ -8,7 +8,7 @@ use eggs_client::FsckReport;
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::count;
 
@@ -66,7 +66,7 @@ impl Fsck {
         if let Some(bar) = bar {
             bar.finish_and_clear();
         }
-        let report = report.map_err(|error| failure("", error))?;
+        let report = report?;
         let out = &context.out;
         if !report.findings.is_empty() {
             out.fail();

@@ -4,13 +4,13 @@ use clap::{Args, Subcommand};
 use eggs_client::upkeep::Upkeep;
 use eggs_report::{Collection, Job, heard_map, old_policies};
 use eggs_trees::path::{escape, quoted};
-use eggs_trees::{ClusterPath, Event};
+use eggs_trees::{About, ClusterPath, Event};
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster::{collection_line, more_old_policies};
-use crate::context::{Context, failure};
-use crate::failure::Outcome;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, Out, count, json_time, size};
 
 /// What to do about a full cluster.
@@ -84,7 +84,7 @@ impl Gc {
             GcCommand::Run(run) => run.begin(context).await,
             GcCommand::Pause(pause) => {
                 let client = context.admin(&pause.secret).await?;
-                client.pause_collection(true).await.map_err(|error| failure("", error))
+                client.pause_collection(true).await.map_err(Failure::from)
             }
         }
     }
@@ -128,16 +128,15 @@ struct JsonDue {
 impl GcRun {
     async fn begin(&self, context: &Context) -> Outcome {
         let mut client = context.client().await?.clone();
-        let on_path = |error| failure(&self.path, error);
         // A mistyped path must not end a pause.
-        let directory = client.directory(self.path.as_bytes()).await.map_err(on_path)?.inode();
+        let directory = client.directory(self.path.as_bytes()).await.about(&self.path)?.inode();
         let map = heard_map(&client).await?;
         if map.collection_paused {
             client = context.new_admin(&self.secret).await?;
-            client.pause_collection(false).await.map_err(|error| failure("", error))?;
+            client.pause_collection(false).await?;
         }
         let words = escape(self.path.as_bytes());
-        let job = Upkeep::new(&client).put_collection(directory, &words).await.map_err(on_path)?;
+        let job = Upkeep::new(&client).put_collection(directory, &words).await.about(&self.path)?;
         match self.json.json {
             true => context.out.json(&Job::of(&job)),
             false => context.out.line(format_args!("{words}: `eggsctl gc status` shows the progress")),

@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
 use eggs_client::Replace;
-use eggs_trees::ClusterPath;
 use eggs_trees::path::marked;
+use eggs_trees::{About, ClusterPath};
 
-use crate::context::{Context, create_options, failure};
+use crate::context::{Context, create_options};
 use crate::destination::is_directory;
 use crate::failure::{Failure, Outcome};
 
@@ -42,7 +42,7 @@ impl Ln {
         }
         let replace = if self.force { Replace::File } else { Replace::Refuse };
         let options = create_options(0o777, None, replace);
-        client.symlink(path.as_bytes(), target, &options).await.map_err(|error| failure(&path, error))?;
+        client.symlink(path.as_bytes(), target, &options).await.about(&path)?;
         Ok(())
     }
 }

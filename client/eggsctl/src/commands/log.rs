@@ -4,12 +4,12 @@ use clap::Args;
 use eggs_client::{Came, OtherName, Version, Went};
 use eggs_proto::{InodeType, Time};
 use eggs_trees::path::{escape, quoted};
-use eggs_trees::{ClusterPath, DirectoryPaths, Earlier, Revision, Trees, glob, times};
+use eggs_trees::{About, ClusterPath, DirectoryPaths, Earlier, Revision, Trees, glob, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, json_crc, json_time, size};
 
@@ -94,14 +94,13 @@ impl Log {
         places: &mut DirectoryPaths,
         out: &Out,
     ) -> Outcome {
-        let on_path = |error| failure(path, error);
         let (mut history, zone) = (trees.history(path, at).await?, TimeZone::system());
         for _ in 0..self.number.unwrap_or(u64::MAX) {
             let Some(Revision { version, earlier, can_undelete, .. }) = history.next().await? else { break };
             let [from, to] = other_names(&version);
             let row = Row {
-                from: places.path(from).await.map_err(on_path)?,
-                to: places.path(to).await.map_err(on_path)?,
+                from: places.path(from).await.about(path)?,
+                to: places.path(to).await.about(path)?,
                 command: command(path, &version, can_undelete),
                 version,
                 earlier: earlier.clone(),

@@ -3,7 +3,7 @@
 use clap::Args;
 use eggs_client::{Client, UserRole};
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::prompt;
 
@@ -30,7 +30,7 @@ impl Login {
                 )
                 .await?,
             };
-        let mut login = eggs_client::Login::parse(&line).map_err(|error| failure("", error))?;
+        let mut login = eggs_client::Login::parse(&line)?;
         let file = eggs_client::Login::file();
         let file = file.ok_or_else(|| {
             Failure::Usage("HOME is not set: set EGGS_LOGIN_FILE to the file for the login".to_owned())
@@ -53,7 +53,7 @@ impl Login {
                 }
             }
         };
-        login.save(&file).map_err(|error| failure("", error))?;
+        login.save(&file)?;
         let addresses = login.addresses.join(", ");
         context.out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role.name()))
     }
@@ -66,7 +66,7 @@ async fn role_at(context: &Context, login: &eggs_client::Login, addresses: &[Str
     let connecting = Client::builder().login(login).timeout(timeout).connect();
     let client = context.patiently(addresses, timeout, connecting).await;
     // An open cluster answers everybody.
-    client.map_err(|error| failure("", error))?.role().ok_or_else(|| {
+    client?.role().ok_or_else(|| {
         let why = "permission denied: the cluster does not accept this login; ask an admin for a new one";
         Failure::refused("", why)
     })

@@ -20,7 +20,7 @@ use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager,
 use eggs_proto::Time;
 use eggs_trees::path::quoted;
 use eggs_trees::times::{Typed, typed_duration};
-use eggs_trees::{ClusterPath, posix_words, sizes};
+use eggs_trees::{About, ClusterPath, posix_words, sizes};
 use tokio::io::AsyncReadExt as _;
 
 use crate::cli::AtArg;
@@ -127,7 +127,7 @@ fn ended(code: Option<i32>) -> Outcome {
 
 impl Mount {
     pub async fn run(self, context: &Context) -> Outcome {
-        let stop = eggs_daemon::signal::shutdown().map_err(|error| Failure::io("signals", &error))?;
+        let stop = eggs_daemon::signal::shutdown().about("signals")?;
         match self.process {
             None if self.foreground => {
                 crate::logs::start(context.global.verbose.max(1));
@@ -262,10 +262,9 @@ impl Mount {
             path.ok_or_else(|| Failure::Usage("HOME is not set; name a log file with --log".to_owned()))?;
         // If it is gone by now, the child says so.
         let mountpoint = eggs_mount::full(&self.mountpoint).unwrap_or_else(|_| self.mountpoint.clone());
-        eggs_mount::outside_mounts(&path, &mountpoint)
-            .map_err(|error| Failure::io(path.display(), &error))?;
+        eggs_mount::outside_mounts(&path, &mountpoint).about(path.display())?;
         let log = crate::logs::start_up(context.global.verbose, true);
-        log.go_on_in(&path).map_err(|error| Failure::io(path.display(), &error))?;
+        log.go_on_in(&path).about(path.display())?;
         Ok(path)
     }
 
@@ -303,7 +302,7 @@ impl Mount {
         let cache_dir = self.cache_dir.clone().unwrap_or_else(eggs_mount::default_cache);
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
-            client = self.connect(context, &shuckle) => client.map_err(|error| failure("", error))?,
+            client = self.connect(context, &shuckle) => client?,
             () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
             () = pending.unmounted() => return Ok(()),
         };

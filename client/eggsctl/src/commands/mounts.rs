@@ -12,12 +12,12 @@ use eggs_proto::Time;
 use eggs_proto::names::mount_text;
 use eggs_report::doctor::{CLOSERS_ADVICE, CLOSERS_UNKNOWN};
 use eggs_trees::path::{escape, quoted};
-use eggs_trees::times;
+use eggs_trees::{About, times};
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, shuckle_address};
-use crate::context::{Context, failure};
-use crate::failure::{Failure, Outcome};
+use crate::context::Context;
+use crate::failure::Outcome;
 use crate::output::{JsonPath, json_time, table, table_text};
 
 /// How long the registry is asked at most: people also look at their mounts when the cluster is down.
@@ -132,7 +132,7 @@ impl JsonMount {
 }
 
 fn mounted_here() -> Outcome<Vec<JsonMount>> {
-    let all = Mounted::all().map_err(|error| Failure::io("/proc", &error))?;
+    let all = Mounted::all().about("/proc")?;
     let (host, running) = (this_host(), Running::all());
     let mounts = all.into_iter().filter(Mounted::is_ours).map(|mounted| {
         let running = running.iter().find(|running| running.serves(&mounted));
@@ -189,12 +189,12 @@ impl Mounts {
                     add(&mut mounts, list.mounts.into_iter().zip(warnings).collect());
                 }
                 Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
-                    outcome = Err(failure("", error));
+                    outcome = Err(error.into());
                 }
                 Err(ClientError::Refused { .. }) => context.out.remark(
                     "the registry runs an earlier version, which cannot list the mounts of other hosts",
                 ),
-                Err(error) => outcome = Err(failure("", error)),
+                Err(error) => outcome = Err(error.into()),
             }
         }
         mounts.sort_by(|a, b| (&a.host, &a.mountpoint.path).cmp(&(&b.host, &b.mountpoint.path)));

@@ -7,7 +7,7 @@ use eggs_proto::Time;
 use crate::context::{Context, failure};
 use crate::destination::{inside, into_directory, split};
 use crate::failure::{Failure, Outcome};
-use eggs_trees::{ClusterPath, glob};
+use eggs_trees::{About, ClusterPath, glob};
 
 /// Move or rename files, links and directories
 ///
@@ -59,7 +59,7 @@ async fn exchange(client: &Client, sources: &[ClusterPath], destination: &Cluste
     }
     for path in [source, destination] {
         if path.means_directory() {
-            let found = client.stat(path.as_bytes()).await.map_err(|error| failure(path, error))?;
+            let found = client.stat(path.as_bytes()).await.about(path)?;
             if !found.is_directory() {
                 return Err(Failure::refused(format!("{path}/"), "not a directory"));
             }
@@ -82,7 +82,7 @@ async fn move_one(
     }
     if destination.means_directory() && !into {
         // `mv file new/` is a mistake, `mv directory new/` is not.
-        let found = client.stat(source.as_bytes()).await.map_err(|error| failure(source, error))?;
+        let found = client.stat(source.as_bytes()).await.about(source)?;
         if !found.is_directory() {
             return Err(Failure::refused(format!("{destination}/"), "not a directory"));
         }

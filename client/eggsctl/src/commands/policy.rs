@@ -4,12 +4,12 @@ use clap::{Args, Subcommand};
 use eggs_client::DirectoryPolicies;
 use eggs_proto::Time;
 use eggs_trees::policy::{self, Kinds, Line, PoliciesChanged, PolicyChange, Setting};
-use eggs_trees::{ClusterPath, Collectable, FormerPolicy, Trees, glob, times};
+use eggs_trees::{About, ClusterPath, Collectable, FormerPolicy, Trees, glob, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::cli::JsonFlag;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size, with_path};
 
@@ -166,7 +166,7 @@ async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) 
 }
 
 async fn read(trees: &Trees, path: &ClusterPath) -> Outcome<(DirectoryPolicies, Vec<FormerPolicy>)> {
-    let found = trees.client().policies(path).await.map_err(|error| failure(path, error))?;
+    let found = trees.client().policies(path).await.about(path)?;
     Ok((found, trees.former_policies(path).await?))
 }
 

@@ -3,9 +3,9 @@
 use clap::Args;
 use eggs_proto::Time;
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
-use eggs_trees::{ClusterPath, glob};
+use eggs_trees::{About, ClusterPath, glob};
 
 /// Print the targets of symbolic links
 #[derive(Debug, Args)]
@@ -20,9 +20,7 @@ impl Readlink {
         let client = context.client().await?;
         let out = &context.out;
         for path in &glob::expand(&client.at(Time::ZERO), &self.paths).await? {
-            if let Some(target) =
-                out.note(client.read_link(path).await.map_err(|error| failure(path, error)))?
-            {
+            if let Some(target) = out.note(client.read_link(path).await.about(path))? {
                 out.named_line("", &target, None, b"")?;
             }
         }

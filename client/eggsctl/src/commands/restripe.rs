@@ -3,12 +3,12 @@
 use clap::{Args, Subcommand};
 use eggs_proto::pb;
 use eggs_report::{Job, heard_map};
-use eggs_trees::ClusterPath;
 use eggs_trees::path::escape;
+use eggs_trees::{About, ClusterPath};
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{size, table, table_text};
 
@@ -70,7 +70,7 @@ impl Restripe {
             }
             (Some(RestripeCommand::Cancel(cancel)), _) => {
                 let client = context.admin(&cancel.secret).await?;
-                let job = client.cancel_job(cancel.id).await.map_err(|error| failure("", error))?;
+                let job = client.cancel_job(cancel.id).await?;
                 print(context, &[job], cancel.json.json)
             }
             (None, Some(path)) => self.begin(context, path).await,
@@ -80,11 +80,10 @@ impl Restripe {
 
     async fn begin(&self, context: &Context, path: &ClusterPath) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let on_path = |error| failure(path, error);
         // Links are followed, as `policy set` does.
-        let found = client.directory(path.as_bytes()).await.map_err(on_path)?;
+        let found = client.directory(path.as_bytes()).await.about(path)?;
         let words = escape(path.as_bytes());
-        let mut job = client.put_restripe(found.inode(), &words).await.map_err(on_path)?;
+        let mut job = client.put_restripe(found.inode(), &words).await.about(path)?;
         if self.wait {
             job = cluster::wait(context, client).until_done(job).await?;
         }

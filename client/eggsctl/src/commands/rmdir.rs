@@ -1,9 +1,9 @@
 //! `rmdir`: removes empty directories.
 
 use clap::Args;
-use eggs_trees::ClusterPath;
+use eggs_trees::{About, ClusterPath};
 
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 
 /// Remove empty directories
@@ -24,11 +24,7 @@ impl Rmdir {
         let client = context.client().await?;
         for path in &self.paths {
             let mut path = path.clone();
-            while context
-                .out
-                .note(client.rmdir(&path).await.map_err(|error| failure(&path, error)))?
-                .is_some()
-            {
+            while context.out.note(client.rmdir(&path).await.about(&path))?.is_some() {
                 path = path.parent();
                 if !self.parents || path.is_root() {
                     break;

@@ -8,7 +8,7 @@ use eggs_report::{Error, GroupReplicas, ReplicaChange};
 
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{table, table_text};
 
@@ -122,7 +122,7 @@ impl Change {
         if !self.no_wait {
             cluster::wait(context, client).until_reached(&goals).await?;
         }
-        let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+        let map = client.cluster_map().await?;
         print(context, &map, &groups, self.json)
     }
 }
@@ -130,7 +130,7 @@ impl Change {
 impl Replicas {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let map = client.cluster_map().await.map_err(|error| failure("", error))?;
+        let map = client.cluster_map().await?;
         let mut groups = Groups::of(&self.groups);
         if self.groups.is_empty() {
             // Only the groups that exist.

@@ -6,7 +6,7 @@ use eggs_trees::times;
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{json_time, table, table_text};
 
@@ -46,7 +46,7 @@ impl Txn {
     pub async fn run(self, context: &Context) -> Outcome {
         let TxnCommand::List(TxnList { json: JsonFlag { json }, all }) = self.command;
         let client = context.client().await?;
-        let mut transactions = client.transactions().await.map_err(|error| failure("", error))?;
+        let mut transactions = client.transactions().await?;
         transactions.retain(|found| all || !found.finished);
         let id = |id: u64| TransactionId(id).to_string();
         if json {

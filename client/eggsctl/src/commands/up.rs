@@ -13,6 +13,7 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
 use eggs_proto::limits::REPLICAS;
+use eggs_trees::About;
 use eggs_trees::path::quoted;
 use tokio_util::sync::CancellationToken;
 
@@ -73,7 +74,7 @@ pub struct Up {
 impl Up {
     pub async fn run(self, context: &Context) -> Outcome {
         let data = data_directory(self.data.as_deref())?;
-        let stop = eggs_daemon::signal::shutdown().map_err(|error| Failure::io("signals", &error))?;
+        let stop = eggs_daemon::signal::shutdown().about("signals")?;
         if self.detach {
             return self.detached(context, &data, stop).await;
         }
@@ -91,9 +92,8 @@ impl Up {
             // It ends as in a crash. Nothing has been acknowledged yet.
             () = stop.cancelled() => return Err(interrupted(&data)),
         };
-        let on_data = |error: std::io::Error| Failure::io(data.display(), &error);
-        let log = log.open(&data).map_err(on_data)?;
-        let pid_file = PidFile::create(&data).map_err(on_data)?;
+        let log = log.open(&data).about(data.display())?;
+        let pid_file = PidFile::create(&data).about(data.display())?;
         let (needed, _) = eggs_proto::policy::default_blocks();
         if cluster.disks() < needed {
             eprintln!(
@@ -115,7 +115,7 @@ impl Up {
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
         if self.background {
-            logs::leave_terminal(&log).map_err(|error| Failure::io(log.display(), &error))?;
+            logs::leave_terminal(&log).about(log.display())?;
         }
         eggs_daemon::systemd::ready();
         let ended = tokio::select! {
@@ -146,8 +146,7 @@ impl Up {
 
     /// Runs this program again in the background and waits until it says that it is ready.
     async fn detached(&self, context: &Context, data: &Path, stop: CancellationToken) -> Outcome {
-        let mut child =
-            self.spawn(context, data).map_err(|error| Failure::io("background process", &error))?;
+        let mut child = self.spawn(context, data).about("background process")?;
         let mut stdout = child.stdout.take();
         let said = tokio::task::spawn_blocking(move || {
             let mut said = Vec::new();
@@ -164,11 +163,10 @@ impl Up {
                 return Err(interrupted(data));
             }
         };
-        let said = said.map_err(std::io::Error::other).and_then(|said| said);
-        let said = said.map_err(|error| Failure::io("background process", &error))?;
+        let said = said.map_err(std::io::Error::other).and_then(|said| said).about("background process")?;
         if said.is_empty() {
             // The child has printed the reason to the standard error that it shares with us.
-            let status = child.wait().map_err(|error| Failure::io("background process", &error))?;
+            let status = child.wait().about("background process")?;
             return Err(match status.code() {
                 Some(_) => Failure::Reported,
                 None => Failure::refused(data.display(), format!("the background process ended: {status}")),

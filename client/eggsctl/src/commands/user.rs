@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand, ValueEnum};
 use eggs_client::UserRole;
-use eggs_trees::times;
+use eggs_trees::{About, times};
 use serde::Serialize;
 
 use crate::cli::{JsonFlag, SecretArgs};
@@ -109,8 +109,7 @@ impl User {
 impl UserAdd {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let login = client.add_user(&self.name, self.role.into()).await;
-        let login = login.map_err(|error| failure(&self.name, error))?;
+        let login = client.add_user(&self.name, self.role.into()).await.about(&self.name)?;
         context.out.line(login.to_line())?;
         context.out.flush()?;
         if std::io::stdout().is_terminal() {
@@ -126,7 +125,7 @@ impl UserAdd {
 impl UserList {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let users = client.users().await.map_err(|error| failure("", error))?;
+        let users = client.users().await?;
         if self.json.json {
             let json = |user: &eggs_client::User| JsonUser {
                 name: user.name.clone(),

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::cli::JsonFlag;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{count, size, with_path};
 use crate::spans::{disk_words, json_block};
@@ -57,7 +57,7 @@ struct JsonLists {
 impl Verify {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let disks = Disks::of(client.cluster_map().await.map_err(|error| failure("", error))?);
+        let disks = Disks::of(client.cluster_map().await?);
         let paths = glob::expand(&client.at(Time::ZERO), &self.paths).await?;
         let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
         let lists = Arc::new(Mutex::new(JsonLists::default()));

@@ -7,7 +7,7 @@ use clap::Args;
 use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Span};
 use eggs_proto::Time;
 use eggs_proto::policy::{class_name, layout_name as layout};
-use eggs_trees::{ClusterPath, Disks, glob, rebuilt_blocks};
+use eggs_trees::{About, ClusterPath, Disks, glob, rebuilt_blocks};
 use serde_json::{Value, json};
 
 use crate::cli::JsonFlag;
@@ -58,8 +58,7 @@ impl Why {
 
     async fn explain(&self, client: &Client, path: &ClusterPath, is_pattern: bool, out: &Out) -> Outcome {
         let length = self.length.unwrap_or(u64::MAX);
-        let told = client.explain(path.as_bytes(), self.offset, length).await;
-        let mut told = told.map_err(|error| failure(path, error))?;
+        let mut told = client.explain(path.as_bytes(), self.offset, length).await.about(path)?;
         let disks = Disks::of(std::mem::take(&mut told.map));
         let failed = told.failed.take().map(|error| failure(path, error));
         if self.json.json {

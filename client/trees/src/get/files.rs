@@ -16,7 +16,7 @@ use crate::local::behind_links;
 use crate::local::partial::Partial;
 use crate::local::write::{Attributes, check_replaceable, make_link, make_special_file};
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
-use crate::{ClusterPath, Error, Event, NotKept, Result, walk};
+use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk};
 
 /// The most small files in one batch …
 const BATCH_FILES: usize = 128;
@@ -71,17 +71,15 @@ impl Downloader {
         let path = listed.path.join(&entry.name);
         let local = listed.local.join(OsStr::from_bytes(&entry.name));
         if entry.target.is_symlink() {
-            let target = self.view.client().read_link_inode(entry.target).await;
-            let target = target.map_err(|error| Error::of(&path, error))?;
-            make_link(&local, &target, entry.metadata.as_ref(), self.no_clobber)
-                .map_err(|error| Error::io(local.display(), &error))?;
+            let target = self.view.client().read_link_inode(entry.target).await.about(&path)?;
+            make_link(&local, &target, entry.metadata.as_ref(), self.no_clobber).about(local.display())?;
             self.transfer.copied(0);
             return Ok(());
         }
         if let Some(special) = entry.target.special_file() {
             let found = match entry.metadata {
                 Some(found) => found,
-                None => self.view.stat_inode(entry.target).await.map_err(|error| Error::of(&path, error))?,
+                None => self.view.stat_inode(entry.target).await.about(&path)?,
             };
             // As with owners, it is no failure that others than root go without devices.
             let skipped = self.make_special(special, &found, &local)?;
@@ -95,7 +93,7 @@ impl Downloader {
     async fn fetch_listed(&self, listed: Listed<'_>, entry: &Entry, local: PathBuf) -> Result {
         let path = &listed.path.join(&entry.name);
         let opened = walk::open_listed(&self.view, listed.inode, entry).await;
-        let Some(file) = opened.map_err(|error| Error::of(path, error))? else { return Ok(()) };
+        let Some(file) = opened.about(path)? else { return Ok(()) };
         self.fetch(path, file, local).await
     }
 
@@ -107,7 +105,7 @@ impl Downloader {
         local: &Path,
     ) -> Result<Option<Error>> {
         let made = make_special_file(local, special, found, self.no_clobber);
-        if !made.map_err(|error| Error::io(local.display(), &error))? {
+        if !made.about(local.display())? {
             return Ok(Some(Error::refused(local.display(), format!("only root can make a {special}"))));
         }
         self.transfer.copied(0);
@@ -183,14 +181,13 @@ impl Downloader {
 
     /// Copies to a destination that was named. A device or pipe is written to, and of a link the target is replaced.
     pub(crate) async fn fetch_exactly(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
-        let on_local = |error: std::io::Error| Error::io(local.display(), &error);
         if self.no_clobber && local.symlink_metadata().is_ok() {
             return Err(Error::refused(local.display(), "file exists"));
         }
         match std::fs::metadata(&local) {
             Ok(found) if !found.is_file() && !found.is_dir() => {
                 let output = tokio::fs::OpenOptions::new().write(true).open(&local).await;
-                let mut output = output.map_err(on_local)?;
+                let mut output = output.about(local.display())?;
                 if let Err(error) =
                     file.copy_to(&mut output, &mut self.transfer.progress.counter(0, 1.0)).await
                 {
@@ -199,25 +196,24 @@ impl Downloader {
                 self.transfer.copied(file.size());
                 Ok(())
             }
-            _ => self.fetch(path, file, behind_links(local.clone()).map_err(on_local)?).await,
+            _ => self.fetch(path, file, behind_links(local.clone()).about(local.display())?).await,
         }
     }
 
     pub(crate) async fn fetch(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
-        let on_local = |error: std::io::Error| Error::io(local.display(), &error);
-        check_replaceable(&local, self.no_clobber).map_err(on_local)?;
+        check_replaceable(&local, self.no_clobber).about(local.display())?;
         if file.size() >= RESUMED_BYTES_MIN
             && fetch_resumable(&self.transfer, path, &file, &local, self.no_clobber).await?
         {
             return Ok(());
         }
-        let (partial, output) = Partial::create(&local).map_err(on_local)?;
-        let twin = output.try_clone().map_err(on_local)?;
+        let (partial, output) = Partial::create(&local).about(local.display())?;
+        let twin = output.try_clone().about(local.display())?;
         if let Err(error) = file.copy_to_file(twin, &mut self.transfer.progress.counter(0, 1.0)).await {
             return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
         }
-        self.transfer.lacks(Attributes::of(file.metadata()).give_to(&output).map_err(on_local)?);
-        partial.rename(&local, self.no_clobber).map_err(on_local)?;
+        self.transfer.lacks(Attributes::of(file.metadata()).give_to(&output).about(local.display())?);
+        partial.rename(&local, self.no_clobber).about(local.display())?;
         self.transfer.copied(file.size());
         Ok(())
     }
@@ -237,6 +233,6 @@ impl Small {
             let not_kept = Attributes::of(&metadata).give_to(&output)?;
             partial.rename(&local, no_clobber).map(|()| (contents.len() as u64, not_kept))
         };
-        write().map_err(|error| Error::io(local.display(), &error))
+        write().about(local.display())
     }
 }

@@ -18,7 +18,7 @@ use crate::local::notes::{Begun, Note};
 use crate::local::partial::{Partial, boot_id};
 use crate::local::write::Attributes;
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
-use crate::{ClusterPath, Error, Event, Restart, Result};
+use crate::{About, ClusterPath, Error, Event, Restart, Result};
 
 /// `STATX_MNT_ID_UNIQUE`, a number that no later mount gets; before Linux 6.8 `STATX_MNT_ID`, which a later one may get.
 const MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000 | 0x1000);
@@ -31,7 +31,6 @@ pub(crate) async fn fetch_resumable(
     local: &Path,
     no_clobber: bool,
 ) -> Result<bool> {
-    let on_local = |error: io::Error| Error::io(local.display(), &error);
     let Some(real) = real_file_path(local) else { return Ok(false) };
     let Some((mut note, begun)) = Note::take(&[b"get", real.as_os_str().as_bytes()]) else {
         return Ok(false);
@@ -47,7 +46,7 @@ pub(crate) async fn fetch_resumable(
         Some(left) => left,
         None => {
             real.parent().into_iter().for_each(remove_leftovers);
-            let (partial, output) = Partial::create_resumable(&real).map_err(on_local)?;
+            let (partial, output) = Partial::create_resumable(&real).about(local.display())?;
             (partial, output, Beginning::default())
         }
     };
@@ -55,7 +54,7 @@ pub(crate) async fn fetch_resumable(
         cluster: transfer.client().cluster_id().to_string(),
         file: file.inode().0,
         partial: partial.path().into(),
-        partial_inode: output.metadata().map_err(on_local)?.ino(),
+        partial_inode: output.metadata().about(local.display())?.ino(),
         // The part from before a reboot was compared a moment ago.
         written: lasting(&output),
     };
@@ -63,7 +62,7 @@ pub(crate) async fn fetch_resumable(
         partial.remove();
         return Ok(false);
     }
-    let twin = output.try_clone().map_err(on_local)?;
+    let twin = output.try_clone().about(local.display())?;
     let mut underway = Underway::new(transfer, path, false);
     underway.is_resumable = beginning.bytes() > 0;
     let mut count = transfer.progress.counter(beginning.bytes(), 1.0);
@@ -90,7 +89,7 @@ pub(crate) async fn fetch_resumable(
         }
     };
     note.remove();
-    named.map_err(on_local)?;
+    named.about(local.display())?;
     transfer.copied(file.size());
     Ok(true)
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::notes::Identity;
 use super::partial::is_partial;
 use crate::xattrs::{self, Xattrs};
-use crate::{Error, NotKept, Result};
+use crate::{About, Error, NotKept, Result};
 
 /// Entries of a directory that are read together: enough for all batches of small files that are sent at once.
 const ENTRIES_AT_ONCE: usize = 32 * 512;
@@ -30,8 +30,7 @@ pub(crate) struct LocalFile {
 impl LocalFile {
     /// Reads the metadata again, since the file may have waited for its turn.
     pub(crate) fn looked_at_again(self) -> Result<LocalFile> {
-        let found = std::fs::metadata(&self.path);
-        let metadata = found.map_err(|error| Error::io(self.path.display(), &error))?;
+        let metadata = std::fs::metadata(&self.path).about(self.path.display())?;
         Ok(LocalFile { metadata, ..self })
     }
 

@@ -13,7 +13,7 @@ use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
 use crate::transfer::sending::{Original, Sending, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
-use crate::{ClusterPath, Error, Result, xattrs};
+use crate::{About, ClusterPath, Error, Result, xattrs};
 
 /// The most small files in one batch …
 const BATCH_FILES: usize = 512;
@@ -59,8 +59,7 @@ impl Uploader {
         let made = match special_file(&file.metadata) {
             Some((special, device)) => directory.mknod(&file.name, special, device, &options).await.map(drop),
             None => {
-                let target = std::fs::read_link(&file.path);
-                let target = target.map_err(|error| Error::io(file.path.display(), &error))?;
+                let target = std::fs::read_link(&file.path).about(file.path.display())?;
                 directory.symlink(&file.name, target.as_os_str().as_bytes(), &options).await.map(drop)
             }
         };
@@ -77,7 +76,7 @@ impl Uploader {
     ) -> Result {
         let _room = self.transfer.budget.room(file.metadata.len()).await;
         let file = file.looked_at_again()?;
-        let opened = File::open(&file.path).map_err(|error| Error::io(file.path.display(), &error))?;
+        let opened = File::open(&file.path).about(file.path.display())?;
         let to = path.join(&file.name);
         let stored = (file.metadata.blocks() * 512) as f64 / file.metadata.len().max(1) as f64;
         let sending = Sending {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::{Retention, collect_soon};
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Error, Event, Failed, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, Failed, Result, TreePath, Trees};
 
 /// The most time that a change of policies takes to estimate what the new ones will remove.
 const ESTIMATE_MAX: Duration = Duration::from_secs(5);
@@ -49,9 +49,8 @@ impl Trees {
         Box::pin(async move {
             let (run, mut found) = (Run::new(self), Collectable::default());
             let result = async {
-                let on_path = |error| Error::of(path, error);
-                let directory = self.client.directory(path).await.map_err(on_path)?.inode();
-                let Some(retention) = Retention::read(&self.client).await.map_err(on_path)? else {
+                let directory = self.client.directory(path).await.about(path)?.inode();
+                let Some(retention) = Retention::read(&self.client).await.about(path)? else {
                     return Err(Error::refused(path, "nothing is removed until all hosts are upgraded"));
                 };
                 preview(&run, retention, (directory, path), None, &mut found).await
@@ -70,12 +69,12 @@ pub(crate) async fn collect_and_estimate(
     path: &ClusterPath,
     at_once: bool,
 ) -> Result<Option<Collectable>> {
-    let (client, on_path) = (run.client(), |error| Error::of(path, error));
-    let Some(mut retention) = Retention::read(client).await.map_err(on_path)? else { return Ok(None) };
-    let directory = client.directory(path).await.map_err(on_path)?.inode();
+    let client = run.client();
+    let Some(mut retention) = Retention::read(client).await.about(path)? else { return Ok(None) };
+    let directory = client.directory(path).await.about(path)?.inode();
     collect_soon(client, directory, path).await?;
     if !at_once {
-        retention = retention.with_policies_in_force(directory).await.map_err(on_path)?;
+        retention = retention.with_policies_in_force(directory).await.about(path)?;
     }
     let mut found = Collectable::default();
     preview(run, retention, (directory, path), Some(Instant::now() + ESTIMATE_MAX), &mut found).await?;
@@ -153,15 +152,14 @@ impl Preview {
     }
 
     async fn dead(&self, node: &Node, children: &mut Vec<Node>) -> Result {
-        let on_path = |error| Error::of(&node.path, error);
-        let rule = self.retention.rule(node.inode).await.map_err(on_path)?;
+        let rule = self.retention.rule(node.inode).await.about(&node.path)?;
         let mut visit = Visit::new(rule, self.retention.now);
         let mut entries = self.retention.upkeep.dead_entries(node.inode);
         loop {
             let page = match entries.next_page(Effort::LEAST.doubled(1).page_entries(1)).await {
                 // The directory was purged or collected since it was found.
                 Err(error) if error.is_not_found() => None,
-                page => page.map_err(on_path)?,
+                page => page.about(&node.path)?,
             };
             let is_last = page.is_none() || self.is_late();
             let mut judged: Vec<_> =
@@ -171,7 +169,7 @@ impl Preview {
             }
             for (mut entry, mut verdict) in judged {
                 if verdict == Verdict::Goes {
-                    verdict = self.retention.released(&mut entry).await.map_err(on_path)?;
+                    verdict = self.retention.released(&mut entry).await.about(&node.path)?;
                 }
                 self.judged(node, entry, verdict, children)?;
             }

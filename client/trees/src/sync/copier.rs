@@ -20,7 +20,7 @@ use crate::put::files::Uploader;
 use crate::remove::remove_tree;
 use crate::transfer::destination::make_or_find;
 use crate::transfer::{Transfer, blocking};
-use crate::{ClusterPath, Error, Removed, Result, xattrs};
+use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 
 /// Copies with the code of `put`, `get` and `copy`.
 pub(crate) struct Copier {
@@ -50,10 +50,10 @@ impl Copier {
         match to {
             WriteEnd::Nothing | WriteEnd::Cluster(..) => Ok(to.clone()),
             WriteEnd::Local(path) => {
-                let short = ShortPath::to(path).map_err(|error| Error::io(path.display(), &error))?;
+                let short = ShortPath::to(path).about(path.display())?;
                 match make {
                     Some(_) => {
-                        make_or_tidy(short.path()).map_err(|error| Error::io(path.display(), &error))?;
+                        make_or_tidy(short.path()).about(path.display())?;
                         Ok(to.clone())
                     }
                     None if short.path().symlink_metadata().is_ok_and(|found| found.is_dir()) => {
@@ -67,14 +67,11 @@ impl Copier {
                 if let Some(state) = make {
                     let made =
                         make_or_find(parent, name, attributes(state), xattrs::more(&state.xattrs)).await;
-                    return Ok(WriteEnd::Cluster(
-                        made.map_err(|error| Error::of(path, error))?,
-                        path.clone(),
-                    ));
+                    return Ok(WriteEnd::Cluster(made.about(path)?, path.clone()));
                 }
                 match parent.lookup(name).await {
                     Ok(found) if found.inode.is_directory() => {
-                        let found = parent.directory(name).await.map_err(|error| Error::of(path, error))?;
+                        let found = parent.directory(name).await.about(path)?;
                         Ok(WriteEnd::Cluster(found, path.clone()))
                     }
                     Ok(_) => Ok(WriteEnd::Nothing),
@@ -130,14 +127,14 @@ impl Copier {
         };
         let (path, is_link) = (local.clone(), item.state.is_link());
         let read = blocking(move || crc_of(ShortPath::to(&path)?.path(), is_link)).await?;
-        let read = read.map_err(|error| Error::io(local.display(), &error))?;
+        let read = read.about(local.display())?;
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
     }
 
     /// Lets its owner write into a local directory; [`Copier::finish`] gives it its permissions back.
     pub(crate) fn open_up(&self, to: &WriteEnd) -> Result {
         let WriteEnd::Local(path) = to else { return Ok(()) };
-        let open = || {
+        let open = || -> std::io::Result<()> {
             let short = ShortPath::to(path)?;
             let mut permissions = short.path().metadata()?.permissions();
             if permissions.mode() & 0o700 != 0o700 {
@@ -146,7 +143,7 @@ impl Copier {
             }
             Ok(())
         };
-        open().map_err(|error: std::io::Error| Error::io(path.display(), &error))
+        open().about(path.display())
     }
 
     /// Reads a directory of the destination.
@@ -172,12 +169,12 @@ impl Copier {
                 self.put.put_files(directory, path, files).await
             }
             (ReadEnd::Cluster(inode, path), WriteEnd::Local(local)) => {
-                let short = ShortPath::to(local).map_err(|error| Error::io(local.display(), &error))?;
+                let short = ShortPath::to(local).about(local.display())?;
                 for entry in &entries {
                     let there = short.path().join(OsStr::from_bytes(&entry.name));
                     // `get` refuses to replace a link to a directory; one to a file it replaces in one step.
                     if there.is_symlink() && there.is_dir() {
-                        std::fs::remove_file(&there).map_err(|error| Error::io(there.display(), &error))?;
+                        std::fs::remove_file(&there).about(there.display())?;
                     }
                 }
                 self.get.get_files(Listed { path, inode: *inode, local: short.path() }, entries).await
@@ -204,7 +201,7 @@ impl Copier {
             }
             WriteEnd::Cluster(directory, path) => {
                 let path = path.join(&item.name);
-                let found = directory.lookup(&item.name).await.map_err(|error| Error::of(&path, error))?;
+                let found = directory.lookup(&item.name).await.about(&path)?;
                 self.set(found.inode, &path, &item.state, None).await.map(|()| true)
             }
             WriteEnd::Nothing | WriteEnd::Named(..) => Ok(false),
@@ -232,18 +229,13 @@ impl Copier {
             set_xattrs: state.xattrs.clone(),
             ..AttributeChanges::default()
         };
-        self.transfer
-            .client()
-            .set_attributes_inode(inode, changes)
-            .await
-            .map_err(|error| Error::of(path, error))
+        self.transfer.client().set_attributes_inode(inode, changes).await.about(path)
     }
 
     fn give_to(&self, path: &Path, state: &State) -> Result {
         let &State { mode, uid, gid, mtime, .. } = state;
         let attributes = Attributes { mode, uid, gid, mtime, xattrs: state.xattrs.clone() };
-        self.transfer
-            .lacks(attributes.give_to_path(path).map_err(|error| Error::io(path.display(), &error))?);
+        self.transfer.lacks(attributes.give_to_path(path).about(path.display())?);
         Ok(())
     }
 
@@ -255,7 +247,7 @@ impl Copier {
                 for name in names {
                     let path = path.join(OsStr::from_bytes(&name));
                     let removed = ShortPath::to(&path).and_then(|short| std::fs::remove_file(short.path()));
-                    refused |= run.is_refused(removed.map_err(|error| Error::io(path.display(), &error)))?;
+                    refused |= run.is_refused(removed.about(path.display()))?;
                 }
             }
             WriteEnd::Cluster(directory, path) => {
@@ -287,7 +279,7 @@ impl Copier {
                 };
                 match ShortPath::to(&path).and_then(remove) {
                     Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => Ok(false),
-                    removed => removed.map(|()| true).map_err(|error| Error::io(path.display(), &error)),
+                    removed => removed.map(|()| true).about(path.display()),
                 }
             }
             WriteEnd::Cluster(directory, path) => match directory.rmdir(name).await {

@@ -20,7 +20,7 @@ use crate::path::{IN_CLUSTER, behind_links};
 use crate::run::Run;
 use crate::transfer::blocking;
 use crate::transfer::destination::{INTO_ITSELF, is_below, own_attributes};
-use crate::{ClusterPath, Error, Hint, NotKept, Result, walk, xattrs};
+use crate::{About, ClusterPath, Error, Hint, NotKept, Result, walk, xattrs};
 
 /// A directory on this host or in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,17 +144,16 @@ pub(crate) enum Origin {
 pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, State)> {
     match end {
         Location::Local(path) => {
-            let on_local = |error: std::io::Error| Error::io(path.display(), &error);
-            let found = std::fs::metadata(path).map_err(on_local)?;
+            let found = std::fs::metadata(path).about(path.display())?;
             if !found.is_dir() {
                 return Err(Error::refused(path.display(), "is not a directory").with_hint(Hint::CopyFile));
             }
-            let real = path.canonicalize().map_err(on_local)?;
+            let real = path.canonicalize().about(path.display())?;
             Ok((ReadEnd::Local(path.clone()), State::local(&found, xattrs::of_local(&real).0)))
         }
         Location::Cluster(path) => {
             let real = behind_links(view, path).await?;
-            let found = view.stat(real.as_bytes()).await.map_err(|error| Error::of(path, error))?;
+            let found = view.stat(real.as_bytes()).await.about(path)?;
             if !found.is_directory() {
                 return Err(Error::refused(path, "is not a directory").with_hint(Hint::CopyFile));
             }
@@ -191,7 +190,7 @@ pub(crate) async fn destination(
     let path = match end {
         Location::Local(path) => {
             if let Some(above) = path.parent().filter(|_| !options.dry_run) {
-                make_local(above).map_err(|error| Error::io(above.display(), &error))?;
+                make_local(above).about(above.display())?;
             }
             return Ok(WriteEnd::Local(path.clone()));
         }
@@ -203,11 +202,10 @@ pub(crate) async fn destination(
         && view.time().is_unset()
     {
         let (nearest, exists) = nearest_directory(client, path).await?;
-        let on_path = |error| Error::of(path, error);
-        if is_below(client, nearest, *source).await.map_err(on_path)? {
+        if is_below(client, nearest, *source).await.about(path)? {
             return Err(Error::refused(path, INTO_ITSELF));
         }
-        if options.delete && exists && is_below(client, *source, nearest).await.map_err(on_path)? {
+        if options.delete && exists && is_below(client, *source, nearest).await.about(path)? {
             return Err(
                 Error::refused(path, SOURCE_INSIDE).with_hint(Hint::DoNotDelete { or_skip_mounts: false })
             );
@@ -218,12 +216,11 @@ pub(crate) async fn destination(
         if options.dry_run {
             return Ok(WriteEnd::Nothing);
         }
-        let made = client.mkdir_all_with(above.as_bytes(), Some(own_attributes(0o755))).await;
-        made.map_err(|error| Error::of(&above, error))?;
+        client.mkdir_all_with(above.as_bytes(), Some(own_attributes(0o755))).await.about(&above)?;
     }
     let path = behind_links(&client.at(Time::ZERO), path).await?;
     let above = path.parent();
-    let parent = client.directory(above.as_bytes()).await.map_err(|error| Error::of(&above, error))?;
+    let parent = client.directory(above.as_bytes()).await.about(&above)?;
     Ok(if path.is_root() { WriteEnd::Cluster(parent, path) } else { WriteEnd::Named(parent, path) })
 }
 
@@ -247,7 +244,7 @@ async fn nearest_directory(client: &Client, path: &ClusterPath) -> Result<(Inode
             Err(error) if error.is_not_found() && !nearest.is_root() => {
                 (nearest, exists) = (nearest.parent(), false);
             }
-            found => return Ok((found.map_err(|error| Error::of(&nearest, error))?.inode(), exists)),
+            found => return Ok((found.about(&nearest)?.inode(), exists)),
         }
     }
 }
@@ -321,7 +318,7 @@ impl PageReader {
                     read_some(short.path(), taken).map(|page| (page, short.into_directory()))
                 })
                 .await?;
-                let (page, opened) = read.map_err(|error| Error::io(path.display(), &error))?;
+                let (page, opened) = read.about(path.display())?;
                 // The paths of all pages lead through that of the first one.
                 *open = open.take().or(opened);
                 let broken = !page.unreadable.is_empty();

@@ -20,7 +20,7 @@ use crate::copy::CopyTree;
 use crate::remove::remove_tree;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
+use crate::{About, ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -124,7 +124,7 @@ impl UndeleteTree {
             }
             undeleted => undeleted,
         };
-        undeleted.map_err(|error| Error::of(&node.path, error))?;
+        undeleted.about(&node.path)?;
         self.is_back(node)
     }
 
@@ -167,24 +167,22 @@ impl UndeleteTree {
         if self.dry_run {
             return Ok(());
         }
-        let failed = |error: ClientError| Error::of(&node.path, error);
-        let directory = self.run.client().directory_inode(node.directory).await.map_err(failed)?;
+        let directory = self.run.client().directory_inode(node.directory).await.about(&node.path)?;
         match directory.unlink(node.name()).await {
             Err(error) if error.refusal() == Some(Refusal::IsDirectory) => {
                 remove_tree(&self.run, directory, node.path.clone(), true, &mut Removed::default()).await
             }
-            removed => removed.map_err(failed),
+            removed => removed.about(&node.path),
         }
     }
 
     /// Handles an entry that lives under another name, and stays there.
     pub(super) async fn elsewhere(&self, node: &Node, lives: Option<&TreePath>) -> Result {
-        let failed = |error: ClientError| Error::of(&node.path, error);
         let metadata = match self.run.client().stat_inode(node.inode).await {
             Err(error) if error.is_not_found() => {
                 return Err(Error::refused(&node.path, "cannot be restored: it was purged"));
             }
-            found => found.map_err(failed)?,
+            found => found.about(&node.path)?,
         };
         let Some(copier) = &self.copier else {
             let Some(lives) = lives else {
@@ -198,7 +196,7 @@ impl UndeleteTree {
                 now: lives,
             });
         };
-        let into = self.run.client().directory_inode(node.directory).await.map_err(failed)?;
+        let into = self.run.client().directory_inode(node.directory).await.about(&node.path)?;
         // The copier replaces files by files only.
         let there = into.lookup(node.name()).await.ok().map(|there| there.inode);
         if there.is_some_and(|there| there.is_directory() || node.inode.is_directory()) {
@@ -218,7 +216,7 @@ impl UndeleteTree {
         if !self.dry_run {
             copier.copy_into(into, entry, node.path.clone()).await?;
         } else if !self.replace {
-            self.look(node).await.map_err(failed)?;
+            self.look(node).await.about(&node.path)?;
         }
         self.done.lock().copied += 1;
         self.run.report(Event::Undeleted { path: &node.path, inode: node.inode })
@@ -366,7 +364,7 @@ impl Visitor for UndeleteTree {
         let mut listing = self.run.client().list_inode(node.inode, options);
         let mut deaths = DeathFinder { directory: node.inode, contents: self.contents, found: None };
         loop {
-            let page = listing.next_page().await.map_err(|error| Error::of(&node.path, error))?;
+            let page = listing.next_page().await.about(&node.path)?;
             let ended = page.is_none();
             let mut found: Vec<Death> =
                 page.unwrap_or_default().iter().filter_map(|entry| deaths.next(entry)).collect();

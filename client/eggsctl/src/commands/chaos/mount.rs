@@ -7,10 +7,11 @@ use std::process::Command;
 
 use clap::Args;
 use eggs_chaos::{LogPlace, MountOptions, Source, parse_client};
+use eggs_trees::About;
 
 use super::knobs::{KnobArgs, without_empty_variable};
 use super::{refused, signals, tell, variable, warn};
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
@@ -120,9 +121,9 @@ impl Serve {
                 return Err(Failure::Usage(format!("{shown}: paths in the cluster are absolute")));
             }
             let path = self.path.as_os_str().as_bytes();
-            context.client().await?.directory(path).await.map_err(|error| failure(&shown, error))?;
+            context.client().await?.directory(path).await.about(&shown)?;
         }
-        let path = std::path::absolute(&self.path).map_err(|error| Failure::io(&shown, &error))?;
+        let path = std::path::absolute(&self.path).about(&shown)?;
         Ok(Serve { path: path.components().collect(), cluster: self.cluster })
     }
 

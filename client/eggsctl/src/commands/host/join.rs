@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use eggs_client::Invitation;
+use eggs_trees::About;
 use eggs_trees::path::quoted;
 
 use crate::cli::SecretArgs;
 use crate::cluster::close_advice;
-use crate::context::{Context, failure};
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{complain, hex};
 
@@ -34,7 +35,7 @@ pub struct HostJoin {
 impl HostInvite {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let invitation = client.invite_host().await.map_err(|error| failure("", error))?;
+        let invitation = client.invite_host().await?;
         context.out.line(invitation.to_line())?;
         context.out.flush()?;
         if !client.is_closed() {
@@ -51,14 +52,13 @@ impl HostInvite {
 
 impl HostJoin {
     pub async fn run(self, context: &Context) -> Outcome {
-        let invitation = Invitation::parse(&self.line).map_err(|error| failure("", error))?;
+        let invitation = Invitation::parse(&self.line)?;
         let path = &self.secret_file;
         // The invitation works once, so everything else that may fail comes first.
-        let file = SecretFile::begin(path).map_err(|error| Failure::io(path.display(), &error))?;
+        let file = SecretFile::begin(path).about(path.display())?;
         let timeout = context.global.timeout();
-        let member = context.patiently(&invitation.addresses, timeout, invitation.accept(timeout)).await;
-        let member = member.map_err(|error| failure("", error))?;
-        file.finish(&member.secret).map_err(|error| Failure::io(path.display(), &error))?;
+        let member = context.patiently(&invitation.addresses, timeout, invitation.accept(timeout)).await?;
+        file.finish(&member.secret).about(path.display())?;
         if member.is_closed {
             // The daemons here must know it before they have heard from another host.
             let secret = eggs_daemon::Secret::load(path).map_err(|error| Failure::refused("", error))?;
