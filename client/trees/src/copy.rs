@@ -7,7 +7,6 @@ use eggs_client::{
     NewAttributes, Replace, View,
 };
 use eggs_proto::{InodeId, Time};
-use futures_util::future::BoxFuture;
 
 use crate::path::behind_links;
 use crate::run::Run;
@@ -15,7 +14,9 @@ use crate::transfer::Transfer;
 use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
 use crate::transfer::sending::{Original, Sending};
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{About, ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Result, TreePath, Trees, xattrs};
+use crate::{
+    About, ClusterPath, Copied, CopyOptions, Error, Hint, Operation, Result, TreePath, Trees, xattrs,
+};
 
 impl Trees {
     /// Copies a file, link or directory within the cluster, with its permissions and the extended attributes of users.
@@ -27,7 +28,7 @@ impl Trees {
         from: &'a ClusterPath,
         to: &'a ClusterPath,
         options: &'a CopyOptions,
-    ) -> BoxFuture<'a, Result<Copied, Failed<Copied>>> {
+    ) -> Operation<'a, Copied> {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
             let view = self.client.at(options.at).with_whole_trees();

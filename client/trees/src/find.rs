@@ -6,14 +6,13 @@ use std::time::SystemTime;
 use eggs_client::{Metadata, View, system_time};
 use eggs_glob::Pattern;
 use eggs_proto::{InodeId, InodeType, SpecialFile};
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
+use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
     /// The conditions of [`Trees::find`]. Without any, everything matches.
@@ -73,7 +72,7 @@ impl Trees {
         view: &'a View,
         path: &'a ClusterPath,
         options: &'a FindOptions,
-    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+    ) -> Operation<'a, Totals> {
         Box::pin(async move {
             let (run, view, options) = (Run::new(self), view.clone(), options.clone());
             let finder = Arc::new(FindTree { run, view, options, matched: Mutex::default() });

@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use eggs_client::{Metadata, file_time};
 use eggs_proto::InodeId;
-use futures_util::future::BoxFuture;
 
 use crate::local::leftovers::{make_or_tidy, remove_leftovers};
 use crate::local::write::Attributes;
@@ -23,7 +22,7 @@ use crate::overlap::{CopyEnds, Direction};
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Failed, Hint, Result, Trees};
+use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
 use files::{Downloader, Listed};
 use large::{begin_to_fill, is_half_filled};
 
@@ -38,7 +37,7 @@ impl Trees {
         sources: &'a [ClusterPath],
         destination: &'a Path,
         options: &'a CopyOptions,
-    ) -> BoxFuture<'a, Result<Copied, Failed<Copied>>> {
+    ) -> Operation<'a, Copied> {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
             let view = self.client.at(options.at).with_whole_trees();

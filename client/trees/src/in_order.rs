@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use eggs_client::{Entry, ListOptions, Listing, View};
 use eggs_proto::InodeId;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::path::behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Event, Failed, Result, Totals, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
     /// Options of [`Trees::walk`]. All are off at first.
@@ -35,7 +34,7 @@ impl Trees {
         view: &'a View,
         path: &'a ClusterPath,
         options: &'a WalkOptions,
-    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+    ) -> Operation<'a, Totals> {
         Box::pin(async move {
             let (run, view, options) = (Run::new(self), view.clone(), options.clone());
             let tree = Arc::new(OrderedTree {

@@ -81,6 +81,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use eggs_client::Client;
+use futures_util::future::BoxFuture;
 
 pub use checksum::{Algorithm, Checksum, ChecksumOptions};
 pub use copy_options::{Copied, CopyOptions, NotKept};
@@ -113,6 +114,9 @@ pub use tree_path::TreePath;
 pub use undelete::{UndeleteOptions, Undeleted, UndeletedContents};
 pub use unfinished::UnfinishedFile;
 pub use verify::{Verification, VerifyOptions};
+
+/// An operation that returns its summary `S` also if it fails.
+pub type Operation<'a, S> = BoxFuture<'a, Result<S, Failed<S>>>;
 
 /// Runs operations on trees with one client. Clones are cheap.
 #[derive(Clone)]

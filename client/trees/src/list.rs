@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use eggs_client::{ClientError, Entry, ListOptions, View, system_time};
 use eggs_proto::{InodeId, Time};
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Event, Failed, ListedEntry, Result, Totals, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, ListedEntry, Operation, Result, Totals, TreePath, Trees};
 
 /// Symbolic links read at the same time.
 const LINKS_AT_ONCE: usize = 16;
@@ -69,7 +68,7 @@ impl Trees {
         view: &'a View,
         path: &'a ClusterPath,
         options: &'a ListingOptions,
-    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+    ) -> Operation<'a, Totals> {
         Box::pin(async move {
             let (run, view, options) = (Run::new(self), view.clone(), options.clone());
             let lister = Arc::new(Lister { run, view, options, totals: Mutex::default() });

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use eggs_client::{ClientError, Death, Deaths, ListOptions, Refusal};
 use eggs_proto::{InodeId, Time};
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -58,11 +57,7 @@ impl Trees {
     ///
     /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
     /// that exists, this purges all that was deleted in it and below. What exists now and what a snapshot keeps is not touched.
-    pub fn purge<'a>(
-        &'a self,
-        path: &'a ClusterPath,
-        options: &'a PurgeOptions,
-    ) -> BoxFuture<'a, Result<Purged, Failed<Purged>>> {
+    pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
             let (run, mut purged) = (Run::new(self), Purged::default());
             let result = purge(&run, path, options, &mut purged).await;

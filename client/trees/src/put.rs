@@ -15,7 +15,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, Client, CreateOptions, Directory, Refusal, file_time};
 use eggs_proto::{InodeId, SpecialFile, Time};
-use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
 
 use crate::local::partial::is_partial;
@@ -28,7 +27,7 @@ use crate::transfer::destination::{make_or_find, named_file, own_attributes};
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
 use crate::xattrs::{self, Xattrs};
-use crate::{About, ClusterPath, Copied, CopyOptions, Error, Failed, Hint, Progress, Result, Trees};
+use crate::{About, ClusterPath, Copied, CopyOptions, Error, Hint, Operation, Progress, Result, Trees};
 use files::{Uploader, attributes_of};
 
 /// What [`Trees::put`] copies. Every path converts into one.
@@ -65,7 +64,7 @@ impl Trees {
         sources: Vec<Input>,
         destination: &'a ClusterPath,
         options: &'a CopyOptions,
-    ) -> BoxFuture<'a, Result<Copied, Failed<Copied>>> {
+    ) -> Operation<'a, Copied> {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
             let uploader = Arc::new(Uploader { transfer, replace: options.replace() });

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client::{Directory, ListOptions, Refusal};
 use eggs_proto::InodeId;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Failed, Hint, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -37,11 +36,7 @@ pub struct Removed {
 
 impl Trees {
     /// Removes a file, a link or a directory. It can be undeleted for as long as the policies of its directory say.
-    pub fn remove<'a>(
-        &'a self,
-        path: &'a ClusterPath,
-        options: &'a RemoveOptions,
-    ) -> BoxFuture<'a, Result<Removed, Failed<Removed>>> {
+    pub fn remove<'a>(&'a self, path: &'a ClusterPath, options: &'a RemoveOptions) -> Operation<'a, Removed> {
         Box::pin(async move {
             let (run, mut removed) = (Run::new(self), Removed::default());
             let result = remove(&run, path, options, &mut removed).await;

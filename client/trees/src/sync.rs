@@ -14,13 +14,12 @@ mod visit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::local::write::is_root;
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::{ClusterPath, Copied, Error, Failed, Hint, Result, TreePath, Trees, walk};
+use crate::{ClusterPath, Copied, Error, Hint, Operation, Result, TreePath, Trees, walk};
 use copier::Copier;
 use ends::Location;
 use options::SyncOptions;
@@ -55,7 +54,7 @@ impl Trees {
         source: &'a Location,
         destination: &'a Location,
         options: &'a SyncOptions,
-    ) -> BoxFuture<'a, Result<Synced, Failed<Synced>>> {
+    ) -> Operation<'a, Synced> {
         Box::pin(async move {
             let (run, mut summary) = (Run::new(self), Synced::default());
             let result = sync(&run, source, destination, options, &mut summary).await;

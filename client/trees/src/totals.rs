@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use eggs_client::View;
 use eggs_proto::InodeId;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{ClusterPath, Event, Failed, Result, Totals, TreePath, Trees};
+use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
     /// Options of [`Trees::totals`].
@@ -30,7 +29,7 @@ impl Trees {
         view: &'a View,
         path: &'a ClusterPath,
         options: &'a TotalsOptions,
-    ) -> BoxFuture<'a, Result<Totals, Failed<Totals>>> {
+    ) -> Operation<'a, Totals> {
         Box::pin(async move {
             let (run, totals) = (Run::new(self), Arc::<Mutex<Totals>>::default());
             let result = async {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use eggs_client::{Client, ClientError, Refusal, Replace};
 use eggs_proto::{InodeId, Time};
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::search::search;
@@ -17,7 +16,7 @@ use crate::copy::CopyTree;
 use crate::options::options;
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::{About, ClusterPath, Error, Failed, Hint, Result, Trees};
+use crate::{About, ClusterPath, Error, Hint, Operation, Result, Trees};
 
 options! {
     /// Options of [`Trees::undelete`]. All are off at first.
@@ -91,7 +90,7 @@ impl Trees {
         &'a self,
         path: &'a ClusterPath,
         options: &'a UndeleteOptions,
-    ) -> BoxFuture<'a, Result<Undeleted, Failed<Undeleted>>> {
+    ) -> Operation<'a, Undeleted> {
         Box::pin(async move {
             let (run, mut undeleted) = (Run::new(self), Undeleted::default());
             let result = undelete(&run, path, options, &mut undeleted).await;

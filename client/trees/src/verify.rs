@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use eggs_client::Verified;
 use eggs_proto::{InodeId, Time};
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::options::options;
@@ -12,7 +11,7 @@ use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::transfer::Budget;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{ClusterPath, Error, Event, Failed, Hint, Result, TreePath, Trees};
+use crate::{ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees};
 
 /// The most memory for one file: a round of a span's blocks, decoded.
 const FILE_BYTES_MAX: u64 = 32 << 20;
@@ -70,7 +69,7 @@ impl Trees {
         &'a self,
         paths: &'a [ClusterPath],
         options: &'a VerifyOptions,
-    ) -> BoxFuture<'a, Result<Verification, Failed<Verification>>> {
+    ) -> Operation<'a, Verification> {
         Box::pin(async move {
             let (run, options) = (Run::new(self), options.clone());
             let verifier =

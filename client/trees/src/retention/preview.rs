@@ -8,13 +8,12 @@ use eggs_client::ListOptions;
 use eggs_janitor_core::collect::{Verdict, Visit, size};
 use eggs_janitor_core::effort::Effort;
 use eggs_proto::{InodeId, Time, pb};
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::{Retention, collect_soon};
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Event, Failed, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
 /// The most time that a change of policies takes to estimate what the new ones will remove.
 const ESTIMATE_MAX: Duration = Duration::from_secs(5);
@@ -42,10 +41,7 @@ pub struct Collectable {
 impl Trees {
     /// Finds what the collector would remove now in a directory and below, and reports each name as [`Event::Collectable`].
     /// Changes nothing.
-    pub fn collectable<'a>(
-        &'a self,
-        path: &'a ClusterPath,
-    ) -> BoxFuture<'a, Result<Collectable, Failed<Collectable>>> {
+    pub fn collectable<'a>(&'a self, path: &'a ClusterPath) -> Operation<'a, Collectable> {
         Box::pin(async move {
             let (run, mut found) = (Run::new(self), Collectable::default());
             let result = async {
