@@ -8,6 +8,7 @@ use eggs_client::{
 };
 use eggs_proto::{InodeId, Time};
 
+use crate::error::unless_refused;
 use crate::path::behind_links;
 use crate::run::Run;
 use crate::transfer::Transfer;
@@ -115,14 +116,8 @@ fn is_link_or_special(inode: InodeId) -> bool {
 
 /// Whether both lead to one file.
 async fn is_same_file(client: &Client, one: &ClusterPath, other: &ClusterPath) -> Result<bool> {
-    let other = match client.open(other.as_bytes()).await {
-        Ok(other) => other.inode(),
-        // Nothing there, or no file.
-        Err(error) if error.refusal().is_some() => return Ok(false),
-        Err(error) => return Err(Error::of(other, error)),
-    };
-    let one = client.open(one.as_bytes()).await.about(one)?;
-    Ok(one.inode() == other)
+    let Some(other) = unless_refused(client.open(other).await).about(other)? else { return Ok(false) };
+    Ok(client.open(one).await.about(one)?.inode() == other.inode())
 }
 
 impl CopyTree {

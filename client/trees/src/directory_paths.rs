@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use eggs_client::{Client, ListOptions, OtherName, Result};
 use eggs_proto::InodeId;
 
+use crate::error::unless_missing;
+
 /// The search gives up after this many names of one directory.
 const NAMES_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 100;
@@ -57,11 +59,8 @@ impl DirectoryPaths {
             if here == InodeId::ROOT {
                 return Ok(Some(path));
             }
-            let parent = match self.client.stat_inode(here).await {
-                Err(error) if error.is_not_found() => None,
-                found => found?.parent.filter(|parent| !parent.is_null()),
-            };
-            let Some(parent) = parent else { break };
+            let parent = unless_missing(self.client.stat_inode(here).await)?.and_then(|found| found.parent);
+            let Some(parent) = parent.filter(|parent| !parent.is_null()) else { break };
             let Some(name) = self.name_in(parent, here).await? else { break };
             path = [&b"/"[..], &name[..], &path[..]].concat();
             here = parent;

@@ -229,6 +229,16 @@ impl<T> About<T> for io::Result<T> {
     }
 }
 
+/// Takes a refusal for the answer "none".
+pub(crate) fn unless_refused<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    result.map(Some).or_else(|error| if error.refusal().is_some() { Ok(None) } else { Err(error) })
+}
+
+/// The same, only for "no such file or directory".
+pub(crate) fn unless_missing<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    result.map(Some).or_else(|error| if error.is_not_found() { Ok(None) } else { Err(error) })
+}
+
 /// The error of an operation, with the summary of what it did all the same.
 #[derive(Debug, Clone)]
 pub struct Failed<S>(Box<(Error, S)>);

@@ -3,6 +3,7 @@
 use eggs_client::{ListOptions, Refusal, View};
 use eggs_glob::Pattern;
 
+use crate::error::unless_refused;
 use crate::path::ClusterPath;
 use crate::{About, Error, Result};
 
@@ -45,20 +46,12 @@ fn is_pattern(text: &[u8]) -> bool {
 }
 
 async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
-    match view.resolve(path.as_bytes()).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.refusal().is_some() => Ok(false),
-        Err(error) => Err(Error::of(path, error)),
-    }
+    Ok(unless_refused(view.resolve(path).await).about(path)?.is_some())
 }
 
 async fn has_died(view: &View, path: &ClusterPath) -> Result<bool> {
     let first = async { view.client().list_deaths(path.as_bytes(), view.time()).await?.next().await };
-    match first.await {
-        Ok(death) => Ok(death.is_some()),
-        Err(error) if error.refusal().is_some() => Ok(false),
-        Err(error) => Err(Error::of(path, error)),
-    }
+    Ok(unless_refused(first.await).about(path)?.flatten().is_some())
 }
 
 async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Result<Vec<ClusterPath>> {

@@ -4,6 +4,7 @@ use eggs_client::{Came, Client, Version, Versions};
 use eggs_proto::Time;
 use futures_util::future::BoxFuture;
 
+use crate::error::unless_missing;
 use crate::{About, ClusterPath, Error, Hint, Result, Trees};
 
 /// The versions of one name, newest first. They are read as they are asked for, since a name may have had millions.
@@ -100,9 +101,6 @@ impl History {
     /// Refuses an instant of which something in the directory was removed for good, so that it is unknown whether the name was there.
     async fn check_kept(&self, at: Time) -> eggs_client::Result<()> {
         let directory = self.client.names_in(self.versions.directory(), self.path.parent().to_string())?;
-        match directory.at(at).lookup(self.path.name().unwrap_or_default()).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
+        unless_missing(directory.at(at).lookup(self.path.name().unwrap_or_default()).await).map(drop)
     }
 }

@@ -8,6 +8,7 @@ use eggs_proto::{InodeId, Time};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 
+use crate::error::unless_missing;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
@@ -211,11 +212,8 @@ fn itself(path: &ClusterPath, entry: Entry) -> ListedEntry {
 }
 
 async fn read_link(view: &View, listed: &mut ListedEntry) -> Result {
-    match view.client().read_link_inode(listed.entry.target).await {
-        Ok(target) => listed.link = Some(target),
-        // It was removed after it was listed.
-        Err(error) if error.is_not_found() => {}
-        Err(error) => return Err(Error::of(&listed.path, error)),
-    }
+    let target = view.client().read_link_inode(listed.entry.target).await;
+    // It may have been removed after it was listed.
+    listed.link = unless_missing(target).about(&listed.path)?;
     Ok(())
 }

@@ -16,6 +16,7 @@ use eggs_proto::names::mount_text;
 use rustix::fs::{major, minor};
 use rustix::io::Errno;
 
+use crate::error::unless_refused;
 use crate::path::unescape;
 use crate::transfer::destination::INTO_ITSELF;
 use crate::{About, ClusterPath, Error, Hint, Result, local};
@@ -166,23 +167,17 @@ fn is_seen_at(mounted: &Mounted, path: &Path) -> bool {
 }
 
 async fn exists(view: &View, path: &Path) -> Result<bool> {
-    match view.resolve(path.as_os_str().as_bytes()).await {
-        Err(error) if error.refusal().is_none() => Err(Error::of(path.display(), error)),
-        found => Ok(found.is_ok()),
-    }
+    Ok(unless_refused(view.resolve(path.as_os_str().as_bytes()).await).about(path.display())?.is_some())
 }
 
 /// A path of the cluster with the links resolved, as far as it exists.
 async fn real_path(view: &View, path: &Path) -> Result<PathBuf> {
     for above in path.ancestors() {
-        match view.real_path(above.as_os_str().as_bytes()).await {
-            Ok(real) => {
-                let mut real = PathBuf::from(OsString::from_vec(real));
-                real.extend(path.iter().skip(above.iter().count()));
-                return Ok(real);
-            }
-            Err(error) if error.refusal().is_some() => {}
-            Err(error) => return Err(Error::of(path.display(), error)),
+        let real = unless_refused(view.real_path(above.as_os_str().as_bytes()).await);
+        if let Some(real) = real.about(path.display())? {
+            let mut real = PathBuf::from(OsString::from_vec(real));
+            real.extend(path.iter().skip(above.iter().count()));
+            return Ok(real);
         }
     }
     Ok(path.to_owned())

@@ -8,6 +8,7 @@ use eggs_client::{ClientError, Death, Deaths, ListOptions, Refusal};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
+use crate::error::unless_missing;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
@@ -67,11 +68,8 @@ impl Trees {
 }
 
 async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
-    let living = match run.client().resolve(path).await {
-        Ok(inode) => Some(inode).filter(|inode| inode.is_directory()),
-        Err(error) if error.is_not_found() => None,
-        Err(error) => return Err(Error::of(path, error)),
-    };
+    let living = unless_missing(run.client().resolve(path).await).about(path)?;
+    let living = living.filter(|inode| inode.is_directory());
     // The answer of the path's shard has just brought the cluster's time up to date.
     let ago = |age: Duration| {
         Time(run.client().now().0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)))

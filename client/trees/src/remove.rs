@@ -7,6 +7,7 @@ use eggs_client::{Directory, ListOptions, Refusal};
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
+use crate::error::{unless_missing, unless_refused};
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
@@ -84,10 +85,7 @@ pub(crate) async fn remove_tree(
         found => found.about(&path)?,
     };
     // This is only a hint for `undelete`, so a refusal, as by a full disk, does not matter.
-    match run.client().begin_removal(&found).await {
-        Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
-        _ => {}
-    }
+    unless_refused(run.client().begin_removal(&found).await).about(&path)?;
     let node = Node { inode: found.inode, parent, path, named: true, gone: false };
     let visitor = Arc::new(RemoveTree { run: run.clone(), force, done: Mutex::new(*removed) });
     let result = walk::visit(visitor.clone(), vec![node], run).await;
@@ -116,12 +114,9 @@ impl Visitor for RemoveTree {
 
     /// Removes the files, finds the directories.
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let directory = match node.parent.below(node.inode).await {
-            Ok(directory) => directory,
-            // Somebody else was faster.
-            Err(error) if error.is_not_found() => return Ok(()),
-            Err(error) => return Err(Error::of(&node.path, error)),
-        };
+        let directory = unless_missing(node.parent.below(node.inode).await).about(&node.path)?;
+        // Another program may have been faster.
+        let Some(directory) = directory else { return Ok(()) };
         let mut listing = directory.list(ListOptions::default());
         let mut last: Vec<Bytes> = Vec::new();
         while let Some(page) = listing.next_page().await.about(&node.path)? {
@@ -147,16 +142,9 @@ impl Visitor for RemoveTree {
             None => (directory.unlink_many(last.clone()).await, Ok(())),
         };
         self.removed(entered, node, &last, removed)?;
-        match gone {
-            Ok(()) => {
-                node.gone = name.is_some();
-                self.done.lock().directories += u64::from(name.is_some());
-            }
-            // It is tried again when the directory is left, and then it is said.
-            Err(error) if error.refusal().is_some() => {}
-            // Whether it is gone is not known.
-            Err(error) => return Err(Error::of(&node.path, error)),
-        }
+        // After a refusal it is tried again when the directory is left, and reported then.
+        node.gone = unless_refused(gone).about(&node.path)?.is_some() && name.is_some();
+        self.done.lock().directories += u64::from(node.gone);
         Ok(())
     }
 

@@ -15,8 +15,9 @@ use futures_util::future::BoxFuture;
 
 pub use self::preview::Collectable;
 pub(crate) use self::preview::collect_and_estimate;
+use crate::error::unless_refused;
 use crate::policy_text::value_text;
-use crate::{About, ClusterPath, Error, Result, Trees};
+use crate::{About, ClusterPath, Result, Trees};
 
 /// How long the cluster keeps something that was deleted, as policies and snapshots are now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,10 +177,8 @@ impl Retention {
 /// Asks the janitor to look at all dead entries in a directory and below. If it has too many jobs, that is no error:
 /// its regular look comes later.
 pub(crate) async fn collect_soon(client: &Client, directory: InodeId, path: impl fmt::Display) -> Result {
-    match Upkeep::new(client).put_collection(directory, &path.to_string()).await {
-        Err(error) if error.refusal().is_none() => Err(Error::of(path, error)),
-        _ => Ok(()),
-    }
+    let job = Upkeep::new(client).put_collection(directory, &path.to_string()).await;
+    unless_refused(job).about(path).map(drop)
 }
 
 /// The earlier values of a word that still hold, because the present one keeps less.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use self::search::search;
 use self::tree::{ENTRIES_MAX, Node, UndeleteTree};
 use crate::copy::CopyTree;
+use crate::error::unless_refused;
 use crate::options::options;
 use crate::run::Run;
 use crate::transfer::Transfer;
@@ -151,12 +152,10 @@ async fn living_directory(
         return Ok(None);
     }
     if at.is_unset() {
-        return match client.undone_removal(path).await {
-            Ok(undone) => Ok(undone
-                .map(|(inode, since, until)| (inode, Some(UndeletedContents::Removed { since, until })))),
-            Err(error) if error.refusal().is_some() => Ok(None),
-            Err(error) => Err(Error::of(path, error)),
-        };
+        let undone = unless_refused(client.undone_removal(path).await).about(path)?.flatten();
+        return Ok(
+            undone.map(|(inode, since, until)| (inode, Some(UndeletedContents::Removed { since, until })))
+        );
     }
     match client.resolve(path).await {
         Ok(inode) if inode.is_directory() => {

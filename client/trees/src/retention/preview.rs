@@ -11,6 +11,7 @@ use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 
 use super::{Retention, collect_soon};
+use crate::error::unless_missing;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
@@ -124,14 +125,8 @@ impl Preview {
 
     async fn living(&self, node: &Node, children: &mut Vec<Node>) -> Result {
         let mut listing = self.retention.client.list_inode(node.inode, ListOptions::default());
-        loop {
-            let page = match listing.next_page().await {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
-                // The directory was removed since it was found.
-                Err(error) if error.is_not_found() => break,
-                Err(error) => return Err(Error::of(&node.path, error)),
-            };
+        // The directory may have been removed since it was found.
+        while let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten() {
             let directories = page.into_iter().filter(|entry| entry.target.is_directory());
             children.extend(directories.map(|entry| Node {
                 inode: entry.target,
@@ -152,11 +147,9 @@ impl Preview {
         let mut visit = Visit::new(rule, self.retention.now);
         let mut entries = self.retention.upkeep.dead_entries(node.inode);
         loop {
-            let page = match entries.next_page(Effort::LEAST.doubled(1).page_entries(1)).await {
-                // The directory was purged or collected since it was found.
-                Err(error) if error.is_not_found() => None,
-                page => page.about(&node.path)?,
-            };
+            let page = entries.next_page(Effort::LEAST.doubled(1).page_entries(1)).await;
+            // The directory may have been purged or collected since it was found.
+            let page = unless_missing(page).about(&node.path)?.flatten();
             let is_last = page.is_none() || self.is_late();
             let mut judged: Vec<_> =
                 page.into_iter().flatten().flat_map(|entry| visit.entry(entry)).collect();

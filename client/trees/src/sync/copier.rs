@@ -12,6 +12,7 @@ use eggs_proto::{InodeId, Time};
 use super::compare::{Difference, Fingerprints, State, crc_of};
 use super::ends::{Item, Origin, PageReader, ReadEnd, WriteEnd};
 use crate::copy::CopyTree;
+use crate::error::unless_missing;
 use crate::get::files::{Downloader, Listed};
 use crate::local::ShortPath;
 use crate::local::leftovers::{make_or_tidy, remove_unused};
@@ -47,39 +48,30 @@ impl Copier {
 
     /// The directory itself. With `make` it is made, with these attributes; otherwise it may not exist.
     pub(crate) async fn arrive(&self, to: &WriteEnd, make: Option<&State>) -> Result<WriteEnd> {
-        match to {
-            WriteEnd::Nothing | WriteEnd::Cluster(..) => Ok(to.clone()),
-            WriteEnd::Local(path) => {
-                let short = ShortPath::to(path).about(path.display())?;
-                match make {
-                    Some(_) => {
-                        make_or_tidy(short.path()).about(path.display())?;
-                        Ok(to.clone())
-                    }
-                    None if short.path().symlink_metadata().is_ok_and(|found| found.is_dir()) => {
-                        Ok(to.clone())
-                    }
-                    None => Ok(WriteEnd::Nothing),
-                }
+        Ok(match (to, make) {
+            (WriteEnd::Nothing | WriteEnd::Cluster(..), _) => to.clone(),
+            (WriteEnd::Local(path), Some(_)) => {
+                ShortPath::to(path).and_then(|short| make_or_tidy(short.path())).about(path.display())?;
+                to.clone()
             }
-            WriteEnd::Named(parent, path) => {
+            (WriteEnd::Local(path), None) => {
+                let found = ShortPath::to(path).about(path.display())?.path().symlink_metadata();
+                if found.is_ok_and(|found| found.is_dir()) { to.clone() } else { WriteEnd::Nothing }
+            }
+            (WriteEnd::Named(parent, path), Some(state @ &State { mode, uid, gid, .. })) => {
+                let (name, more) = (path.name().unwrap_or_default(), xattrs::more(&state.xattrs));
+                let made = make_or_find(parent, name, NewAttributes { mode, uid, gid, mtime: None }, more);
+                WriteEnd::Cluster(made.await.about(path)?, path.clone())
+            }
+            (WriteEnd::Named(parent, path), None) => {
                 let name = path.name().unwrap_or_default();
-                if let Some(state) = make {
-                    let made =
-                        make_or_find(parent, name, attributes(state), xattrs::more(&state.xattrs)).await;
-                    return Ok(WriteEnd::Cluster(made.about(path)?, path.clone()));
-                }
-                match parent.lookup(name).await {
-                    Ok(found) if found.inode.is_directory() => {
-                        let found = parent.directory(name).await.about(path)?;
-                        Ok(WriteEnd::Cluster(found, path.clone()))
-                    }
-                    Ok(_) => Ok(WriteEnd::Nothing),
-                    Err(error) if error.refusal() == Some(Refusal::NotFound) => Ok(WriteEnd::Nothing),
-                    Err(error) => Err(Error::of(path, error)),
+                let found = unless_missing(parent.lookup(name).await).about(path)?;
+                match found.is_some_and(|found| found.inode.is_directory()) {
+                    true => WriteEnd::Cluster(parent.directory(name).await.about(path)?, path.clone()),
+                    false => WriteEnd::Nothing,
                 }
             }
-        }
+        })
     }
 
     /// Whether the directory exists with these attributes.
@@ -289,8 +281,4 @@ impl Copier {
             WriteEnd::Nothing | WriteEnd::Named(..) => Ok(true),
         }
     }
-}
-
-fn attributes(state: &State) -> NewAttributes {
-    NewAttributes { mode: state.mode, uid: state.uid, gid: state.gid, mtime: None }
 }

@@ -7,9 +7,10 @@ use eggs_client::{Death, Entry, ListOptions};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
+use crate::error::unless_missing;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{Error, Result, TreePath};
+use crate::{About, Result, TreePath};
 
 #[derive(Debug, Default)]
 pub(super) struct Whereabouts {
@@ -83,14 +84,11 @@ impl Visitor for Search {
         let dead = ListOptions { dead: true, since: self.since, ..ListOptions::default() };
         for options in [dead, ListOptions::default()] {
             let mut listing = self.run.client().list_inode(*directory, options);
-            while !self.is_over() {
-                match listing.next_page().await {
-                    Ok(Some(page)) => entered.children.extend(self.take(*directory, path, page)),
-                    Ok(None) => break,
-                    // The directory was removed or purged meanwhile.
-                    Err(error) if error.is_not_found() => break,
-                    Err(error) => return Err(Error::of(path, error)),
-                }
+            // The directory may have been removed or purged meanwhile.
+            while !self.is_over()
+                && let Some(page) = unless_missing(listing.next_page().await).about(&*path)?.flatten()
+            {
+                entered.children.extend(self.take(*directory, path, page));
             }
         }
         Ok(())
