@@ -33,14 +33,8 @@ impl Trees {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
             let view = self.client.at(options.at).with_whole_trees();
-            let (exactly, keeps_access_times) = (options.preserve, options.preserve);
-            let copier = Arc::new(CopyTree {
-                transfer,
-                view,
-                replace: options.replace(),
-                exactly,
-                keeps_access_times,
-            });
+            let (replace, exactly) = (options.replace(), options.preserve);
+            let copier = Arc::new(CopyTree { transfer, view, replace, exactly, keeps_access_times: exactly });
             let result = copy(&copier, from, to, options.recursive).await;
             copier.transfer.finish(result)
         })

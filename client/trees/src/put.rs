@@ -114,19 +114,14 @@ struct PutPlan<'a> {
 
 pub(crate) struct Node {
     local: PathBuf,
-    local_metadata: Metadata,
+    metadata: Metadata,
     xattrs: Xattrs,
     path: ClusterPath,
-    target: Target,
+    /// The directory in which it is made or found. With `is_destination`: the existing one that gets its contents.
+    directory: Directory,
+    is_destination: bool,
     /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths are long.
     made: Option<InodeId>,
-}
-
-/// Where the contents of a local directory go.
-enum Target {
-    Existing(Directory),
-    /// Must be made or found in this directory.
-    In(Directory),
 }
 
 impl PutPlan<'_> {
@@ -162,18 +157,15 @@ impl PutPlan<'_> {
         if !self.recursive {
             return Err(Error::refused(source.display(), "is a directory").with_hint(Hint::CopyRecursively));
         }
-        let (path, target) = match self.directory.clone() {
-            Some(directory) if self.into => (destination.join(&own_name(source)?), Target::In(directory)),
-            Some(directory) => (destination.clone(), Target::Existing(directory)),
-            None => {
-                let above = destination.parent();
-                let parent = transfer.client().directory(&above).await;
-                (destination.clone(), Target::In(parent.about(&above)?))
-            }
+        let above = destination.parent();
+        let (path, directory, is_destination) = match self.directory.clone() {
+            Some(directory) if self.into => (destination.join(&own_name(source)?), directory, false),
+            Some(directory) => (destination.clone(), directory, true),
+            None => (destination.clone(), transfer.client().directory(&above).await.about(&above)?, false),
         };
         CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
         let local = source.to_owned();
-        self.trees.push(Node { local, local_metadata: metadata, xattrs, path, target, made: None });
+        self.trees.push(Node { local, metadata, xattrs, path, directory, is_destination, made: None });
         Ok(())
     }
 
@@ -252,13 +244,10 @@ impl Visitor for Uploader {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let directory = match (&node.target, node.path.name()) {
-            (Target::Existing(directory), _) => directory.clone(),
-            (Target::In(parent), Some(name)) => {
-                let (attributes, more) = (attributes_of(&node.local_metadata), xattrs::more(&node.xattrs));
-                make_or_find(parent, name, attributes, more).await.about(&node.path)?
-            }
-            (Target::In(parent), None) => parent.clone(),
+        let (attributes, more) = (attributes_of(&node.metadata), xattrs::more(&node.xattrs));
+        let directory = match node.path.name().filter(|_| !node.is_destination) {
+            Some(name) => make_or_find(&node.directory, name, attributes, more).await.about(&node.path)?,
+            None => node.directory.clone(),
         };
         node.made = Some(directory.inode());
         let short = ShortPath::to(&node.local).about(node.local.display())?;
@@ -275,9 +264,10 @@ impl Visitor for Uploader {
             entered.children.extend(below.into_iter().map(|found| Node {
                 path: node.path.join(&found.name),
                 local: node.local.join(OsStr::from_bytes(&found.name)),
-                local_metadata: found.metadata,
+                metadata: found.metadata,
                 xattrs: found.xattrs,
-                target: Target::In(directory.clone()),
+                directory: directory.clone(),
+                is_destination: false,
                 made: None,
             }));
             entered.broken |= self.put_files(&directory, &node.path, files).await?;
@@ -290,8 +280,8 @@ impl Visitor for Uploader {
 
     /// Sets the modification time last, because adding files changes it.
     async fn leave(&self, node: &Node, _: bool) -> Result {
-        let (Target::In(_), Some(made)) = (&node.target, node.made) else { return Ok(()) };
-        let Ok(modified) = node.local_metadata.modified() else { return Ok(()) };
+        let Some(made) = node.made.filter(|_| !node.is_destination) else { return Ok(()) };
+        let Ok(modified) = node.metadata.modified() else { return Ok(()) };
         let changes = AttributeChanges { mtime: Some(file_time(modified)), ..AttributeChanges::default() };
         self.transfer.client().set_attributes_inode(made, changes).await.about(&node.path)
     }

@@ -148,7 +148,7 @@ enum Stamp {
 }
 
 /// The contents of a directory of the destination.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     /// Only root may give files away, or make programs that run as another user.
     keeps_owners: bool,
@@ -166,17 +166,7 @@ pub(crate) struct Fingerprints {
 
 impl Fingerprints {
     pub(crate) fn new(keeps_owners: bool, compares_contents: bool) -> Fingerprints {
-        Fingerprints {
-            keeps_owners,
-            compares_contents,
-            time_step: TIME_STEPS[0],
-            has_crcs: false,
-            hasher: RandomState::new(),
-            directories: HashSet::new(),
-            others: HashSet::new(),
-            contents: HashSet::new(),
-            attributes: HashSet::new(),
-        }
+        Fingerprints { keeps_owners, compares_contents, time_step: TIME_STEPS[0], ..Fingerprints::default() }
     }
 
     pub(crate) fn add(&mut self, name: &[u8], state: &State) {

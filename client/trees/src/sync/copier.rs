@@ -260,8 +260,8 @@ impl Copier {
         Ok(true)
     }
 
-    /// Removes a directory if it is empty except for partial files of interrupted runs. Returns false if it is not.
-    pub(crate) async fn remove_empty(&self, to: &WriteEnd, name: &[u8]) -> Result<bool> {
+    /// Removes a directory if it is empty except for partial files of interrupted runs.
+    pub(crate) async fn remove_empty(&self, to: &WriteEnd, name: &[u8]) -> Result {
         match to {
             WriteEnd::Local(path) => {
                 let path = path.join(OsStr::from_bytes(name));
@@ -270,15 +270,15 @@ impl Copier {
                     std::fs::remove_dir(short.path())
                 };
                 match ShortPath::to(&path).and_then(remove) {
-                    Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => Ok(false),
-                    removed => removed.map(|()| true).about(path.display()),
+                    Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => Ok(()),
+                    removed => removed.about(path.display()),
                 }
             }
             WriteEnd::Cluster(directory, path) => match directory.rmdir(name).await {
-                Err(error) if error.refusal() == Some(Refusal::NotEmpty) => Ok(false),
-                removed => removed.map(|_| true).map_err(|error| Error::of(path.join(name), error)),
+                Err(error) if error.refusal() == Some(Refusal::NotEmpty) => Ok(()),
+                removed => removed.map(drop).map_err(|error| Error::of(path.join(name), error)),
             },
-            WriteEnd::Nothing | WriteEnd::Named(..) => Ok(true),
+            WriteEnd::Nothing | WriteEnd::Named(..) => Ok(()),
         }
     }
 }

@@ -16,7 +16,7 @@ use super::options::SyncOptions;
 use crate::local::read::{LocalFile, read_some};
 use crate::local::{self, ShortPath};
 use crate::overlap::{CopyEnds, Direction, SOURCE_INSIDE};
-use crate::path::{IN_CLUSTER, behind_links};
+use crate::path::{IN_CLUSTER, behind_links, stat_behind_links};
 use crate::run::Run;
 use crate::transfer::blocking;
 use crate::transfer::destination::{INTO_ITSELF, is_below, own_attributes};
@@ -152,8 +152,7 @@ pub(crate) async fn source(view: &View, end: &Location) -> Result<(ReadEnd, Stat
             Ok((ReadEnd::Local(path.clone()), State::local(&found, xattrs::of_local(&real).0)))
         }
         Location::Cluster(path) => {
-            let real = behind_links(view, path).await?;
-            let found = view.stat(real.as_bytes()).await.about(path)?;
+            let found = stat_behind_links(view, path).await?;
             if !found.is_directory() {
                 return Err(Error::refused(path, "is not a directory").with_hint(Hint::CopyFile));
             }

@@ -1,7 +1,7 @@
 //! Compares each directory of the source with that of the destination, and copies what differs.
 
 use std::collections::HashSet;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::BuildHasher as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -162,15 +162,15 @@ impl SyncTree {
         Ok(broken | progress.copying(copying).await?)
     }
 
-    /// Notes what a directory of the source does not have. `names` are those it has.
-    async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &Names) -> Result {
+    /// Notes what a directory of the source does not have. `names` are the [`name_hash`]es of those it has.
+    async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &HashSet<u64>) -> Result {
         let Some(there) = to.as_read() else { return Ok(()) };
         let (mut files, mut directories) = (Vec::new(), Vec::new());
         let mut reader = self.copier.read(&there);
         while let Some(page) = reader.next().await? {
             for item in page.items {
                 let is_directory = item.state.is_directory();
-                if names.has(&item.name, is_directory) || self.keeps(to, &node.path, &item) {
+                if names.contains(&name_hash(names, &item)) || self.keeps(to, &node.path, &item) {
                     continue;
                 }
                 if is_directory { &mut directories } else { &mut files }.push(item.name);
@@ -184,18 +184,9 @@ impl SyncTree {
     }
 }
 
-/// The names in a directory of the source.
-#[derive(Default)]
-struct Names(RandomState, HashSet<u64>);
-
-impl Names {
-    fn add(&mut self, item: &Item) {
-        self.1.insert(self.0.hash_one((&item.name[..], item.state.is_directory())));
-    }
-
-    fn has(&self, name: &[u8], is_directory: bool) -> bool {
-        self.1.contains(&self.0.hash_one((name, is_directory)))
-    }
+/// What a set of names holds for an item, however long its name is.
+fn name_hash(names: &HashSet<u64>, item: &Item) -> u64 {
+    names.hasher().hash_one((&item.name[..], item.state.is_directory()))
 }
 
 impl Visitor for SyncTree {
@@ -203,7 +194,7 @@ impl Visitor for SyncTree {
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
-        let mut names = Names::default();
+        let mut names = HashSet::new();
         // The source itself may be a link to its file system.
         if node.path.name().is_some() && matches!(&node.from, ReadEnd::Local(path) if self.is_elsewhere(path))
         {
@@ -218,7 +209,7 @@ impl Visitor for SyncTree {
             let mut files = Vec::new();
             for item in page.items {
                 if self.options.delete {
-                    names.add(&item);
+                    names.insert(name_hash(&names, &item));
                 }
                 let is_directory = item.state.is_directory();
                 // Earlier versions have copied partial files into the cluster. They are not copied on.
