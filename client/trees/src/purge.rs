@@ -130,19 +130,8 @@ impl Visitor for PurgeTree {
             false => self.run.client().purge(death).await,
             true => self.run.client().check_purge(std::slice::from_ref(death)).await.into_iter().collect(),
         };
-        match purged {
-            Ok(()) => self.count(death),
-            // Another program was faster.
-            Err(error) if is_over(&error) => {}
-            Err(error) => return Err(self.refused(&node.path, error)),
-        }
-        Ok(())
+        self.note(death, || node.path.clone(), purged)
     }
-}
-
-/// Whether it was purged already, or undeleted.
-fn is_over(error: &ClientError) -> bool {
-    matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotOwned))
 }
 
 impl PurgeTree {
@@ -190,14 +179,21 @@ impl PurgeTree {
         self.until.is_none_or(|until| death.died_at < until)
     }
 
-    /// Counts a refusal. A user who may not purge reads that once, and not for every name.
-    fn refused(&self, path: &TreePath, error: ClientError) -> Error {
-        let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
-        self.purged.lock().refused += u64::from(!matches!(error, ClientError::Unreachable { .. }));
-        if is_denied && self.is_denied.swap(true, Relaxed) {
-            return Error::incomplete();
+    /// Counts what has become of an entry. A user who may not purge reads that once, and not for every name.
+    fn note(&self, death: &Death, path: impl Fn() -> TreePath, purged: eggs_client::Result<()>) -> Result {
+        let Err(error) = purged else {
+            self.count(death);
+            return Ok(());
+        };
+        // Another program has purged or undeleted it.
+        if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotOwned)) {
+            return Ok(());
         }
-        Error::of(path, error)
+        self.purged.lock().refused += u64::from(!matches!(error, ClientError::Unreachable { .. }));
+        if error.refusal() == Some(Refusal::PermissionDenied) && self.is_denied.swap(true, Relaxed) {
+            return Err(Error::incomplete());
+        }
+        Err(Error::of(path(), error))
     }
 
     /// The next deleted entries with the name of `path`.
@@ -249,14 +245,7 @@ impl PurgeTree {
                 true => self.run.client().check_purge(deaths).await,
             };
             for (death, purged) in deaths.iter().zip(purged) {
-                match purged {
-                    Ok(()) => self.count(death),
-                    Err(error) if is_over(&error) => {}
-                    Err(error) => {
-                        self.run.tolerate(self.refused(&path.join(&death.name), error))?;
-                        entered.broken = true;
-                    }
-                }
+                entered.broken |= self.run.is_refused(self.note(death, || path.join(&death.name), purged))?;
             }
         }
         Ok(())

@@ -69,10 +69,7 @@ impl UndeleteTree {
         let top = (root.inode, root.path.clone());
         let (mut directories, mut moved, mut broken) = (vec![root], Vec::new(), false);
         while !directories.is_empty() || !moved.is_empty() {
-            match walk::visit(self.clone(), directories, &self.run).await {
-                Err(error) if error.is_final() => return Err(error),
-                visited => broken |= visited.is_err(),
-            }
+            broken |= self.run.is_refused(walk::visit(self.clone(), directories, &self.run).await)?;
             moved.append(&mut self.moved.lock());
             let mut wanted: BTreeSet<InodeId> = moved.iter().map(|node| node.inode).collect();
             let look =
@@ -226,15 +223,11 @@ impl UndeleteTree {
     async fn many(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
         let (directories, files): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.target.is_directory());
-        for deaths in files.chunks(NAMES_AT_ONCE) {
-            let undeleted = match self.dry_run {
+        for deaths in files.chunks(NAMES_AT_ONCE).chain(directories.chunks(DIRECTORIES_AT_ONCE)) {
+            let undeleted = match self.dry_run || deaths[0].target.is_directory() {
                 true => self.each(node, deaths).await,
                 false => self.run.client().undelete_many(node.inode, deaths).await,
             };
-            self.are_back(node, deaths, undeleted, entered).await?;
-        }
-        for deaths in directories.chunks(DIRECTORIES_AT_ONCE) {
-            let undeleted = self.each(node, deaths).await;
             self.are_back(node, deaths, undeleted, entered).await?;
         }
         Ok(())
@@ -276,43 +269,27 @@ impl UndeleteTree {
         Ok(())
     }
 
-    /// Says if the past lacks names that the directory had at that instant. What is left of them comes back all the same.
-    async fn check_whole(&self, node: &Node, at: Time, entered: &mut Entered<Node>) -> Result {
-        // A directory is refused at the first page, and single names are missing at the last one.
-        let mut listing =
-            self.run.client().list_inode(node.inode, ListOptions { at, ..ListOptions::default() });
-        loop {
-            match listing.next_page().await {
-                Ok(Some(_)) => {}
-                Ok(None) => return Ok(()),
-                Err(error) => return self.lacks(node, error, entered),
+    /// Reports if the past lacks some of the names that should come back: those that the directory had at the instant, or that the
+    /// removal took. What is left of them comes back all the same.
+    async fn check_whole(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
+        let client = self.run.client();
+        let checked = match self.contents {
+            Contents::Removed { since, until } => client.check_deaths(node.inode, since, until).await,
+            Contents::AsOf(at) => {
+                // A directory is refused at the first page, and single names are missing at the last one.
+                let mut listing = client.list_inode(node.inode, ListOptions { at, ..ListOptions::default() });
+                loop {
+                    match listing.next_page().await {
+                        Ok(Some(_)) => {}
+                        end => break end.map(drop),
+                    }
+                }
             }
-        }
-    }
-
-    /// Says if names that the removal took were purged or collected since. What was deleted before it does not matter.
-    async fn check_removed(
-        &self,
-        node: &Node,
-        since: Time,
-        until: Time,
-        entered: &mut Entered<Node>,
-    ) -> Result {
-        match self.run.client().check_deaths(node.inode, since, until).await {
-            Ok(()) => Ok(()),
-            Err(error) => self.lacks(node, error, entered),
-        }
-    }
-
-    fn lacks(&self, node: &Node, error: ClientError, entered: &mut Entered<Node>) -> Result {
+        };
+        let Err(error) = checked else { return Ok(()) };
         entered.broken = true;
-        let is_not_kept = error.is_not_kept();
-        let error = Error::of(&node.path, error);
-        self.note(if is_not_kept {
-            error.reworded(|reason| format!("{reason}; only the rest is restored"))
-        } else {
-            error
-        })
+        let rest = if error.is_not_kept() { "; only the rest is restored" } else { "" };
+        self.note(Error::of(&node.path, error).reworded(|reason| format!("{reason}{rest}")))
     }
 
     /// Continues in the directories that existed then and exist now, or that were brought back. Returns the part of
@@ -376,19 +353,13 @@ impl Visitor for UndeleteTree {
                 break;
             }
         }
-        match self.contents {
-            Contents::AsOf(at) => {
-                self.check_whole(node, at, entered).await?;
-                let moved = self.living(node, at, moved, entered).await?;
-                self.moved.lock().extend(moved);
-            }
-            Contents::Removed { since, until } => {
-                self.check_removed(node, since, until, entered).await?;
-                // An earlier undelete may have brought back only a part.
-                if !moved.is_empty() {
-                    self.living(node, Time::ZERO, moved, entered).await?;
-                }
-            }
+        self.check_whole(node, entered).await?;
+        if let Contents::AsOf(at) = self.contents {
+            let moved = self.living(node, at, moved, entered).await?;
+            self.moved.lock().extend(moved);
+        } else if !moved.is_empty() {
+            // An earlier undelete may have brought back only a part.
+            self.living(node, Time::ZERO, moved, entered).await?;
         }
         Ok(())
     }
