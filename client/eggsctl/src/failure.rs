@@ -182,42 +182,39 @@ impl<S> From<Failed<S>> for Failure {
 }
 
 /// The library's hint, in terms of commands and flags.
-fn advice(hint: &Hint) -> Option<String> {
+fn advice(hint: &Hint) -> Option<&'static str> {
     Some(match hint {
-        Hint::RemoveRecursively => "-r removes directories".to_owned(),
-        Hint::VerifyRecursively => "-r verifies what is in it".to_owned(),
-        Hint::ListSnapshots => "`eggsctl snapshot ls` lists them".to_owned(),
+        Hint::RemoveRecursively => "-r removes directories",
+        Hint::VerifyRecursively => "-r verifies what is in it",
+        Hint::ListSnapshots => "`eggsctl snapshot ls` lists them",
         Hint::PurgeOnly => {
             "choose --only name (the deleted entries) or --only below (what was deleted in the directory)"
-                .to_owned()
         }
-        Hint::CopyMoved => "--copy puts a copy here".to_owned(),
-        Hint::UndeleteRecursively => "-r copies what was in it".to_owned(),
+        Hint::CopyMoved => "--copy puts a copy here",
+        Hint::UndeleteRecursively => "-r copies what was in it",
         Hint::UndeleteParent => {
             "undelete it first, or name a time at which everything was there (--at) and a new path (--to)"
-                .to_owned()
         }
-        Hint::LookEarlier => "if it was deleted, --at with a time before that finds it".to_owned(),
-        Hint::CopyRecursively => "-r copies directories".to_owned(),
-        Hint::CopySocketItself => "-r copies the socket itself".to_owned(),
-        Hint::CopyWithinCluster => "`eggsctl cp` copies within the cluster".to_owned(),
-        Hint::CopyFile => "`eggsctl put`, `get` and `cp` copy files".to_owned(),
-        Hint::NameClusterPath => "write a path in the cluster as eggs:/path".to_owned(),
-        Hint::DoNotDelete { or_skip_mounts: false } => "--delete would remove it".to_owned(),
-        Hint::DoNotDelete { .. } => format!("--delete would remove it; {}", advice(&Hint::SkipMounts)?),
-        Hint::SkipMounts => "`eggsctl sync --one-file-system` leaves mounts out".to_owned(),
-        Hint::RemoveInstead => "`eggsctl rm -r` removes a whole directory".to_owned(),
+        Hint::LookEarlier => "if it was deleted, --at with a time before that finds it",
+        Hint::CopyRecursively => "-r copies directories",
+        Hint::CopySocketItself => "-r copies the socket itself",
+        Hint::CopyWithinCluster => "`eggsctl cp` copies within the cluster",
+        Hint::CopyFile => "`eggsctl put`, `get` and `cp` copy files",
+        Hint::NameClusterPath => "write a path in the cluster as eggs:/path",
+        Hint::DoNotDelete { or_skip_mounts: false } => "--delete would remove it",
+        Hint::DoNotDelete { .. } => {
+            "--delete would remove it; `eggsctl sync --one-file-system` leaves mounts out"
+        }
+        Hint::SkipMounts => "`eggsctl sync --one-file-system` leaves mounts out",
+        Hint::RemoveInstead => "`eggsctl rm -r` removes a whole directory",
         _ => return None,
     })
 }
 
 /// Keeps a message on one line, and free of control characters from names.
 fn one_line(text: &str) -> String {
-    text.chars().flat_map(escaped).collect()
-}
-
-fn escaped(letter: char) -> Box<dyn Iterator<Item = char>> {
-    if letter.is_control() { Box::new(letter.escape_default()) } else { Box::new(std::iter::once(letter)) }
+    let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    text.chars().map(shown).collect()
 }
 
 #[cfg(test)]

@@ -3,13 +3,12 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use eggs_daemon::logging;
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt};
@@ -41,7 +40,9 @@ pub fn start(verbose: u8) {
 pub fn start_up(verbose: u8, background: bool) -> LogFile {
     let file = LogFile::default();
     let everything = if verbose == 0 { "info" } else { "debug" };
-    let to_file = fmt::layer().with_ansi(false).with_writer(file.clone()).with_filter(filter_or(everything));
+    let writer = file.clone();
+    let to_file =
+        fmt::layer().with_ansi(false).with_writer(move || writer.clone()).with_filter(filter_or(everything));
     // A panic is shown in any case, since it may come before the log has its file.
     let shown = if background {
         "off,eggs_daemon::logging=error"
@@ -98,14 +99,7 @@ impl Default for Sink {
 }
 
 impl LogFile {
-    /// From now on, logs to `data/log/eggsctl.log`. If that is long, it is renamed to `eggsctl.log.1` first.
-    pub fn open(&self, data: &Path) -> io::Result<PathBuf> {
-        let path = data.join("log/eggsctl.log");
-        self.go_on_in(&path)?;
-        Ok(path)
-    }
-
-    /// From here on to a file; a long one gets `.1` behind its name first.
+    /// From now on, logs to a file. If that is long, it is renamed to `NAME.1` first.
     pub fn go_on_in(&self, path: &Path) -> io::Result<()> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
@@ -140,12 +134,5 @@ impl Write for LogFile {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-impl<'a> MakeWriter<'a> for LogFile {
-    type Writer = LogFile;
-    fn make_writer(&'a self) -> LogFile {
-        self.clone()
     }
 }

@@ -184,12 +184,8 @@ pub struct JsonName {
 
 impl JsonName {
     pub fn of(name: &[u8]) -> JsonName {
-        match std::str::from_utf8(name) {
-            Ok(text) => JsonName { name: text.to_owned(), name_hex: None },
-            Err(_) => {
-                JsonName { name: String::from_utf8_lossy(name).into_owned(), name_hex: Some(hex(name)) }
-            }
-        }
+        let name_hex = str::from_utf8(name).is_err().then(|| hex(name));
+        JsonName { name: String::from_utf8_lossy(name).into_owned(), name_hex }
     }
 }
 
@@ -302,11 +298,7 @@ pub fn octal(mode: u32) -> String {
 }
 
 pub fn hex(bytes: &[u8]) -> String {
-    use fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// `drwxr-xr-x`, as `ls` has it.

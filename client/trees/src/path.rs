@@ -101,11 +101,8 @@ impl ClusterPath {
 
     /// Whether `self` is `other` or below it.
     pub fn is_within(&self, other: &ClusterPath) -> bool {
-        other.is_root()
-            || self
-                .bytes
-                .strip_prefix(other.as_bytes())
-                .is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
+        let mut names = self.components();
+        other.components().all(|name| names.next() == Some(name))
     }
 }
 
@@ -175,22 +172,16 @@ impl fmt::Debug for ClusterPath {
 
 /// Bytes for people: UTF-8 as it is, control letters and bytes that are not UTF-8 as `\xHH`.
 pub fn escape(bytes: &[u8]) -> String {
-    use fmt::Write as _;
+    let hex = |byte: &u8| format!("\\x{byte:02x}");
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
-            if letter.is_control() {
-                let mut utf8 = [0; 4];
-                for byte in letter.encode_utf8(&mut utf8).bytes() {
-                    let _ = write!(text, "\\x{byte:02x}");
-                }
-            } else {
-                text.push(letter);
+            match letter.is_control() {
+                true => text.extend(letter.to_string().as_bytes().iter().map(hex)),
+                false => text.push(letter),
             }
         }
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
-        }
+        text.extend(chunk.invalid().iter().map(hex));
     }
     text
 }

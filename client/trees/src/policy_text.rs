@@ -135,15 +135,11 @@ fn layout_of(text: &str) -> Result<(u32, u32), String> {
 fn block(text: &str) -> Result<BlockPolicy, String> {
     let count = text.split(',').count();
     let rule = |(n, rule): (usize, &str)| {
-        let (size, class) = match rule.split_once(':') {
-            Some((size, class)) => (Some(size), class),
-            None => (None, rule),
-        };
-        let max_size = match size {
+        let (max_size, class) = match rule.split_once(':') {
+            Some((size, class)) => (size_of(size)?, class),
             // The last rule is for all longer blocks.
-            None if n + 1 == count => BLOCK_BYTES_MAX,
+            None if n + 1 == count => (BLOCK_BYTES_MAX, rule),
             None => return Err(format!("block: '{rule}': SIZE:CLASS is expected, as in 1M:FLASH")),
-            Some(size) => size_of(size)?,
         };
         Ok(BlockRule { max_size, storage_class: class_of(class)? })
     };

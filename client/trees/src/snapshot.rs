@@ -169,22 +169,15 @@ impl Candidates {
         }
         let words = |snapshot: &Snapshot| {
             let there = if self.there == Some(snapshot.directory) { "there now, " } else { "" };
-            format!(
-                "{} ({there}snapshot of {})",
-                snapshot.directory,
-                times::local(snapshot.instant, &jiff::tz::TimeZone::system())
-            )
+            let at = times::local(snapshot.instant, &jiff::tz::TimeZone::system());
+            format!("{} ({there}snapshot of {at})", snapshot.directory)
         };
-        let named: Vec<String> = self.snapshots.iter().take(NAMED_MAX).map(words).collect();
-        Err(format!(
-            "{} with snapshot {name} had this path; name one by its inode instead: {}",
-            if self.snapshots.len() == 1 {
-                "another directory".to_owned()
-            } else {
-                format!("{} directories", self.snapshots.len())
-            },
-            named.join(", ")
-        ))
+        let named = self.snapshots.iter().take(NAMED_MAX).map(words).collect::<Vec<_>>().join(", ");
+        let which = match self.snapshots.len() {
+            1 => "another directory".to_owned(),
+            count => format!("{count} directories"),
+        };
+        Err(format!("{which} with snapshot {name} had this path; name one by its inode instead: {named}"))
     }
 }
 

@@ -57,28 +57,21 @@ fn text(map: &pb::ClusterMapReply) -> String {
         return "no janitor has registered: nothing is repaired, checked or erased (start eggs-janitor)"
             .to_owned();
     };
-    let mut text = match janitor.alive {
+    let place = format!("janitor on host {} at {}", janitor.host, janitor.address);
+    let text = match janitor.alive {
         true if janitor.members.len() > 1 => members(janitor),
-        true => format!("janitor on host {} at {}", janitor.host, janitor.address),
-        false => format!(
-            "janitor on host {} at {}: {}",
-            janitor.host,
-            janitor.address,
-            unreachable(janitor.last_seen)
-        ),
+        true => place,
+        false => format!("{place}: {}", unreachable(janitor.last_seen)),
     };
     if janitor.tasks.is_empty() {
-        text.push_str("\nnothing to do");
-        return text;
+        return format!("{text}\nnothing to do");
     }
     let header = ["TASK", "ABOUT", "DONE", "OF", "RATE", "LEFT", "CAN LOSE", "STATE"];
     let mut table = table(&header, &[2, 3, 4, 5, 6]);
     for (task, shown) in janitor.tasks.iter().zip(eggs_report::Repairs::of(map).tasks) {
         table.add_row(row(task, shown));
     }
-    text.push('\n');
-    text.push_str(&table_text(&table));
-    text
+    format!("{text}\n{}", table_text(&table))
 }
 
 /// A table of the janitors, and an empty line.

@@ -84,7 +84,7 @@ impl Up {
             let _ = rustix::process::setsid();
         }
         let started = Instant::now();
-        let log = logs::start_up(context.global.verbose, self.background);
+        let held = logs::start_up(context.global.verbose, self.background);
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::watchdog::feed();
         let mut cluster = tokio::select! {
@@ -92,7 +92,8 @@ impl Up {
             // It ends as in a crash. Nothing has been acknowledged yet.
             () = stop.cancelled() => return Err(interrupted(&data)),
         };
-        let log = log.open(&data).about(data.display())?;
+        let log = data.join("log/eggsctl.log");
+        held.go_on_in(&log).about(data.display())?;
         let pid_file = PidFile::create(&data).about(data.display())?;
         let (needed, _) = eggs_proto::policy::default_blocks();
         if cluster.disks() < needed {

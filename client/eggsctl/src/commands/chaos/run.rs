@@ -78,14 +78,8 @@ impl Run {
                 Err(Failure::Usage(format!("the command {verdict} on a plain mirror, without any chaos")))
             }
             eggs_chaos::Outcome::Nothing { stale } => {
-                tell(
-                    context,
-                    format!(
-                        "nothing found: {} passed, with {}",
-                        seeds(hunt.seeds),
-                        count(stale, "stale or failed answer", "stale or failed answers")
-                    ),
-                );
+                let answers = count(stale, "stale or failed answer", "stale or failed answers");
+                tell(context, format!("nothing found: {} passed, with {answers}", seeds(hunt.seeds)));
                 if stale == 0 {
                     warn(
                         "no answer was stale or failed: the command is careful, or it shares no files between its mounts",
@@ -142,32 +136,13 @@ fn print(context: &Context, finding: &Finding, command: &[OsString]) {
     if finding.answers.len() > ANSWERS_SHOWN {
         tell(context, format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN));
     }
+    let (backing, trace) = (finding.backing.display(), &finding.trace);
     let Some(replays_failed) = finding.replays_failed else {
-        return tell(
-            context,
-            format!(
-                "the files are in {}, and the trace is {}",
-                finding.backing.display(),
-                finding.trace.display()
-            ),
-        );
+        return tell(context, format!("the files are in {backing}, and the trace is {}", trace.display()));
     };
-    let words: Vec<_> = command.iter().map(|word| quoted(word.as_bytes())).collect();
-    tell(
-        context,
-        format!(
-            "{replays_failed} of {REPLAYS} replays failed; the files are in {}",
-            finding.backing.display()
-        ),
-    );
-    tell(
-        context,
-        format!(
-            "eggsctl chaos replay {} -- {}",
-            quoted(finding.trace.as_os_str().as_bytes()),
-            words.join(" ")
-        ),
-    );
+    tell(context, format!("{replays_failed} of {REPLAYS} replays failed; the files are in {backing}"));
+    let words = command.iter().map(|word| quoted(word.as_bytes())).collect::<Vec<_>>().join(" ");
+    tell(context, format!("eggsctl chaos replay {} -- {words}", quoted(trace.as_os_str().as_bytes())));
 }
 
 /// Run a command again as a trace has recorded it
