@@ -15,7 +15,7 @@ use eggs_trees::{RESUMED_BYTES_MIN, times};
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{count, size, table, table_text};
+use crate::output::{count, size, table};
 use crate::progress::Line;
 
 impl From<Error> for Failure {
@@ -99,9 +99,9 @@ pub fn sort_disks(map: &mut pb::ClusterMapReply) {
 /// One line per disk. Problems are listed below the table: a column for them would be as wide as a sentence.
 pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
     let header = ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "STATE", "PATH"];
-    let mut table = table(&header, &[3, 4, 5, 6]);
-    for disk in disks {
-        table.add_row([
+
+    let rows = disks.iter().map(|disk| {
+        [
             BlockServiceId(disk.id).to_string(),
             class_name(disk.storage_class),
             disk.failure_domain.clone(),
@@ -111,9 +111,9 @@ pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
             disk.blocks.to_string(),
             disk_state(disk),
             format!("{} {}", disk.address, disk.path),
-        ]);
-    }
-    let mut text = table_text(&table);
+        ]
+    });
+    let mut text = table(header, &[3, 4, 5, 6], rows);
     for disk in disks.iter().filter(|disk| !disk.problem.is_empty()) {
         text.push_str(&format!("\n{}: {}", BlockServiceId(disk.id), escape(disk.problem.as_bytes())));
     }
@@ -149,18 +149,18 @@ fn stores_of<'a>(map: &'a pb::ClusterMapReply, host: &'a str) -> impl Iterator<I
 /// One line per host.
 pub fn host_table(map: &pb::ClusterMapReply) -> String {
     let header = ["HOST", "STATE", "REPLICAS", "LEADERS", "CLOCK", "STORES"];
-    let mut table = table(&header, &[2, 3, 4]);
-    for host in hosts(map) {
-        table.add_row([
+
+    let rows = hosts(map).into_iter().map(|host| {
+        [
             host.name.clone(),
             host_state(&host, map),
             host.replicas.to_string(),
             host.leaders.to_string(),
             clock(host.clock_offset),
             stores_text(map, &host.name),
-        ]);
-    }
-    table_text(&table)
+        ]
+    });
+    table(header, &[2, 3, 4], rows)
 }
 
 /// `ok`, or all problems.

@@ -337,8 +337,12 @@ pub fn percent(part: u64, whole: u64) -> String {
     format!("{} %", u128::from(part) * 100 / u128::from(whole))
 }
 
-/// A table without frames: columns two spaces apart, numbers to the right.
-pub fn table(header: &[&str], right: &[usize]) -> comfy_table::Table {
+/// A table without frames: columns two spaces apart, numbers to the right, no blanks at the ends of lines.
+pub fn table<const N: usize>(
+    header: [&str; N],
+    right: &[usize],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_content_arrangement(comfy_table::ContentArrangement::Disabled);
@@ -349,11 +353,7 @@ pub fn table(header: &[&str], right: &[usize]) -> comfy_table::Table {
             column.set_cell_alignment(comfy_table::CellAlignment::Right);
         }
     }
-    table
-}
-
-/// The lines of a table without the blanks at their ends.
-pub fn table_text(table: &comfy_table::Table) -> String {
+    table.add_rows(rows);
     table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
@@ -403,9 +403,7 @@ mod tests {
 
     #[test]
     fn tables_have_no_frames() {
-        let mut table = table(&["NAME", "SIZE"], &[1]);
-        table.add_row(["a", "1"]);
-        table.add_row(["longer", "1000"]);
-        assert_eq!(table_text(&table), "NAME    SIZE\na          1\nlonger  1000");
+        let rows = [["a", "1"], ["longer", "1000"]].map(|row| row.map(String::from));
+        assert_eq!(table(["NAME", "SIZE"], &[1], rows), "NAME    SIZE\na          1\nlonger  1000");
     }
 }

@@ -8,7 +8,7 @@ use crate::cli::{HumanFlag, JsonFlag};
 use crate::cluster::{collection_line, disk_table, sort_disks};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{percent, size, table, table_text};
+use crate::output::{percent, size, table};
 
 /// Print space used and free, by storage class and by disk
 #[derive(Debug, Args)]
@@ -52,15 +52,13 @@ impl Df {
 }
 
 fn class_table(classes: &[ClassSpace]) -> String {
-    let mut table =
-        table(&["CLASS", "DISKS", "CAPACITY", "USED", "AVAILABLE", "USE", "BLOCKS"], &[1, 2, 3, 4, 5, 6]);
-    for class in classes {
+    let rows = classes.iter().map(|class| {
         let disks = if class.disks_writable == class.disks {
             class.disks.to_string()
         } else {
             format!("{} of {}", class.disks_writable, class.disks)
         };
-        table.add_row([
+        [
             class.class.clone(),
             disks,
             size(class.capacity_bytes),
@@ -68,9 +66,9 @@ fn class_table(classes: &[ClassSpace]) -> String {
             size(class.available_bytes),
             percent(class.used_bytes, class.used_bytes.saturating_add(class.available_bytes)),
             class.blocks.to_string(),
-        ]);
-    }
-    table_text(&table)
+        ]
+    });
+    table(["CLASS", "DISKS", "CAPACITY", "USED", "AVAILABLE", "USE", "BLOCKS"], &[1, 2, 3, 4, 5, 6], rows)
 }
 
 #[cfg(test)]

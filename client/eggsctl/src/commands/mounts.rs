@@ -18,7 +18,7 @@ use serde::Serialize;
 use crate::cli::{JsonFlag, shuckle_address};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{JsonPath, json_time, table, table_text};
+use crate::output::{JsonPath, json_time, table};
 
 /// How long the registry is asked at most: people also look at their mounts when the cluster is down.
 const ASK_MAX: Duration = Duration::from_secs(3);
@@ -210,10 +210,10 @@ impl Mounts {
 /// `now`: by the registry's clock.
 fn text(mounts: &[JsonMount], now: Time) -> String {
     let header = ["HOST", "MOUNTPOINT", "SOURCE", "STATE", "VERSION", "PROCESS", "WAITING", "ERRORS"];
-    let mut table = table(&header, &[5, 6, 7]);
+
     let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
-    for mount in mounts {
-        table.add_row([
+    let rows = mounts.iter().map(|mount| {
+        [
             escape(mount.host.as_bytes()),
             escape(mount.mountpoint.path.as_bytes()),
             escape(mount.source.as_bytes()),
@@ -225,9 +225,9 @@ fn text(mounts: &[JsonMount], now: Time) -> String {
             number(mount.process.map(u64::from)),
             number(mount.waiting),
             number(mount.errors),
-        ]);
-    }
-    let mut text = table_text(&table);
+        ]
+    });
+    let mut text = table(header, &[5, 6, 7], rows);
     for mount in mounts {
         let [host, mountpoint] = [&mount.host, &mount.mountpoint.path].map(|text| escape(text.as_bytes()));
         text.extend(mount.remarks().map(|remark| format!("\n{host}:{mountpoint}: {remark}")));

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{Out, count, table, table_text};
+use crate::output::{Out, count, table};
 
 /// Recover the metadata from one host when most hosts are lost for good
 ///
@@ -103,12 +103,11 @@ impl Recover {
 }
 
 fn print_hosts(out: &Out, hosts: &[JsonHost], entries: u64) -> Outcome {
-    let mut rows = table(&["HOST", "GROUPS"], &[1]);
-    for host in hosts {
+    let rows = hosts.iter().map(|host| {
         let name = if host.name.is_empty() { "(this one)" } else { &host.name };
-        rows.add_row([name.to_owned(), host.groups.to_string()]);
-    }
-    out.line(table_text(&rows))?;
+        [name.to_owned(), host.groups.to_string()]
+    });
+    out.line(table(["HOST", "GROUPS"], &[1], rows))?;
     out.line(format_args!("The logs here have {}.", count(entries, "entry", "entries")))?;
     out.line("Name the hosts that are lost for good with --lost, to see what can be recovered.")
 }

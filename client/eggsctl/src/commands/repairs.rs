@@ -13,7 +13,7 @@ use crate::cli::JsonFlag;
 use crate::cluster::unreachable;
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{size, table, table_text};
+use crate::output::{size, table};
 
 /// The time between two tables of --watch.
 const WATCH: Duration = Duration::from_secs(1);
@@ -67,22 +67,20 @@ fn text(map: &pb::ClusterMapReply) -> String {
         return format!("{text}\nnothing to do");
     }
     let header = ["TASK", "ABOUT", "DONE", "OF", "RATE", "LEFT", "CAN LOSE", "STATE"];
-    let mut table = table(&header, &[2, 3, 4, 5, 6]);
-    for (task, shown) in janitor.tasks.iter().zip(eggs_report::Repairs::of(map).tasks) {
-        table.add_row(row(task, shown));
-    }
-    format!("{text}\n{}", table_text(&table))
+
+    let rows =
+        janitor.tasks.iter().zip(eggs_report::Repairs::of(map).tasks).map(|(task, shown)| row(task, shown));
+    format!("{text}\n{}", table(header, &[2, 3, 4, 5, 6], rows))
 }
 
 /// A table of the janitors, and an empty line.
 fn members(janitor: &pb::JanitorInfo) -> String {
-    let mut table = table(&["JANITOR", "ADDRESS", "MOVED", "SHARE"], &[2]);
-    for member in &janitor.members {
+    let rows = janitor.members.iter().map(|member| {
         let chosen = if member.boot == janitor.boot { "; does the work that is not shared" } else { "" };
         let share = format!("{}{chosen}", share(member));
-        table.add_row([member.host.clone(), member.address.clone(), size(member.bytes_moved), share]);
-    }
-    format!("{}\n", table_text(&table))
+        [member.host.clone(), member.address.clone(), size(member.bytes_moved), share]
+    });
+    format!("{}\n", table(["JANITOR", "ADDRESS", "MOVED", "SHARE"], &[2], rows))
 }
 
 /// What a janitor does, in words: `1/3 of the files`, or why it has no share.

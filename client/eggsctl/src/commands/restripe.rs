@@ -10,7 +10,7 @@ use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{size, table, table_text};
+use crate::output::{size, table};
 
 /// Rewrite the files below a directory as its policies are now
 ///
@@ -97,23 +97,22 @@ fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
     } else if jobs.is_empty() {
         context.out.line("no jobs")
     } else {
-        let mut table = table(&["JOB", "STATE", "FILES", "FAILED", "BYTES", "PATH"], &[0, 2, 3, 4]);
-        for job in jobs {
+        let rows = jobs.iter().map(|job| {
             let progress = job.progress.clone().unwrap_or_default();
             let state = match (progress.done, job.progress.is_some()) {
                 (true, _) => "done",
                 (false, true) => "running",
                 (false, false) => "waiting",
             };
-            table.add_row([
+            [
                 job.id.to_string(),
                 state.to_owned(),
                 progress.files_done.to_string(),
                 progress.files_failed.to_string(),
                 size(progress.bytes_done),
                 job.path.clone(),
-            ]);
-        }
-        context.out.line(table_text(&table))
+            ]
+        });
+        context.out.line(table(["JOB", "STATE", "FILES", "FAILED", "BYTES", "PATH"], &[0, 2, 3, 4], rows))
     }
 }

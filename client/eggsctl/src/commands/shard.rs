@@ -10,7 +10,7 @@ use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster;
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{table, table_text};
+use crate::output::table;
 
 /// Show the replicas of metadata, add, remove and move them, and choose leaders
 ///
@@ -155,11 +155,10 @@ fn print(context: &Context, map: &pb::ClusterMapReply, groups: &[GroupId], json:
 }
 
 fn group_table(view: &View<'_>, places: &[&pb::GroupPlace]) -> String {
-    let mut table = table(&["GROUP", "LEADER", "VOTERS", "LEARNERS", "WANTED", "PREFERRED", "STATE"], &[]);
-    for place in places {
+    let rows = places.iter().map(|place| {
         let leader = if place.alive { view.host(place.leader) } else { "-".to_owned() };
         let preferred = if place.preferred == 0 { "-".to_owned() } else { view.host(place.preferred) };
-        table.add_row([
+        [
             group_of(place).to_string(),
             leader,
             replicas(view, place, &place.voters),
@@ -167,9 +166,9 @@ fn group_table(view: &View<'_>, places: &[&pb::GroupPlace]) -> String {
             view.hosts(wanted(place)),
             preferred,
             state(view, place).to_owned(),
-        ]);
-    }
-    table_text(&table)
+        ]
+    });
+    table(["GROUP", "LEADER", "VOTERS", "LEARNERS", "WANTED", "PREFERRED", "STATE"], &[], rows)
 }
 
 fn group_of(place: &pb::GroupPlace) -> GroupId {

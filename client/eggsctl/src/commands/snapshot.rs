@@ -15,7 +15,7 @@ use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::moment;
-use crate::output::{json_time, table, table_text, warn};
+use crate::output::{json_time, table, warn};
 
 /// Keep directories readable as they are now
 ///
@@ -196,18 +196,18 @@ impl SnapshotList {
         } else if snapshots.is_empty() {
             context.out.line("no snapshots")
         } else {
-            let (zone, mut table) =
-                (TimeZone::system(), table(&["NAME", "TIME", "UNTIL", "BY", "PATH"], &[]));
-            for snapshot in &snapshots {
-                table.add_row([
+            let zone = TimeZone::system();
+
+            let rows = snapshots.iter().map(|snapshot| {
+                [
                     escape(snapshot.name.as_bytes()),
                     times::rfc3339(snapshot.instant),
                     snapshot.until.map_or_else(|| "-".to_owned(), |until| times::local(until, &zone)),
                     escape(snapshot.made_by.as_bytes()),
                     snapshot.path.clone(),
-                ]);
-            }
-            context.out.line(table_text(&table))
+                ]
+            });
+            context.out.line(table(["NAME", "TIME", "UNTIL", "BY", "PATH"], &[], rows))
         }
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{json_time, table, table_text};
+use crate::output::{json_time, table};
 
 /// Show the transactions of the coordinator: mkdir, rmdir, and moves between directories
 #[derive(Debug, Args)]
@@ -63,17 +63,12 @@ impl Txn {
             context.out.line("no transactions in flight")
         } else {
             let now = client.now();
-            let mut table = table(&["TRANSACTION", "KIND", "STARTED", "STEP"], &[]);
-            for found in transactions {
+
+            let rows = transactions.into_iter().map(|found| {
                 let step = if found.finished { "finished".to_owned() } else { found.step };
-                table.add_row([
-                    id(found.transaction),
-                    found.kind,
-                    times::age(Time(found.started_at), now),
-                    step,
-                ]);
-            }
-            context.out.line(table_text(&table))
+                [id(found.transaction), found.kind, times::age(Time(found.started_at), now), step]
+            });
+            context.out.line(table(["TRANSACTION", "KIND", "STARTED", "STEP"], &[], rows))
         }
     }
 }

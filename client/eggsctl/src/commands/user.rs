@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
-use crate::output::{complain, json_time, table, table_text};
+use crate::output::{complain, json_time, table};
 
 /// Manage the users of a closed cluster
 ///
@@ -137,12 +137,13 @@ impl UserList {
         } else if users.is_empty() {
             context.out.line("no users")
         } else {
-            let (now, mut table) = (client.now(), table(&["NAME", "ROLE", "ADDED"], &[]));
-            for user in &users {
+            let now = client.now();
+
+            let rows = users.iter().map(|user| {
                 let added = times::age(user.added_at, now);
-                table.add_row([user.name.clone(), user.role.name().to_owned(), added]);
-            }
-            context.out.line(table_text(&table))
+                [user.name.clone(), user.role.name().to_owned(), added]
+            });
+            context.out.line(table(["NAME", "ROLE", "ADDED"], &[], rows))
         }
     }
 }
