@@ -24,20 +24,38 @@ enum DiskCommand {
     /// List disks with their space, flags and problems, and the progress of those that are being drained
     ///
     /// Example: eggsctl disk ls
-    Ls(DiskList),
+    Ls(JsonFlag),
     /// Drain disks that work: they take no new blocks, and the janitor moves their blocks to others
     ///
     /// All files stay as safe as they are, because a block is copied before it is removed. You can undo this until you
     /// remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk drain
     /// 0x00c0ffee00c0ffee --undo
-    Drain(DiskDrain),
+    Drain {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Put the disks back into use; blocks that were moved stay where they are
+        #[arg(long, conflicts_with = "wait")]
+        undo: bool,
+        /// Wait until they are empty, indefinitely unless --timeout is given
+        #[arg(long)]
+        wait: bool,
+    },
     /// Remove disks that are lost for good or cannot be trusted: their blocks are rebuilt on others
     ///
     /// The janitor does this by itself for a disk that was down for --lost-after, unless too many are down. These disks
     /// are not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk remove
     /// 0x00c0ffee00c0ffee --wait
     #[command(visible_alias = "decommission")]
-    Remove(DiskRemove),
+    Remove {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Also remove disks that can be read, or several at once
+        #[arg(short, long)]
+        yes: bool,
+        /// Wait until all of their blocks are rebuilt, indefinitely unless --timeout is given
+        #[arg(long)]
+        wait: bool,
+    },
     /// Take drained or removed disks off the list
     ///
     /// They must be down or lost, and have no blocks left to rebuild.
@@ -48,13 +66,16 @@ enum DiskCommand {
     /// Set and clear flags of disks: NO_READ, NO_WRITE, DECOMMISSIONED
     ///
     /// Example: eggsctl disk set-flags /disks/03 --set NO_WRITE
-    SetFlags(DiskSetFlags),
-}
-
-#[derive(Debug, Args)]
-struct DiskList {
-    #[command(flatten)]
-    json: JsonFlag,
+    SetFlags {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Flags to set, separated by commas
+        #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_parser = flag)]
+        set: Vec<u32>,
+        /// Flags to clear
+        #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_parser = flag)]
+        clear: Vec<u32>,
+    },
 }
 
 /// Which disks.
@@ -70,42 +91,6 @@ struct Chosen {
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
-}
-
-#[derive(Debug, Args)]
-struct DiskDrain {
-    #[command(flatten)]
-    chosen: Chosen,
-    /// Put the disks back into use; blocks that were moved stay where they are
-    #[arg(long, conflicts_with = "wait")]
-    undo: bool,
-    /// Wait until they are empty, indefinitely unless --timeout is given
-    #[arg(long)]
-    wait: bool,
-}
-
-#[derive(Debug, Args)]
-struct DiskRemove {
-    #[command(flatten)]
-    chosen: Chosen,
-    /// Also remove disks that can be read, or several at once
-    #[arg(short, long)]
-    yes: bool,
-    /// Wait until all of their blocks are rebuilt, indefinitely unless --timeout is given
-    #[arg(long)]
-    wait: bool,
-}
-
-#[derive(Debug, Args)]
-struct DiskSetFlags {
-    #[command(flatten)]
-    chosen: Chosen,
-    /// Flags to set, separated by commas
-    #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_parser = flag)]
-    set: Vec<u32>,
-    /// Flags to clear
-    #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_parser = flag)]
-    clear: Vec<u32>,
 }
 
 fn flag(text: &str) -> Result<u32, String> {
@@ -124,30 +109,30 @@ impl Disk {
         match self.command {
             DiskCommand::Ls(list) => {
                 let map = heard_map(context.client().await?).await?;
-                print(context, map, &[], list.json.json)
+                print(context, map, &[], list.json)
             }
-            DiskCommand::Drain(DiskDrain { chosen, undo: true, .. }) => {
+            DiskCommand::Drain { chosen, undo: true, .. } => {
                 chosen.change(context, 0, flags::DECOMMISSIONED | flags::NO_READ, false).await.map(drop)
             }
-            DiskCommand::Drain(DiskDrain { chosen, wait, .. }) => {
+            DiskCommand::Drain { chosen, wait, .. } => {
                 let ids = chosen.change(context, flags::DECOMMISSIONED, 0, false).await?;
                 until_empty(context, &ids, wait).await
             }
-            DiskCommand::Remove(DiskRemove { chosen, yes, wait }) => {
+            DiskCommand::Remove { chosen, yes, wait } => {
                 let ids = chosen.change(context, flags::DECOMMISSIONED | flags::NO_READ, 0, !yes).await?;
                 until_empty(context, &ids, wait).await
             }
             DiskCommand::Forget(chosen) => chosen.forget(context).await,
-            DiskCommand::SetFlags(typed) => {
+            DiskCommand::SetFlags { chosen, set, clear } => {
                 let all = |flags: &[u32]| flags.iter().fold(0, |all, flag| all | flag);
-                let (set, clear) = (all(&typed.set), all(&typed.clear));
+                let (set, clear) = (all(&set), all(&clear));
                 if set | clear == 0 {
                     return Err(Failure::Usage("nothing to change: give --set or --clear".to_owned()));
                 }
                 if set & clear != 0 {
                     return Err(Failure::Usage("a flag cannot be both set and cleared".to_owned()));
                 }
-                typed.chosen.change(context, set, clear, false).await.map(drop)
+                chosen.change(context, set, clear, false).await.map(drop)
             }
         }
     }

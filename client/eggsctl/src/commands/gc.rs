@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::cluster::{collection_line, more_old_policies};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
 
 /// What to do about a full cluster.
@@ -35,7 +35,7 @@ enum GcCommand {
     /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause
     Run(GcRun),
     /// Remove nothing until `gc run`
-    Pause(GcPause),
+    Pause(SecretArgs),
 }
 
 #[derive(Debug, Args)]
@@ -58,12 +58,6 @@ struct GcRun {
     path: ClusterPath,
 }
 
-#[derive(Debug, Args)]
-struct GcPause {
-    #[command(flatten)]
-    secret: SecretArgs,
-}
-
 /// Says what to do about a directory that [`old_policies`] names. The policy of a deleted directory cannot be set, and only its inode is
 /// known.
 fn old_policy_words(path: &str) -> String {
@@ -82,10 +76,7 @@ impl Gc {
             GcCommand::Status(status) => status.run(context).await,
             GcCommand::Run(run) if run.dry_run => run.look(context).await,
             GcCommand::Run(run) => run.begin(context).await,
-            GcCommand::Pause(pause) => {
-                let client = context.admin(&pause.secret).await?;
-                client.pause_collection(true).await.map_err(Failure::from)
-            }
+            GcCommand::Pause(secret) => Ok(context.admin(&secret).await?.pause_collection(true).await?),
         }
     }
 }

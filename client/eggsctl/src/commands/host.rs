@@ -18,7 +18,7 @@ pub struct Host {
     #[command(subcommand)]
     command: Option<HostCommand>,
     #[command(flatten)]
-    list: HostList,
+    list: JsonFlag,
 }
 
 #[derive(Debug, Subcommand)]
@@ -26,7 +26,7 @@ enum HostCommand {
     /// List hosts with their services, replicas, leaders and clocks
     ///
     /// Example: eggsctl host ls
-    Ls(HostList),
+    Ls(JsonFlag),
     /// Print a line that lets one new host into the cluster, within an hour
     ///
     /// The host exchanges the line for the cluster's secret, which works once. Send it as you would a password. Example: eggsctl host
@@ -39,19 +39,13 @@ enum HostCommand {
     Join(HostJoin),
 }
 
-#[derive(Debug, Args)]
-struct HostList {
-    #[command(flatten)]
-    json: JsonFlag,
-}
-
 impl Host {
     pub async fn run(self, context: &Context) -> Outcome {
         let json = match self.command {
-            Some(HostCommand::Ls(list)) => list.json.json,
+            Some(HostCommand::Ls(list)) => list.json,
             Some(HostCommand::Invite(invite)) => return invite.run(context).await,
             Some(HostCommand::Join(join)) => return join.run(context).await,
-            None => self.list.json.json,
+            None => self.list.json,
         };
         let client = context.client().await?;
         let map = heard_map(client).await?;

@@ -27,20 +27,17 @@ pub struct Policy {
 #[derive(Debug, Subcommand)]
 enum PolicyCommand {
     /// Print the policies of a directory, and which of them are set on it
-    Get(PolicyGet),
+    Get {
+        #[command(flatten)]
+        json: JsonFlag,
+        /// The directory; with --json a pattern gives an array
+        #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+        path: ClusterPath,
+    },
     /// Set policies on a directory
     Set(PolicySet),
     /// Remove policies from a directory, so that those of its parent apply
     Unset(PolicyUnset),
-}
-
-#[derive(Debug, Args)]
-struct PolicyGet {
-    #[command(flatten)]
-    json: JsonFlag,
-    /// The directory; with --json a pattern gives an array
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
-    path: ClusterPath,
 }
 
 /// Set policies on a directory
@@ -104,7 +101,7 @@ impl Policy {
     pub async fn run(self, context: &Context) -> Outcome {
         let trees = context.trees().await?;
         let (path, json, change) = match self.command {
-            PolicyCommand::Get(PolicyGet { path, json }) => {
+            PolicyCommand::Get { path, json } => {
                 return get(context, &trees, &path, json.json).await;
             }
             PolicyCommand::Set(PolicySet { path, json, policies, now }) => (

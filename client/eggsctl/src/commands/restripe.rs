@@ -37,26 +37,17 @@ pub struct Restripe {
 #[derive(Debug, Subcommand)]
 enum RestripeCommand {
     /// List the jobs in progress, and the last finished ones
-    Ls(RestripeList),
+    Ls(JsonFlag),
     /// Cancel a job; files that it has rewritten stay as they are now
-    Cancel(RestripeCancel),
-}
-
-#[derive(Debug, Args)]
-struct RestripeList {
-    #[command(flatten)]
-    json: JsonFlag,
-}
-
-#[derive(Debug, Args)]
-struct RestripeCancel {
-    /// The number of the job, from `eggsctl restripe ls`
-    #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
-    id: u64,
-    #[command(flatten)]
-    json: JsonFlag,
-    #[command(flatten)]
-    secret: SecretArgs,
+    Cancel {
+        /// The number of the job, from `eggsctl restripe ls`
+        #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+        id: u64,
+        #[command(flatten)]
+        json: JsonFlag,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
 }
 
 impl Restripe {
@@ -66,12 +57,12 @@ impl Restripe {
                 let map = heard_map(context.client().await?).await?;
                 let is_restripe = |job: &&pb::Job| job.kind() == pb::JanitorTaskKind::JanitorTaskRestripe;
                 let jobs: Vec<pb::Job> = map.jobs.iter().filter(is_restripe).cloned().collect();
-                print(context, &jobs, list.json.json)
+                print(context, &jobs, list.json)
             }
-            (Some(RestripeCommand::Cancel(cancel)), _) => {
-                let client = context.admin(&cancel.secret).await?;
-                let job = client.cancel_job(cancel.id).await?;
-                print(context, &[job], cancel.json.json)
+            (Some(RestripeCommand::Cancel { id, json, secret }), _) => {
+                let client = context.admin(secret).await?;
+                let job = client.cancel_job(*id).await?;
+                print(context, &[job], json.json)
             }
             (None, Some(path)) => self.begin(context, path).await,
             (None, None) => Err(Failure::Usage("a directory is required".to_owned())),

@@ -20,16 +20,13 @@ pub struct Txn {
 #[derive(Debug, Subcommand)]
 enum TxnCommand {
     /// List the transactions in flight: mkdir, rmdir and mv that the coordinator has accepted
-    List(TxnList),
-}
-
-#[derive(Debug, Args)]
-struct TxnList {
-    #[command(flatten)]
-    json: JsonFlag,
-    /// Also those that have finished and are still remembered
-    #[arg(short, long)]
-    all: bool,
+    List {
+        #[command(flatten)]
+        json: JsonFlag,
+        /// Also those that have finished and are still remembered
+        #[arg(short, long)]
+        all: bool,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -44,7 +41,7 @@ struct JsonTransaction {
 
 impl Txn {
     pub async fn run(self, context: &Context) -> Outcome {
-        let TxnCommand::List(TxnList { json: JsonFlag { json }, all }) = self.command;
+        let TxnCommand::List { json: JsonFlag { json }, all } = self.command;
         let client = context.client().await?;
         let mut transactions = client.transactions().await?;
         transactions.retain(|found| all || !found.finished);

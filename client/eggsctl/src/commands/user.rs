@@ -31,7 +31,13 @@ enum UserCommand {
     /// file in EGGS_LOGIN_FILE. The line cannot be printed again. Example: eggsctl user add ann --role writer
     Add(UserAdd),
     /// Remove a user: the login ends, and programs that use it are refused within seconds
-    Rm(UserRemove),
+    Rm {
+        /// The name, as `eggsctl user ls` prints it
+        #[arg(value_name = "NAME")]
+        name: String,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
     /// List users with their roles
     Ls(UserList),
 }
@@ -44,15 +50,6 @@ struct UserAdd {
     /// What the user may do
     #[arg(long, value_name = "ROLE", value_enum)]
     role: TypedRole,
-    #[command(flatten)]
-    secret: SecretArgs,
-}
-
-#[derive(Debug, Args)]
-struct UserRemove {
-    /// The name, as `eggsctl user ls` prints it
-    #[arg(value_name = "NAME")]
-    name: String,
     #[command(flatten)]
     secret: SecretArgs,
 }
@@ -97,7 +94,7 @@ impl User {
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
             UserCommand::Add(add) => add.run(context).await,
-            UserCommand::Rm(UserRemove { name, secret }) => {
+            UserCommand::Rm { name, secret } => {
                 let client = context.admin(&secret).await?;
                 client.remove_user(&name).await.map_err(|error| failure(&name, error))
             }
