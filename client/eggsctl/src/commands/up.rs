@@ -3,10 +3,9 @@
 //! Nothing is written to the data directory before the cluster has opened it. So a directory that is in use, or has
 //! other files or a newer format, is refused unchanged.
 
-use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::Instant;
 
 use clap::Args;
@@ -15,6 +14,8 @@ use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
 use eggs_proto::limits::REPLICAS;
 use eggs_trees::About;
 use eggs_trees::path::quoted;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -147,27 +148,21 @@ impl Up {
 
     /// Runs this program again in the background and waits until it says that it is ready.
     async fn detached(&self, context: &Context, data: &Path, stop: CancellationToken) -> Outcome {
-        let mut child = self.spawn(context, data).about("background process")?;
-        let mut stdout = child.stdout.take();
-        let said = tokio::task::spawn_blocking(move || {
-            let mut said = Vec::new();
+        const CHILD: &str = "background process";
+        let mut child = self.spawn(context, data).about(CHILD)?;
+        let mut said = Vec::new();
+        if let Some(stdout) = &mut child.stdout {
             // This ends when the child closes its standard output, because it is ready or has ended.
-            if let Some(stdout) = &mut stdout {
-                stdout.read_to_end(&mut said)?;
-            }
-            Ok::<_, std::io::Error>(said)
-        });
-        let said = tokio::select! {
-            said = said => said,
-            () = stop.cancelled() => {
-                terminate(&mut child);
+            let Some(read) = stop.run_until_cancelled(stdout.read_to_end(&mut said)).await else {
+                eggs_mount::terminate(&child);
+                let _ = child.wait().await;
                 return Err(interrupted(data));
-            }
-        };
-        let said = said.map_err(std::io::Error::other).and_then(|said| said).about("background process")?;
+            };
+            read.about(CHILD)?;
+        }
         if said.is_empty() {
             // The child has printed the reason to the standard error that it shares with us.
-            let status = child.wait().about("background process")?;
+            let status = child.wait().await.about(CHILD)?;
             return Err(match status.code() {
                 Some(_) => Failure::Reported,
                 None => Failure::refused(data.display(), format!("the background process ended: {status}")),
@@ -187,16 +182,9 @@ impl Up {
         if let Some(replicas) = self.replicas {
             command.arg("--replicas").arg(replicas.to_string());
         }
-        if self.read_lease {
-            command.arg("--read-lease");
-        }
-        command.args(self.janitor.to_flags());
-        if self.no_janitor {
-            command.arg("--no-janitor");
-        }
-        for _ in 0..context.global.verbose {
-            command.arg("-v");
-        }
+        command.args(self.read_lease.then_some("--read-lease"));
+        command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
+        command.args((0..context.global.verbose).map(|_| "-v"));
         // A working directory would keep a file system from being unmounted.
         command.current_dir("/").env(PROGRAM, program());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn()
@@ -219,13 +207,6 @@ const PROGRAM: &str = "EGGSCTL_PROGRAM";
 fn program() -> String {
     let typed = || std::env::args().next().filter(|name| name.contains('/'));
     std::env::var(PROGRAM).ok().or_else(typed).unwrap_or_else(|| "eggsctl".to_owned())
-}
-
-fn terminate(child: &mut Child) {
-    if let Some(pid) = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw) {
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-    }
-    let _ = child.wait();
 }
 
 /// What people need to know once the cluster is up. `usual`: where commands look for a cluster by themselves.
