@@ -100,14 +100,13 @@ async fn show(progress: Progress) {
         {
             bar.set_style(without_bytes.clone());
             bar.set_message(words);
-            tokio::time::sleep(REDRAWN_EVERY).await;
-            continue;
+        } else {
+            let before = counts.bytes_resumed.min(bytes);
+            bar.set_message(rest(files, bytes - before, total - before, started.elapsed()));
+            bar.set_style(with_bytes.clone());
+            bar.set_length(total);
+            bar.set_position(bytes);
         }
-        let before = counts.bytes_resumed.min(bytes);
-        bar.set_message(rest(files, bytes - before, total - before, started.elapsed()));
-        bar.set_style(with_bytes.clone());
-        bar.set_length(total);
-        bar.set_position(bytes);
         tokio::time::sleep(REDRAWN_EVERY).await;
     }
 }

@@ -1,9 +1,9 @@
 //! `cat`: file contents to standard output.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use eggs_client::View;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::OnceCell;
@@ -30,35 +30,15 @@ pub struct Cat {
     #[command(flatten)]
     at: AtArg,
     /// Files to print; `-` is standard input
-    #[arg(required = true, value_name = "PATH", value_parser = Source::parser())]
+    #[arg(required = true, value_name = "PATH", value_parser = OsStringValueParser::new().try_map(source))]
     paths: Vec<Source>,
 }
 
-/// A path in the cluster, or `-`.
-#[derive(Debug, Clone)]
-enum Source {
-    Stdin,
-    File(ClusterPath),
-}
+/// A path in the cluster, or `None` for `-`.
+type Source = Option<ClusterPath>;
 
-impl Source {
-    fn file(&self) -> Option<&ClusterPath> {
-        match self {
-            Source::File(path) => Some(path),
-            Source::Stdin => None,
-        }
-    }
-
-    fn parser() -> impl clap::builder::TypedValueParser<Value = Source> {
-        use clap::builder::TypedValueParser as _;
-        clap::builder::OsStringValueParser::new().try_map(|typed: OsString| {
-            if typed.as_bytes() == b"-" {
-                Ok(Source::Stdin)
-            } else {
-                ClusterPath::typed(&typed).map(Source::File)
-            }
-        })
-    }
+fn source(typed: OsString) -> Result<Source, String> {
+    (typed != "-").then(|| ClusterPath::typed(&typed)).transpose()
 }
 
 impl Cat {
@@ -66,9 +46,9 @@ impl Cat {
         let out = &context.out;
         // Standard input needs no cluster.
         let view = OnceCell::new();
-        let files: Vec<ClusterPath> = self.paths.iter().filter_map(Source::file).cloned().collect();
+        let files: Vec<ClusterPath> = self.paths.iter().flatten().cloned().collect();
         for source in &self.paths {
-            let Source::File(path) = source else {
+            let Some(path) = source else {
                 out.note(self.stdin(out).await)?;
                 continue;
             };

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use clap::Args;
-use eggs_client::{AttributeChanges, Client, MoreAttributes, NewAttributes, Refusal};
+use eggs_client::{AttributeChanges, Client, MoreAttributes, Refusal};
 use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
-use eggs_trees::ClusterPath;
+use eggs_trees::{About, ClusterPath};
 
 use crate::context::{Context, attributes, failure};
 use crate::failure::{Failure, Outcome};
@@ -37,59 +37,29 @@ pub struct Mkdir {
 impl Mkdir {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mark: Vec<_> =
-            self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from_static(b"1"))).into_iter().collect();
         for path in &self.paths {
-            let made = if self.parents {
-                make_with_parents(client, path, attributes(self.mode, None), &mark, self.no_spread).await
-            } else {
-                make(client, path, attributes(self.mode, None), &mark).await
-            };
-            context.out.note(made)?;
+            context.out.note(self.make(client, path).await)?;
         }
         Ok(())
     }
-}
 
-async fn make(
-    client: &Client,
-    path: &ClusterPath,
-    attributes: NewAttributes,
-    mark: &[(Bytes, Bytes)],
-) -> Outcome {
-    let Some(name) = path.name() else { return Err(Failure::refused(path, "file exists")) };
-    let made = match client.directory(path.parent().as_bytes()).await {
-        Ok(above) => {
-            above
-                .mkdir_with(
-                    name,
-                    Some(attributes),
-                    MoreAttributes { xattrs: mark.to_vec(), ..MoreAttributes::default() },
-                )
-                .await
+    async fn make(&self, client: &Client, path: &ClusterPath) -> Outcome {
+        let attributes = Some(attributes(self.mode, None));
+        let mark = Vec::from_iter(self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from("1"))));
+        if !self.parents {
+            let Some(name) = path.name() else { return Err(Failure::refused(path, "file exists")) };
+            let above = client.directory(path.parent()).await.about(path)?;
+            let more = MoreAttributes { xattrs: mark, ..MoreAttributes::default() };
+            above.mkdir_with(name, attributes, more).await.about(path)?;
+            return Ok(());
         }
-        Err(error) => Err(error),
-    };
-    made.map(drop).map_err(|error| failure(path, error))
-}
-
-async fn make_with_parents(
-    client: &Client,
-    path: &ClusterPath,
-    last: NewAttributes,
-    mark: &[(Bytes, Bytes)],
-    no_spread: bool,
-) -> Outcome {
-    let on_path = |error| failure(path, error);
-    let made = client.mkdir_all_with(path.as_bytes(), Some(last)).await.map_err(on_path)?;
-    if no_spread {
-        return remove_mark(client, path, made).await;
+        let made = client.mkdir_all_with(path, attributes).await.about(path)?;
+        if self.spread {
+            let changes = AttributeChanges { set_xattrs: mark, ..AttributeChanges::default() };
+            client.set_attributes_inode(made, changes).await.about(path)?;
+        }
+        if self.no_spread { remove_mark(client, path, made).await } else { Ok(()) }
     }
-    if mark.is_empty() {
-        return Ok(());
-    }
-    let changes = AttributeChanges { set_xattrs: mark.to_vec(), ..AttributeChanges::default() };
-    client.set_attributes_inode(made, changes).await.map_err(on_path)
 }
 
 async fn remove_mark(client: &Client, path: &ClusterPath, directory: InodeId) -> Outcome {

@@ -188,12 +188,11 @@ impl Mounts {
                     now = list.now;
                     add(&mut mounts, list.mounts.into_iter().zip(warnings).collect());
                 }
-                Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
-                    outcome = Err(error.into());
+                Err(ClientError::Refused { kind, .. }) if kind != Refusal::PermissionDenied => {
+                    context.out.remark(
+                        "the registry runs an earlier version, which cannot list the mounts of other hosts",
+                    );
                 }
-                Err(ClientError::Refused { .. }) => context.out.remark(
-                    "the registry runs an earlier version, which cannot list the mounts of other hosts",
-                ),
                 Err(error) => outcome = Err(error.into()),
             }
         }

@@ -58,11 +58,8 @@ async fn exchange(client: &Client, sources: &[ClusterPath], destination: &Cluste
         return Err(Failure::refused(source, "source and destination are the same file"));
     }
     for path in [source, destination] {
-        if path.means_directory() {
-            let found = client.stat(path.as_bytes()).await.about(path)?;
-            if !found.is_directory() {
-                return Err(Failure::refused(format!("{path}/"), "not a directory"));
-            }
+        if path.means_directory() && !client.stat(path).await.about(path)?.is_directory() {
+            return Err(Failure::refused(format!("{path}/"), "not a directory"));
         }
     }
     let exchanged = client.exchange(source.as_bytes(), destination.as_bytes()).await;
@@ -80,12 +77,9 @@ async fn move_one(
     if source == &to || is_link_to(client, source, &to).await {
         return Err(Failure::refused(source, "source and destination are the same file"));
     }
-    if destination.means_directory() && !into {
-        // `mv file new/` is a mistake, `mv directory new/` is not.
-        let found = client.stat(source.as_bytes()).await.about(source)?;
-        if !found.is_directory() {
-            return Err(Failure::refused(format!("{destination}/"), "not a directory"));
-        }
+    // `mv file new/` is a mistake, `mv directory new/` is not.
+    if destination.means_directory() && !into && !client.stat(source).await.about(source)?.is_directory() {
+        return Err(Failure::refused(format!("{destination}/"), "not a directory"));
     }
     let moved = client.rename(source.as_bytes(), to.as_bytes(), replace).await;
     let Err(error) = moved else { return Ok(()) };

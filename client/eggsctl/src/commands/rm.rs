@@ -47,7 +47,8 @@ impl Rm {
             self.paths.clone()
         };
         for path in &paths {
-            if !self.interactive || asked(context.out.command, path).await? {
+            // Nothing is removed without a clear yes.
+            if !self.interactive || prompt::yes(&format!("eggsctl: rm: remove {path}?")).await? {
                 context.out.note(self.remove(&trees, path).await)?;
             }
         }
@@ -69,9 +70,4 @@ impl Rm {
             .await?;
         Ok(())
     }
-}
-
-/// Nothing is removed without a clear yes.
-async fn asked(command: &str, path: &ClusterPath) -> Outcome<bool> {
-    prompt::yes(&format!("eggsctl: {command}: remove {path}?")).await
 }
