@@ -11,7 +11,7 @@ use eggs_client::{
     Replace,
 };
 use eggs_report::view::is_closed;
-use eggs_trees::{Event, Trees};
+use eggs_trees::{Event, Trees, own_attributes};
 
 use crate::failure::{Failure, Outcome, was_denied};
 use crate::global::{Global, SecretArgs, data_directory};
@@ -212,19 +212,10 @@ pub fn failure(subject: impl fmt::Display, error: ClientError) -> Failure {
     eggs_trees::Error::of(subject, error).into()
 }
 
-/// Attributes of new files and directories of this user.
-pub fn attributes(mode: u32, mtime: Option<eggs_proto::Time>) -> NewAttributes {
-    NewAttributes {
-        mode: mode & 0o7777,
-        uid: rustix::process::geteuid().as_raw(),
-        gid: rustix::process::getegid().as_raw(),
-        mtime: mtime.map(|time| time.0),
-    }
-}
-
 /// Options for a new file of this user.
 pub fn create_options(mode: u32, mtime: Option<eggs_proto::Time>, replace: Replace) -> CreateOptions {
-    CreateOptions { attributes: Some(attributes(mode, mtime)), replace, size_hint: None }
+    let attributes = NewAttributes { mtime: mtime.map(|time| time.0), ..own_attributes(mode) };
+    CreateOptions { attributes: Some(attributes), replace, size_hint: None }
 }
 
 #[cfg(test)]

@@ -110,6 +110,7 @@ pub use sync::ends::Location;
 pub use sync::options::{SyncOptions, SyncPattern};
 pub use totals::TotalsOptions;
 pub use transfer::RESUMED_BYTES_MIN;
+pub use transfer::destination::own_attributes;
 pub use tree_path::TreePath;
 pub use undelete::{UndeleteOptions, Undeleted, UndeletedContents};
 pub use unfinished::UnfinishedFile;

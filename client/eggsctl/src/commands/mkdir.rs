@@ -5,9 +5,9 @@ use clap::Args;
 use eggs_client::{AttributeChanges, Client, MoreAttributes, Refusal};
 use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
-use eggs_trees::{About, ClusterPath};
+use eggs_trees::{About, ClusterPath, own_attributes};
 
-use crate::context::{Context, attributes, failure};
+use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::modes::octal_mode;
 
@@ -44,7 +44,7 @@ impl Mkdir {
     }
 
     async fn make(&self, client: &Client, path: &ClusterPath) -> Outcome {
-        let attributes = Some(attributes(self.mode, None));
+        let attributes = Some(own_attributes(self.mode));
         let mark = Vec::from_iter(self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from("1"))));
         if !self.parents {
             let Some(name) = path.name() else { return Err(Failure::refused(path, "file exists")) };

@@ -9,7 +9,7 @@ use crate::{ClusterPath, Result};
 pub(crate) const INTO_ITSELF: &str = "cannot copy a directory into itself";
 
 /// Attributes of a new file or directory of this user.
-pub(crate) fn own_attributes(mode: u32) -> NewAttributes {
+pub fn own_attributes(mode: u32) -> NewAttributes {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     NewAttributes { mode: mode & 0o7777, uid, gid, mtime: None }
 }
