@@ -22,14 +22,12 @@ pub struct Login {
 
 impl Login {
     pub async fn run(self, context: &Context) -> Outcome {
-        let line =
-            match self.line {
-                Some(line) => line,
-                None => prompt::pasted(
-                    "Paste the line that `eggsctl user add` has printed, then press Enter (it is not shown):",
-                )
-                .await?,
-            };
+        let question =
+            "Paste the line that `eggsctl user add` has printed, then press Enter (it is not shown):";
+        let line = match self.line {
+            Some(line) => line,
+            None => prompt::pasted(question).await?,
+        };
         let mut login = eggs_client::Login::parse(&line)?;
         let file = eggs_client::Login::file();
         let file = file.ok_or_else(|| {

@@ -233,31 +233,24 @@ fn long_lines<'a>(
     zone: &TimeZone,
     size: fn(u64) -> String,
 ) -> Vec<String> {
-    let columns: Vec<[String; 5]> = entries
-        .into_iter()
-        .map(|entry| {
-            let inode = entry.target;
-            match &entry.metadata {
-                Some(found) => {
-                    let unknown = || "?".to_owned();
-                    let mtime = known(found, found.mtime).filter(|mtime| !mtime.is_unset());
-                    [
-                        permissions(inode, known(found, found.mode).unwrap_or(0)),
-                        known(found, found.uid).map_or_else(unknown, |uid| uid.to_string()),
-                        known(found, found.gid).map_or_else(unknown, |gid| gid.to_string()),
-                        match device(found) {
-                            Some([major, minor]) => format!("{major}, {minor}"),
-                            None if inode.is_directory() => "-".to_owned(),
-                            None => size(found.size),
-                        },
-                        // Former modification times of directories are unknown.
-                        mtime.map_or_else(unknown, |mtime| times::local(mtime, zone)),
-                    ]
-                }
-                None => [permissions(inode, 0), "?".into(), "?".into(), "?".into(), "?".into()],
-            }
-        })
-        .collect();
+    let unknown = || "?".to_owned();
+    let row = |Entry { target, metadata, .. }: &Entry| {
+        let settable = metadata.as_ref().and_then(|found| known(found, found));
+        // Former modification times of directories are unknown.
+        let mtime = settable.map(|found| found.mtime).filter(|mtime| !mtime.is_unset());
+        [
+            permissions(*target, settable.map_or(0, |found| found.mode)),
+            settable.map_or_else(unknown, |found| found.uid.to_string()),
+            settable.map_or_else(unknown, |found| found.gid.to_string()),
+            metadata.as_ref().map_or_else(unknown, |found| match device(found) {
+                Some([major, minor]) => format!("{major}, {minor}"),
+                None if target.is_directory() => "-".to_owned(),
+                None => size(found.size),
+            }),
+            mtime.map_or_else(unknown, |mtime| times::local(mtime, zone)),
+        ]
+    };
+    let columns: Vec<[String; 5]> = entries.into_iter().map(row).collect();
     let width = |column: usize| columns.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let [uid, gid, bytes, time] = [width(1), width(2), width(3), width(4)];
     columns

@@ -27,7 +27,12 @@ enum ShardCommand {
     /// Print the leader and the replicas of each group, and how far behind each replica is
     ///
     /// Example: eggsctl shard replicas 0-15,crossdir
-    Replicas(Replicas),
+    Replicas {
+        #[arg(value_name = "SHARD", value_parser = Groups::parse, help = format!("{GROUPS_HELP} [default: all]"))]
+        groups: Vec<Groups>,
+        #[command(flatten)]
+        json: JsonFlag,
+    },
     /// Add a replica to a group; it votes once it has a copy
     ///
     /// Example: eggsctl shard add-replica 7 host-d
@@ -46,14 +51,6 @@ enum ShardCommand {
     /// The group prefers this leader, also after the host was down, until the cluster balances its leaders again.
     /// Example: eggsctl shard transfer-leader 0-85 host-a
     TransferLeader(OneHost),
-}
-
-#[derive(Debug, Args)]
-struct Replicas {
-    #[arg(value_name = "SHARD", value_parser = Groups::parse, help = format!("{GROUPS_HELP} [default: all]"))]
-    groups: Vec<Groups>,
-    #[command(flatten)]
-    json: JsonFlag,
 }
 
 #[derive(Debug, Args)]
@@ -98,7 +95,13 @@ struct Change {
 impl Shard {
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
-            ShardCommand::Replicas(command) => command.run(context).await,
+            ShardCommand::Replicas { groups: typed, json } => {
+                let map = context.client().await?.cluster_map().await?;
+                let (view, mut groups) = (View::new(&map), Groups::of(&typed));
+                // Unless groups were named, only those that exist.
+                groups.retain(|&group| !typed.is_empty() || view.group(group).is_some());
+                print(context, &map, &groups, json)
+            }
             ShardCommand::AddReplica(OneHost { groups, host, change }) => {
                 change.run(context, groups, ReplicaChange::Add(&host)).await
             }
@@ -123,20 +126,6 @@ impl Change {
             cluster::wait(context, client).until_reached(&goals).await?;
         }
         let map = client.cluster_map().await?;
-        print(context, &map, &groups, self.json)
-    }
-}
-
-impl Replicas {
-    async fn run(self, context: &Context) -> Outcome {
-        let client = context.client().await?;
-        let map = client.cluster_map().await?;
-        let mut groups = Groups::of(&self.groups);
-        if self.groups.is_empty() {
-            // Only the groups that exist.
-            let view = View::new(&map);
-            groups.retain(|&group| view.group(group).is_some());
-        }
         print(context, &map, &groups, self.json)
     }
 }

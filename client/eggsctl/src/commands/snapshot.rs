@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 use eggs_proto::InodeId;
 use eggs_trees::path::{escape, quoted};
@@ -70,7 +71,7 @@ struct SnapshotRemove {
     #[arg(value_name = "SNAPSHOT")]
     name: String,
     /// The directory, as `snapshot ls` prints it, or the path under which it was deleted
-    #[arg(value_name = "PATH", value_parser = DirectoryArg::parser(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = OsStringValueParser::new().try_map(|typed| DirectoryArg::typed(&typed)), default_value = "/")]
     path: DirectoryArg,
     /// The second word of `inode 0x…`, if it was typed without quotes
     #[arg(hide = true)]
@@ -86,11 +87,6 @@ enum DirectoryArg {
 }
 
 impl DirectoryArg {
-    fn parser() -> impl clap::builder::TypedValueParser<Value = DirectoryArg> {
-        use clap::builder::TypedValueParser as _;
-        clap::builder::OsStringValueParser::new().try_map(|typed| DirectoryArg::typed(&typed))
-    }
-
     fn typed(typed: &OsStr) -> Result<DirectoryArg, String> {
         let text = typed.to_str().unwrap_or_default();
         let number = text.strip_prefix("inode").unwrap_or(text).trim();
