@@ -133,7 +133,7 @@ impl Visitor for RemoveTree {
                 let names = names.iter().map(|entry| entry.name.clone()).collect();
                 let names = std::mem::replace(&mut last, names);
                 let removed = directory.unlink_many(names.clone()).await;
-                self.removed(entered, node, &names, removed)?;
+                entered.broken |= self.count(node, &names, removed)?;
             }
         }
         let name = node.path.name().filter(|_| entered.children.is_empty() && !entered.broken);
@@ -141,7 +141,7 @@ impl Visitor for RemoveTree {
             Some(name) => node.parent.remove_below(name, &directory, last.clone()).await,
             None => (directory.unlink_many(last.clone()).await, Ok(())),
         };
-        self.removed(entered, node, &last, removed)?;
+        entered.broken |= self.count(node, &last, removed)?;
         // After a refusal it is tried again when the directory is left, and reported then.
         node.gone = unless_refused(gone).about(&node.path)?.is_some() && name.is_some();
         self.done.lock().directories += u64::from(node.gone);
@@ -162,25 +162,16 @@ impl Visitor for RemoveTree {
 }
 
 impl RemoveTree {
-    /// Notes what has become of files of a directory.
-    fn removed(
-        &self,
-        entered: &mut Entered<Node>,
-        node: &Node,
-        names: &[Bytes],
-        removed: Vec<eggs_client::Result<()>>,
-    ) -> Result {
+    /// Counts the files of a directory that were removed. Returns true if some were refused.
+    fn count(&self, node: &Node, names: &[Bytes], removed: Vec<eggs_client::Result<()>>) -> Result<bool> {
+        let mut refused = false;
         for (name, removed) in names.iter().zip(removed) {
-            match removed {
-                Ok(()) => self.done.lock().files += 1,
-                // Somebody else was faster.
-                Err(error) if error.is_not_found() => {}
-                Err(error) => {
-                    self.run.tolerate(Error::of(node.path.join(name), error))?;
-                    entered.broken = true;
-                }
+            // Another program may have been faster.
+            match unless_missing(removed) {
+                Ok(removed) => self.done.lock().files += u64::from(removed.is_some()),
+                Err(error) => refused |= self.run.is_refused(Err(Error::of(node.path.join(name), error)))?,
             }
         }
-        Ok(())
+        Ok(refused)
     }
 }

@@ -113,12 +113,6 @@ impl Retention {
         Ok(Some(Retention { client: client.clone(), upkeep, now: keepers.read_at(), keepers, grace_ns }))
     }
 
-    /// The same for the instant from which the present policies of a directory are in force there.
-    async fn with_policies_in_force(self, directory: InodeId) -> Result<Retention, ClientError> {
-        let now = in_force_from(&self.rule(directory).await?, self.now);
-        Ok(Retention { now, ..self })
-    }
-
     /// The rule for one directory.
     async fn rule(&self, directory: InodeId) -> Result<Rule, ClientError> {
         self.keepers.rule(&self.upkeep, directory, self.grace_ns).await

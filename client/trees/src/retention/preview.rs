@@ -10,7 +10,7 @@ use eggs_janitor_core::effort::Effort;
 use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 
-use super::{Retention, collect_soon};
+use super::{Retention, collect_soon, in_force_from};
 use crate::error::unless_missing;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
@@ -71,7 +71,7 @@ pub(crate) async fn collect_and_estimate(
     let directory = client.directory(path).await.about(path)?.inode();
     collect_soon(client, directory, path).await?;
     if !at_once {
-        retention = retention.with_policies_in_force(directory).await.about(path)?;
+        retention.now = in_force_from(&retention.rule(directory).await.about(path)?, retention.now);
     }
     let mut found = Collectable::default();
     preview(run, retention, (directory, path), Some(Instant::now() + ESTIMATE_MAX), &mut found).await?;
@@ -126,7 +126,9 @@ impl Preview {
     async fn living(&self, node: &Node, children: &mut Vec<Node>) -> Result {
         let mut listing = self.retention.client.list_inode(node.inode, ListOptions::default());
         // The directory may have been removed since it was found.
-        while let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten() {
+        while !self.is_late()
+            && let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten()
+        {
             let directories = page.into_iter().filter(|entry| entry.target.is_directory());
             children.extend(directories.map(|entry| Node {
                 inode: entry.target,
@@ -135,9 +137,6 @@ impl Preview {
                 lives: true,
                 path: node.path.join(&entry.name),
             }));
-            if self.is_late() {
-                break;
-            }
         }
         Ok(())
     }
@@ -172,11 +171,10 @@ impl Preview {
     fn judged(&self, node: &Node, entry: pb::Entry, verdict: Verdict, children: &mut Vec<Node>) -> Result {
         let (inode, path) = (InodeId(entry.target), node.path.join(&entry.name));
         let is_directory = entry.owned && inode.is_directory();
-        let mut below = Node { inode, above: node.inode, death: None, lives: false, path };
+        let below = Node { inode, above: node.inode, death: None, lives: false, path };
         let until = match verdict {
             Verdict::Goes if is_directory => {
-                below.death = Some(entry);
-                children.push(below);
+                children.push(Node { death: Some(entry), ..below });
                 return Ok(());
             }
             Verdict::Goes => return self.goes(&below.path, &entry),
@@ -204,15 +202,11 @@ impl Preview {
         found.names += 1;
         found.bytes = found.bytes.saturating_add(size);
         drop(found);
+        let (inode, died_at) = (InodeId(entry.target), Time(entry.died_at));
         match self.deadline {
             // An estimate lists nothing.
             Some(_) => Ok(()),
-            None => self.run.report(Event::Collectable {
-                path,
-                inode: InodeId(entry.target),
-                died_at: Time(entry.died_at),
-                size,
-            }),
+            None => self.run.report(Event::Collectable { path, inode, died_at, size }),
         }
     }
 }

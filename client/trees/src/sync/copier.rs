@@ -93,8 +93,7 @@ impl Copier {
     /// The contents of a directory that is written.
     pub(crate) async fn list(&self, to: &WriteEnd) -> Result<Fingerprints> {
         let mut there = Fingerprints::new(self.keeps_owners, self.checksum);
-        let Some(from) = to.as_read() else { return Ok(there) };
-        let mut reader = self.read(&from);
+        let Some(mut reader) = self.read(to) else { return Ok(there) };
         while let Some(page) = reader.next().await? {
             page.items.iter().for_each(|item| there.add(&item.name, &item.state));
         }
@@ -138,9 +137,14 @@ impl Copier {
         open().about(path.display())
     }
 
-    /// Reads a directory of the destination.
-    pub(crate) fn read(&self, from: &ReadEnd) -> PageReader {
-        PageReader::new(&self.transfer.client().at(Time::ZERO), from, &self.transfer.run)
+    /// Reads a directory of the destination. `None` if it does not exist.
+    pub(crate) fn read(&self, to: &WriteEnd) -> Option<PageReader> {
+        let from = match to {
+            WriteEnd::Nothing | WriteEnd::Named(..) => return None,
+            WriteEnd::Local(path) => ReadEnd::Local(path.clone()),
+            WriteEnd::Cluster(directory, path) => ReadEnd::Cluster(directory.inode(), path.clone()),
+        };
+        Some(PageReader::new(&self.transfer.client().at(Time::ZERO), &from, &self.transfer.run))
     }
 
     pub(crate) fn read_source(&self, from: &ReadEnd) -> PageReader {

@@ -63,9 +63,8 @@ impl Visitor for RemoveExcept {
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let copier = &self.0.copier;
         let to = copier.arrive(&node.above.below(&node.name), None).await?;
-        let Some(there) = to.as_read() else { return Ok(()) };
+        let Some(mut reader) = copier.read(&to) else { return Ok(()) };
         copier.open_up(&to)?;
-        let mut reader = copier.read(&there);
         while let Some(page) = reader.next().await? {
             entered.broken |= page.broken;
             let mut files = Vec::new();

@@ -110,15 +110,6 @@ pub(crate) enum WriteEnd {
 }
 
 impl WriteEnd {
-    /// The same directory, to be read. `None` if it does not exist.
-    pub(crate) fn as_read(&self) -> Option<ReadEnd> {
-        match self {
-            WriteEnd::Nothing | WriteEnd::Named(..) => None,
-            WriteEnd::Local(path) => Some(ReadEnd::Local(path.clone())),
-            WriteEnd::Cluster(directory, path) => Some(ReadEnd::Cluster(directory.inode(), path.clone())),
-        }
-    }
-
     /// `self` must come from [`super::copier::Copier::arrive`].
     pub(crate) fn below(&self, name: &[u8]) -> WriteEnd {
         match self {

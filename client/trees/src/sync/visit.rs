@@ -164,9 +164,8 @@ impl SyncTree {
 
     /// Notes what a directory of the source does not have. `names` are the [`name_hash`]es of those it has.
     async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &HashSet<u64>) -> Result {
-        let Some(there) = to.as_read() else { return Ok(()) };
+        let Some(mut reader) = self.copier.read(to) else { return Ok(()) };
         let (mut files, mut directories) = (Vec::new(), Vec::new());
-        let mut reader = self.copier.read(&there);
         while let Some(page) = reader.next().await? {
             for item in page.items {
                 let is_directory = item.state.is_directory();

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::search::search;
 use super::{Undeleted, UndeletedContents as Contents};
 use crate::copy::CopyTree;
+use crate::error::unless_missing;
 use crate::remove::remove_tree;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
@@ -175,23 +176,16 @@ impl UndeleteTree {
 
     /// Handles an entry that lives under another name, and stays there.
     pub(super) async fn elsewhere(&self, node: &Node, lives: Option<&TreePath>) -> Result {
-        let metadata = match self.run.client().stat_inode(node.inode).await {
-            Err(error) if error.is_not_found() => {
-                return Err(Error::refused(&node.path, "cannot be restored: it was purged"));
-            }
-            found => found.about(&node.path)?,
-        };
+        let metadata = unless_missing(self.run.client().stat_inode(node.inode).await).about(&node.path)?;
+        let metadata =
+            metadata.ok_or_else(|| Error::refused(&node.path, "cannot be restored: it was purged"))?;
         let Some(copier) = &self.copier else {
-            let Some(lives) = lives else {
+            let Some(now) = lives else {
                 let words = "was moved away and could not be found";
                 return Err(Error::refused(&node.path, words).with_hint(Hint::CopyMoved));
             };
             self.done.lock().elsewhere += 1;
-            return self.run.report(Event::StaysElsewhere {
-                path: &node.path,
-                inode: node.inode,
-                now: lives,
-            });
+            return self.run.report(Event::StaysElsewhere { path: &node.path, inode: node.inode, now });
         };
         let into = self.run.client().directory_inode(node.directory).await.about(&node.path)?;
         // The copier replaces files by files only.
