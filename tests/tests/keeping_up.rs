@@ -47,9 +47,14 @@ fn set_policy(up: &Up, words: &str) {
 
 /// `gc run` would also begin a job.
 fn pause(up: &Up, paused: bool) {
-    runtime().block_on(async { up.client().await.pause_collection(paused).await }).unwrap();
-    let is_paused = || status(&up.ctl())["state"].as_str().unwrap().starts_with("paused");
-    until("the janitor has heard of it", LIMIT, || (is_paused() == paused).then_some(()));
+    runtime().block_on(async {
+        let client = up.client().await;
+        client.pause_collection(paused).await.unwrap();
+        let reported = client.wait_for(LIMIT, |map| {
+            (map.janitor.as_ref()?.tasks.iter().any(|task| task.paused) == paused).then_some(())
+        });
+        reported.await.unwrap().expect("the janitor reports whether it has paused");
+    });
 }
 
 fn until_due(ctl: &Ctl, directory: &str, names: usize) {
