@@ -159,3 +159,7 @@ fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(InspectedBlock)
         writeln!(out, "{:016x} {segment:08x} {offset:>10} {size:>10} {crc:08x} {verdict}", block.0)
     })
 }
+
+// The name of 0.2.0.
+#[doc(hidden)]
+pub use self::InspectedBlock as Found;

@@ -194,6 +194,10 @@ impl Index {
     }
 }
 
+// The name of 0.2.0.
+#[doc(hidden)]
+pub use self::Location as Place;
+
 #[cfg(test)]
 mod tests {
     use super::*;

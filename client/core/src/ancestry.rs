@@ -72,6 +72,10 @@ impl Ancestry {
     }
 }
 
+// The name of 0.2.0.
+#[doc(hidden)]
+pub use self::Ancestry as Ways;
+
 #[cfg(test)]
 mod tests {
     use super::*;

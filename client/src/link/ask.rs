@@ -49,7 +49,7 @@ impl Patience {
 /// Asking this host again would not help.
 pub(crate) fn hopeless<T>(error: ClientError) -> Outcome<Result<T>> {
     let words = error.to_string();
-    Outcome::RefusesAll(Err(error), words)
+    Outcome::Hopeless(Err(error), words)
 }
 
 /// One try within `limit`. Everything but an answer is words.
@@ -156,7 +156,7 @@ impl Shared {
             }
         };
         let (strategy, left) = (Strategy::Hedged(self.options.another_after), patience.left());
-        let question = Question { target, strategy, until: self.asker.now().saturating_add(left) };
+        let question = Question { target, manner: strategy, until: self.asker.now().saturating_add(left) };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,
             Err(unanswered) => Err(unreachable(group, &unanswered, &self.map_at_hand(), patience.elapsed())),

@@ -102,7 +102,7 @@ impl Replicas {
     ) -> Result<(String, Answer), RegistryCallError> {
         let failures = &Failures::default();
         let until = self.asker.now().saturating_add(timeout);
-        let question = Question { target: Target::Leader(GroupId::SHUCKLE), strategy, until };
+        let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner: strategy, until };
         let attempt = |address: Arc<str>, pass_on| {
             self.attempt(address, pb::RequestHeader { pass_on, ..header.clone() }, op.clone(), failures)
         };
@@ -142,10 +142,7 @@ impl Replicas {
         let header = reply.as_ref().ok().and_then(|reply| reply.header);
         let error = match reply.and_then(|reply| answer_in(&address, reply)) {
             Ok(answer) if self.is_foreign(&answer) => {
-                return Outcome::RefusesAll(
-                    Ok((address.to_string(), answer)),
-                    "of another cluster".to_owned(),
-                );
+                return Outcome::Hopeless(Ok((address.to_string(), answer)), "of another cluster".to_owned());
             }
             Ok(answer) => {
                 if let Some(secret) = &self.secret {
@@ -163,7 +160,7 @@ impl Replicas {
         failures.note(error.clone());
         let refusal = match &error {
             RegistryCallError::Unreachable { .. } => return Outcome::Gone(error.to_string()),
-            RegistryCallError::Nonsense { reason, .. } => Outcome::RefusesAll((), reason.clone()),
+            RegistryCallError::Nonsense { reason, .. } => Outcome::Hopeless((), reason.clone()),
             RegistryCallError::Refused { error, .. } => refused_by_registry(error.clone()).map(drop),
         };
         refusal.map(|()| Err(error)).by(header)

@@ -205,7 +205,7 @@ impl Calls {
             }
         };
         let strategy = Strategy::Hedged(ANOTHER_AFTER);
-        let question = Question { target, strategy, until: Duration::from_nanos(until) };
+        let question = Question { target, manner: strategy, until: Duration::from_nanos(until) };
         let mut asking = pin!(ask(&self.port, question, renew, attempt));
         let answer = poll_fn(|context| {
             let answer = asking.as_mut().poll(context);

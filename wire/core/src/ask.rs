@@ -39,7 +39,7 @@ pub trait Link {
 #[derive(Debug, Clone, Copy)]
 pub struct Question {
     pub target: Target,
-    pub strategy: Strategy,
+    pub manner: Strategy,
     /// Then the request is given up, by the clock of the [`Link`].
     pub until: Duration,
 }
@@ -67,7 +67,7 @@ pub enum Outcome<T> {
     Refused(T),
     /// This replica refuses all requests, for example because it belongs to another cluster by now. The others are asked, too. It is
     /// the answer if they all refuse like this.
-    RefusesAll(T, String),
+    Hopeless(T, String),
     /// It does not lead, and names the leader if it knows it.
     Elsewhere(Option<String>, String),
     /// It leads, but cannot answer now.
@@ -83,7 +83,7 @@ impl<T> Outcome<T> {
             Outcome::Done(answer) => Outcome::Done(change(answer)),
             Outcome::Passed(answer, leader) => Outcome::Passed(change(answer), leader),
             Outcome::Refused(answer) => Outcome::Refused(change(answer)),
-            Outcome::RefusesAll(answer, words) => Outcome::RefusesAll(change(answer), words),
+            Outcome::Hopeless(answer, words) => Outcome::Hopeless(change(answer), words),
             Outcome::Elsewhere(leader, words) => Outcome::Elsewhere(leader, words),
             Outcome::Later(words) => Outcome::Later(words),
             Outcome::Gone(words) => Outcome::Gone(words),
@@ -162,7 +162,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                     let is_over = std::mem::replace(&mut all_refuse, true) && attempts.is_empty();
                     match refusal.take() {
                         Some(refusal) if is_over => return Ok(refusal),
-                        _ if question.strategy == Strategy::Once => return Err(asking.unanswered(now)),
+                        _ if question.manner == Strategy::Once => return Err(asking.unanswered(now)),
                         _ => {}
                     }
                 }
@@ -184,7 +184,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
         .await;
         let now = link.now();
         if let Some((address, outcome)) = ended {
-            all_refuse &= matches!(outcome, Outcome::RefusesAll(..));
+            all_refuse &= matches!(outcome, Outcome::Hopeless(..));
             let (said, words) = match outcome {
                 Outcome::Done(answer) => {
                     link.leaders(|leaders| leaders.answered(question.target, &address, now));
@@ -195,7 +195,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                     return Ok(answer);
                 }
                 Outcome::Refused(answer) => return Ok(answer),
-                Outcome::RefusesAll(answer, words) => {
+                Outcome::Hopeless(answer, words) => {
                     refusal = refusal.or(Some(answer));
                     (Said::Elsewhere(None), words)
                 }
@@ -227,7 +227,7 @@ struct Asking {
 
 impl Asking {
     fn new(question: Question) -> Asking {
-        let search = match question.strategy {
+        let search = match question.manner {
             Strategy::Hedged(another_after) => Search::new(another_after, Backoff::default()),
             Strategy::OneByOne(first, longest) => Search::one_by_one(Backoff::between(first, longest)),
             Strategy::Once => Search::one_by_one(Backoff::default()),

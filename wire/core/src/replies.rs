@@ -120,7 +120,7 @@ fn settled(error: pb::Error) -> Outcome<pb::Error> {
 /// The replica belongs to another cluster, or is of another version. The others may not be.
 fn refuses_all(error: pb::Error) -> Outcome<pb::Error> {
     let words = shortened(&error.message);
-    Outcome::RefusesAll(error, words)
+    Outcome::Hopeless(error, words)
 }
 
 fn observe(header: Option<&pb::ReplyHeader>, clock: &mut ClientClock, at: Duration) {
@@ -169,7 +169,7 @@ mod tests {
         let mut clock = ClientClock::default();
         assert!(matches!(shard(ShardError::NotFound, 1, &mut clock), Outcome::Done(Err(_))));
         assert!(matches!(shard(ShardError::Unauthorized, 1, &mut clock), Outcome::Refused(Err(_))));
-        assert!(matches!(shard(ShardError::WrongCluster, 1, &mut clock), Outcome::RefusesAll(Err(_), _)));
+        assert!(matches!(shard(ShardError::WrongCluster, 1, &mut clock), Outcome::Hopeless(Err(_), _)));
         for code in 1..OF_THE_LEADER {
             let names = [
                 ShardError::from_code(code).map(|error| format!("{error:?}")),
@@ -185,7 +185,7 @@ mod tests {
     fn a_busy_shard_ends_a_step_and_a_foreign_one_does_not() {
         let step = |error: ShardError| of_step(shard_reply::Result::Error(error.bare()));
         assert!(matches!(step(ShardError::NotLeader), Outcome::Elsewhere(None, _)));
-        assert!(matches!(step(ShardError::WrongCluster), Outcome::RefusesAll(Err(_), _)));
+        assert!(matches!(step(ShardError::WrongCluster), Outcome::Hopeless(Err(_), _)));
         assert!(matches!(step(ShardError::Busy), Outcome::Refused(Err(_))));
         assert!(matches!(step(ShardError::NotFound), Outcome::Done(Err(_))));
     }
@@ -195,8 +195,8 @@ mod tests {
         let refused = |error: RegistryError| refused_by_registry(error.bare());
         assert!(matches!(refused(RegistryError::NotLeader), Outcome::Elsewhere(None, _)));
         assert!(matches!(refused(RegistryError::Busy), Outcome::Elsewhere(None, _)));
-        assert!(matches!(refused(RegistryError::WrongCluster), Outcome::RefusesAll(..)));
-        assert!(matches!(refused(RegistryError::Unauthorized), Outcome::RefusesAll(..)));
+        assert!(matches!(refused(RegistryError::WrongCluster), Outcome::Hopeless(..)));
+        assert!(matches!(refused(RegistryError::Unauthorized), Outcome::Hopeless(..)));
         // The leader has said it. Asking it again later helps.
         assert!(matches!(refused(RegistryError::MayStillRun), Outcome::Done(_)));
     }

@@ -129,7 +129,7 @@ async fn attempt(world: Rc<World>, address: Arc<str>, pass_on: bool) -> Outcome<
         Some(Reply::SilentFrom(_)) => Outcome::Elsewhere(None, "not me".to_owned()),
         Some(Reply::BackAt(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(Reply::Denies) => Outcome::Refused(1),
-        Some(Reply::Refuses) => Outcome::RefusesAll(0, "nonsense".to_owned()),
+        Some(Reply::Refuses) => Outcome::Hopeless(0, "nonsense".to_owned()),
         Some(Reply::BackAt(..)) | None => Outcome::Gone("unreachable".to_owned()),
     }
 }
@@ -141,7 +141,7 @@ fn run(world: &Rc<World>, patience: Duration) -> Result<u32, Unanswered> {
 
 fn run_in(world: &Rc<World>, strategy: Strategy, patience: Duration) -> Result<u32, Unanswered> {
     let target = Target::Leader(GroupId::SHUCKLE);
-    let question = Question { target, strategy, until: world.now.get() + patience };
+    let question = Question { target, manner: strategy, until: world.now.get() + patience };
     let renew = || world.renewals.set(world.renewals.get() + 1);
     let attempt = |address, pass_on| attempt(Rc::clone(world), address, pass_on);
     let mut asking = pin!(ask(world, question, renew, attempt));
