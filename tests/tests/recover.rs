@@ -85,7 +85,6 @@ fn the_last_host_continues_alone_and_takes_others_in() {
         is_said.then(|| drop(outcome.code(3)))
     });
     let port = eggs_testkit::reserve_port();
-    let nowhere =
-        eggs_tests::Ctl::new(([127, 0, 0, 1], port.port()).into()).run(["doctor", "--timeout", "1s"]).code(3);
+    let nowhere = eggs_tests::Ctl::new(port).run(["doctor", "--timeout", "1s"]).code(3);
     assert!(!nowhere.stderr.contains("recover"), "no registry runs there: {}", nowhere.stderr);
 }
