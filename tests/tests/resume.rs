@@ -201,7 +201,7 @@ fn the_space_of_an_interrupted_put_can_be_given_back() {
     let world = World::start();
     fs::write(world.path("big"), large(8)).unwrap();
     let mut put = world.send("put big /big");
-    world.run("rm --unfinished /big").refused(&["/big", "under way"]);
+    world.run("rm --unfinished /big").refused(&["/big", "in progress"]);
     put.kill();
     assert_eq!(world.in_writing().len(), 1);
     world.run("rm --unfinished /big").ok();
