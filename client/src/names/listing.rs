@@ -45,7 +45,7 @@ pub(crate) struct Listed {
     pub entry: Entry,
     pub came_from: Option<pb::OtherName>,
     pub went_to: Option<pb::OtherName>,
-    locked_by: u64,
+    pub locked_by: u64,
 }
 
 /// Attributes asked for at once that the directory's own shard does not have.

@@ -285,7 +285,7 @@ mod tests {
             owned,
             metadata: None,
         };
-        Listed { entry, came_from: None, went_to: None }
+        Listed { entry, came_from: None, went_to: None, locked_by: 0 }
     }
 
     #[test]
