@@ -34,7 +34,6 @@ enum PolicyCommand {
         #[arg(value_name = "PATH", value_parser = crate::cli::path())]
         path: ClusterPath,
     },
-    /// Set policies on a directory
     Set(PolicySet),
     /// Remove policies from a directory, so that those of its parent apply
     Unset(PolicyUnset),
