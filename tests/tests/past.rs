@@ -231,6 +231,12 @@ fn a_closed_pipe_is_no_failure_and_hides_none() {
         assert_eq!(code(&format!("{command} /d/f")), Some(0), "{command}");
         assert_eq!(code(&format!("{command} /missing /d/f")), Some(1), "{command}");
     }
+    // Nor does a refusal hide that the output is lost.
+    for words in ["ls /d", "ls /missing /d", "purge --json /d/f"] {
+        let full = std::fs::File::create("/dev/full").unwrap();
+        let said = ctl.command(words.split(' ')).stdout(full).output().unwrap().stderr;
+        assert_eq!(String::from_utf8_lossy(&said).matches("no space left").count(), 1, "{words}");
+    }
     up.stop();
 }
 

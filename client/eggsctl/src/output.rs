@@ -164,6 +164,12 @@ impl Out {
             (Ok(()) | Err(Failure::OutputClosed), _) if self.has_failed.load(Relaxed) => {
                 Err(Failure::Reported)
             }
+            (Err(failure), Err(lost @ Failure::OutputFailed(_)))
+                if !is_service && !matches!(failure, Failure::OutputFailed(_)) =>
+            {
+                lost.print(self.command);
+                Err(failure)
+            }
             (outcome, _) => outcome,
         }
     }

@@ -193,7 +193,10 @@ impl Mounts {
                         "the registry runs an earlier version, which cannot list the mounts of other hosts",
                     );
                 }
-                Err(error) => outcome = Err(error.into()),
+                Err(error) => {
+                    context.out.fail();
+                    outcome = Err(error.into());
+                }
             }
         }
         mounts.sort_by(|a, b| (&a.host, &a.mountpoint.path).cmp(&(&b.host, &b.mountpoint.path)));

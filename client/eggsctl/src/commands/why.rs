@@ -61,6 +61,9 @@ impl Why {
         let mut told = client.explain(path.as_bytes(), self.offset, length).await.about(path)?;
         let disks = Disks::of(std::mem::take(&mut told.map));
         let failed = told.failed.take().map(|error| failure(path, error));
+        if failed.is_some() {
+            out.fail();
+        }
         if self.json.json {
             let mut document = self.document(path, &told, &disks);
             document["error"] = json!(failed.as_ref().map(Failure::reason));
