@@ -161,7 +161,7 @@ bugs! {
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullHopeless = "full-refuses-all", seed 6;
+    FullRefusesAll = "full-refuses-all", seed 6;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
     CountsStay = "counts-stay", seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.

@@ -304,7 +304,7 @@ impl ShardStore {
         let (session, wall) = (SessionId(header.session), self.me.wall(kernel));
         let (services, rng, bug) = (&self.services, &mut kernel.rng, self.cluster.bug);
         let mut room = check_room(shard, &write, authorized, services, self.store.is_almost_full);
-        if bug == Some(Bug::FullHopeless) && self.store.is_almost_full && !authorized {
+        if bug == Some(Bug::FullRefusesAll) && self.store.is_almost_full && !authorized {
             room = Err(ShardError::NoSpace.bare());
         }
         let mut chosen = None;
