@@ -21,10 +21,11 @@ pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the p
 const QUORUM_ADVICE: &str = "if hosts are down, start them: the cluster works while more than half of its replicas do. If most \
                              hosts are lost for good, `eggsctl recover` lets the last one continue (docs/operating.md, \"Lose a host\")";
 
-/// What to do about a cluster that serves no request. If EggsFS answers at an address of the registry, that most likely lacks a quorum.
+/// What to do about a cluster that serves no request. Registries that run, but of which none leads, most likely lack a quorum.
 pub async fn advice_without_answer(shuckle: &[String]) -> Option<&'static str> {
     let answers = join_all(shuckle.iter().map(|address| probe::ask_in_time(address))).await;
-    answers.iter().any(Result::is_ok).then_some(QUORUM_ADVICE)
+    let one_leads = answers.into_iter().flatten().filter_map(|answer| answer.leads).max()?;
+    (!one_leads).then_some(QUORUM_ADVICE)
 }
 
 /// What closes the cluster at these addresses, to type as it is.

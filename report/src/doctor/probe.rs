@@ -15,6 +15,7 @@ const AT_ONCE: usize = 32;
 /// many.
 const BYTES_MAX: u64 = 4 << 20;
 const VERSION: &str = "eggs_build_info{version=\"";
+const LEADS: &str = "eggs_shuckle_leader{";
 /// 0.1.0 does not describe its metrics. That tells it from 0.2.0, whose programs also call themselves 0.1.0.
 const DESCRIBED: &str = "# HELP eggs_build_info ";
 
@@ -42,7 +43,7 @@ pub async fn all(map: &pb::ClusterMapReply) -> Probed {
     let mut answers = futures_util::stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(AT_ONCE);
     while let Some((address, answer)) = answers.next().await {
         match answer {
-            Ok(Answer { version, is_earlier }) => {
+            Ok(Answer { version, is_earlier, .. }) => {
                 if is_earlier {
                     probed.earlier.insert(address.clone());
                 }
@@ -58,6 +59,8 @@ pub struct Answer {
     version: String,
     /// It runs 0.1.0.
     is_earlier: bool,
+    /// Of a registry: whether it leads.
+    pub leads: Option<bool>,
 }
 
 /// The error says why no service of EggsFS has answered.
@@ -78,7 +81,8 @@ async fn ask(address: &str) -> std::io::Result<Answer> {
         version.ok_or_else(|| std::io::Error::other("it does not answer as a service of EggsFS"))?;
     let is_earlier = !answer.contains(DESCRIBED);
     let version = if version == "0.1.0" && !is_earlier { "0.2.0" } else { version };
-    Ok(Answer { version: version.to_owned(), is_earlier })
+    let leads = answer.lines().filter(|line| line.starts_with(LEADS)).map(|line| line.ends_with(" 1")).max();
+    Ok(Answer { version: version.to_owned(), is_earlier, leads })
 }
 
 #[cfg(test)]
