@@ -37,7 +37,7 @@ struct Args {
     /// first one founds the cluster once all others answer, and the others join it. Not needed at later starts
     #[arg(long, value_name = "HOST:PORT,…", value_parser = advertised_address, value_delimiter = ',')]
     peers: Vec<String>,
-    /// How many hosts have a copy of all metadata: 1, 3 or 5. This is decided when the cluster is founded, and stays
+    /// How many hosts have a copy of all metadata: 1, 3 or 5. This is decided when the cluster is created, and stays
     /// [default: 3 with three --peers or more, else 1]
     #[arg(long, value_name = "COUNT", value_parser = replicas)]
     replicas: Option<u32>,

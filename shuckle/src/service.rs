@@ -286,7 +286,7 @@ impl Service {
             self.log_founding(handle, cluster).await
         };
         let founded = tokio::time::timeout(FOUND_MAX, founding).await;
-        founded.unwrap_or_else(|_| Err(OpenError::Founding("its log does not get on".to_owned())))
+        founded.unwrap_or_else(|_| Err(OpenError::Founding("its log makes no progress".to_owned())))
     }
 
     async fn log_founding(&self, handle: &Handle, cluster: ClusterId) -> Result<(), OpenError> {

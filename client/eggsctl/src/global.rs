@@ -30,7 +30,7 @@ pub struct Global {
     typed_shuckle: Vec<String>,
 
     /// How long to try before the cluster counts as unreachable, as in 30s, 500ms or 2m [default: 30s]. Commands that
-    /// wait for something wait for at most this time [default: without end]
+    /// wait for something wait for at most this time [default: no limit]
     #[arg(long = "timeout", global = true, env = "EGGS_TIMEOUT", value_name = "TIME", value_parser = times::typed_duration)]
     pub typed_timeout: Option<Duration>,
 

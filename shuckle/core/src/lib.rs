@@ -11,7 +11,7 @@
 //! [`repairs`], [`safety`] with `spans`), [`validate`].
 //!
 //! # Invariants
-//! - **RG-1** A cluster is founded once, and its id never changes.
+//! - **RG-1** A cluster is created once, and its id never changes.
 //! - **RG-2** A command is applied completely or not at all: one that is refused changes nothing.
 //! - **RG-3** The id of a block service belongs to one key until it is forgotten (RG-20), so a second disk with the
 //!   same id is refused (Conflict). The same disk from a second process is refused, too, while the first process serves
@@ -29,8 +29,8 @@
 //! - **RG-9** No request or command makes the registry panic or fail, whatever its bytes.
 //! - **RG-10** The wanted voters of a group are known stores of its kind, each named once, and the preferred leader is
 //!   one of them.
-//! - **RG-11** A group is founded once, with its wanted voters. After these or its members have changed, no store is
-//!   asked to found it.
+//! - **RG-11** A group is created once, with its wanted voters. After these or its members have changed, no store is
+//!   asked to create it.
 //! - **RG-12** A store that was replaced by another one of its kind and host is forgotten with its last replica. No
 //!   other store is forgotten.
 //! - **RG-13** If two stores claim to lead a group, the one with the higher term counts.

@@ -22,7 +22,7 @@ export const FULL = ["is full", "are full"];
 export function closed(disk) {
   if (disk.state === "lost") return ["lost", "lost"];
   if (disk.state === "stale") return ["is down", "are down"];
-  if (disk.flags.includes("DECOMMISSIONED")) return ["is drained", "are drained"];
+  if (disk.flags.includes("DECOMMISSIONED")) return ["is being removed", "are being removed"];
   if (disk.read_only) return ["is read-only", "are read-only"];
   if (disk.flags.includes("NO_WRITE")) return ["takes no new blocks", "take no new blocks"];
   if (disk.capacity_bytes > 0 && disk.available_bytes === 0) return FULL;
