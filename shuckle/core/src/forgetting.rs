@@ -31,6 +31,7 @@ impl Health {
     }
 }
 
+/// Replicas store this reply, so its words must be the same in all versions of one level.
 pub(crate) fn still_in_use(id: BlockServiceId) -> String {
     format!("disk {id} is still in use: drain or remove it first (`eggsctl disk remove`)")
 }
