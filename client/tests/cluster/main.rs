@@ -146,7 +146,7 @@ async fn names() {
     assert_eq!(client.list("/a/link", ListOptions::default()).await.unwrap().all().await.unwrap().len(), 1);
     assert_eq!(kind(client.open("/circle").await), Refusal::TooDeep);
     let a = client.directory("/a").await.unwrap();
-    assert!(a.directory("link").await.is_err(), "a relative link out of a directory handle has no way up");
+    assert_eq!(a.directory("link").await.unwrap().inode(), client.resolve("/c").await.unwrap());
 
     // The dead map, and the past.
     let before = client.now();
