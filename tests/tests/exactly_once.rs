@@ -79,6 +79,7 @@ fn cluster(up: &Up) -> Vec<u8> {
 /// Calls until there is no space; answers the last call that was done, and its answer.
 fn until_full<R>(call: impl Fn(u64) -> R, is_full: impl Fn(&R) -> bool) -> (u64, R) {
     let mut last = (1, call(1));
+    assert!(!is_full(&last.1), "the first call was done before the disk was full");
     until("a full disk", TOO_LONG, || {
         let next = last.0 + 1;
         let answer = call(next);
@@ -105,6 +106,7 @@ fn what_was_done_is_answered_the_same_from_a_full_disk() {
     };
     let mkdir = |sequence| crossdir(&up, &mkdir(&cluster, sequence, &format!("d{sequence}")));
     assert!(matches!(put(1), pb::shard_reply::Result::Write(_)));
+    assert!(matches!(mkdir(1), pb::crossdir_reply::Result::Mkdir(_)));
     mounted.fill("filler", 1 << 20);
     let (sequence, done) = until_full(
         put,
