@@ -309,7 +309,7 @@ impl Round {
             let waiting = find::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
-                    0 => "what is being placed there still is waited for".to_owned(),
+                    0 => "waiting for blocks that are still being written there".to_owned(),
                     1 => "1 file is being written there".to_owned(),
                     files => format!("{files} files are being written there"),
                 };
