@@ -20,10 +20,11 @@ use eggs_shard_core::schema::{
 };
 use prost::Message;
 
+use crate::WorkloadKind;
 use crate::check::placeholders;
 
 macro_rules! bugs {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal, seed $seed:literal;)*) => {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal, seed $seed:literal $(of $workload:ident)?;)*) => {
         /// A bug to plant.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Bug { $($(#[$doc])* $variant,)* }
@@ -35,6 +36,11 @@ macro_rules! bugs {
             /// As it is typed.
             pub fn name(self) -> &'static str {
                 match self { $(Bug::$variant => $name,)* }
+            }
+
+            /// The workload that meets it.
+            pub fn workload(self) -> WorkloadKind {
+                match self { $(Bug::$variant => [$(WorkloadKind::$workload,)? WorkloadKind::Names][0],)* }
             }
 
             /// A seed that caught it when this was recorded, with the default options.
@@ -196,7 +202,7 @@ impl Bug {
     /// Whether it is about what a shard does alone beside the coordinator. To find these, the coordinator is slow, and clients
     /// set traps.
     pub(crate) fn is_of_directories(self) -> bool {
-        self >= Bug::RemoveLockedName
+        (Bug::RemoveLockedName..=Bug::EarlyCommands).contains(&self)
     }
 }
 

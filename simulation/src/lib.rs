@@ -36,12 +36,37 @@ use history::Outcome;
 use trace::Trace;
 use world::World;
 
+/// What the clients of a run do. Each kind has runs of its own, so a change of one does not move the seeds of the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum WorkloadKind {
+    /// Names, whole files and the past
+    #[default]
+    Names,
+    /// The same with files that borrow from others
+    Loans,
+    /// Hard links
+    Links,
+    /// Leases, locks and keys
+    Leases,
+    /// The locks of mounts
+    Locks,
+}
+
+impl fmt::Display for WorkloadKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
 /// What to run.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
     /// Put a bug in on purpose, to see it caught
     #[arg(long, value_name = "NAME")]
     pub bug: Option<Bug>,
+    /// What the clients do; a bug chooses that itself
+    #[arg(long, value_enum, default_value_t, conflicts_with = "bug")]
+    pub workload: WorkloadKind,
     /// Operations of all clients together; those that only look count too
     #[arg(long, default_value_t = Options::default().operations)]
     pub operations: usize,
@@ -68,6 +93,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Options {
+            workload: WorkloadKind::Names,
             operations: 600,
             clients: 5,
             shards: 8,
@@ -295,6 +321,7 @@ const TRACE_TAIL: usize = 40;
 /// # Errors
 /// What was found wrong.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Failure> {
+    let options = &Options { workload: options.bug.map_or(options.workload, Bug::workload), ..*options };
     let trace = Trace::new(options.print);
     let attempt = AssertUnwindSafe(|| run_world(seed, options, trace.clone()));
     let result = std::panic::catch_unwind(attempt).unwrap_or_else(|panic| {

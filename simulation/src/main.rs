@@ -125,6 +125,7 @@ fn replay(options: &Options, seed: u64) -> String {
     let defaults = Options::default();
     let changed = |name, value, default| (value != default).then(|| format!(" --{name} {value}"));
     let flags = [
+        (options.workload != defaults.workload).then(|| format!(" --workload {}", options.workload)),
         changed("operations", options.operations, defaults.operations),
         changed("clients", options.clients, defaults.clients),
         changed("shards", options.shards, defaults.shards),

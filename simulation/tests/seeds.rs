@@ -1,20 +1,20 @@
 //! Many seeds, one seed twice, and every planted bug found.
 //!
-//! `EGGS_SIM_SEEDS=1..5000` runs other seeds than the twenty of every day; a failure prints the command that
+//! `EGGS_SIM_SEEDS=1..5000` runs other seeds than those of every day; a failure prints the command that
 //! replays it.
 
 use std::sync::Mutex;
 use std::thread;
 
-use eggs_simulation::{Bug, Options, Totals, run};
+use eggs_simulation::{Bug, Options, Totals, WorkloadKind, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn seeds() -> std::ops::RangeInclusive<u64> {
-    let given = std::env::var("EGGS_SIM_SEEDS").unwrap_or_else(|_| "1..20".to_owned());
+fn seeds(count: u64) -> std::ops::RangeInclusive<u64> {
+    let Ok(given) = std::env::var("EGGS_SIM_SEEDS") else { return 1..=count };
     let parsed = given.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..=b.parse().ok()?));
-    parsed.unwrap_or_else(|| panic!("EGGS_SIM_SEEDS={given} is no range such as 1..200"))
+    parsed.unwrap_or_else(|| panic!("EGGS_SIM_SEEDS={given} is not a range such as 1..200"))
 }
 
 /// Calls `each` for all items, on every core.
@@ -30,8 +30,15 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 
 #[test]
 fn seeds_run_and_nothing_is_wrong() {
+    use WorkloadKind::{Leases, Links, Loans, Locks, Names};
+    for (workload, count) in [(Names, 8), (Loans, 8), (Links, 2), (Leases, 2), (Locks, 2)] {
+        run_seeds(workload, count);
+    }
+}
+
+fn run_seeds(workload: WorkloadKind, count: u64) {
     let (totals, failures) = (Mutex::new(Totals::default()), Mutex::new(Vec::new()));
-    on_all_cores(seeds(), |seed| match run(seed, &Options::default()) {
+    on_all_cores(seeds(count), |seed| match run(seed, &Options { workload, ..Options::default() }) {
         Ok(report) => totals.lock().unwrap().add(&report),
         Err(failure) => failures.lock().unwrap().push(failure),
     });
@@ -39,7 +46,10 @@ fn seeds_run_and_nothing_is_wrong() {
     let failures = failures.into_inner().unwrap();
     for failure in &failures {
         failure.trace.iter().for_each(|line| println!("{line}"));
-        println!("{failure}\nto replay: cargo run -p eggs-simulation -- --seed {} --trace", failure.seed);
+        println!(
+            "{failure}\nto replay: cargo xtask sim --workload {workload} --seed {} --trace",
+            failure.seed
+        );
     }
     assert!(failures.is_empty(), "seeds fail: {:?}", failures.iter().map(|f| f.seed).collect::<Vec<_>>());
 }

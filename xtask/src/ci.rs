@@ -16,8 +16,9 @@ use crate::programs;
 use crate::steps::{Steps, cargo, cargo_has, run};
 use crate::test::{self, Test};
 
-/// Seeds of the simulation that every change must pass, besides those of its tests.
-const SEEDS: &str = "21..150";
+/// Seeds of the simulation that every change must pass, besides those of its tests. Loans can lose data, so they get the most.
+const SEEDS: [(&str, &str); 5] =
+    [("names", "9..60"), ("loans", "9..90"), ("links", "3..15"), ("leases", "3..15"), ("locks", "3..15")];
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.
 const DENY_OFFLINE: &[&str] = &["deny", "--locked", "check", "bans", "licenses", "sources"];
@@ -112,7 +113,9 @@ fn clippy() -> Command {
 
 fn sim() -> Result<()> {
     test::build()?;
-    let mut simulation = Command::new(programs::binary("debug", "eggs-simulation")?);
-    simulation.args(["--seeds", SEEDS]);
-    run(simulation)
+    SEEDS.into_iter().try_for_each(|(workload, seeds)| {
+        let mut simulation = Command::new(programs::binary("debug", "eggs-simulation")?);
+        simulation.args(["--workload", workload, "--seeds", seeds]);
+        run(simulation)
+    })
 }

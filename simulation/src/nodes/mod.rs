@@ -31,6 +31,7 @@ use eggs_wire_core::replies::refused_by_registry;
 use prost::Message;
 use rand::{Rng, RngCore};
 
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::client::port::Port;
 use crate::kernel::{Envelope, Kernel, MICROSECOND, MILLISECOND, NodeId, Rpc, SECOND, Timer, wall};
@@ -56,6 +57,7 @@ pub(crate) struct Cluster {
     /// Of a thousand steps of the coordinator, so many are lost on their way, which holds up the transaction.
     pub steps_lost: u32,
     pub bug: Option<Bug>,
+    pub workload: WorkloadKind,
     /// The release that founded the cluster. Stores go back to it.
     pub founder: Release,
 }

@@ -22,7 +22,7 @@ use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me};
 use crate::release::Release;
 use crate::trace::Trace;
-use crate::{Options, Report};
+use crate::{Options, Report, WorkloadKind};
 
 /// They share repair and scrub.
 const JANITORS: usize = 3;
@@ -37,6 +37,10 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
     // Clients change directories alone only after that switch.
     if !options.faults || options.bug.is_some_and(Bug::is_of_directories) {
         return at_once;
+    }
+    // These need today's level, so most of their runs have it from the start.
+    if options.workload != WorkloadKind::Names && kernel.chance(800) {
+        return (Release::Today, Release::Today);
     }
     match kernel.rng.random_range(0..4) {
         0 | 1 => (Release::V0_1, Release::V0_1),
@@ -79,6 +83,7 @@ impl World {
             keep,
             steps_lost,
             bug: options.bug,
+            workload: options.workload,
             founder,
         };
         let common = Rc::new(Common {
