@@ -299,7 +299,7 @@ impl Engine {
     }
 }
 
-/// Fails the requests whose callers have one of these signals. `fuser` does not pass on interrupts, and without an answer not even
+/// Fails the requests whose callers have one of these signals. Without an answer not even
 /// SIGKILL would end a program that waits for a lock.
 fn interrupt(all: &mut Vec<Kept>, signals: u64) {
     let is_interrupted = |kept: &mut Kept| {

@@ -107,6 +107,11 @@ fn timespec(time: Option<TimeOrNow>) -> Timespec {
 }
 
 impl fuser::Filesystem for Kernel {
+    /// The engine looks at the signals of callers itself.
+    fn interrupt(&self, _: &fuser::Request, _: fuser::RequestId) -> Result<(), fuser::Errno> {
+        Err(fuser::Errno::ENOSYS)
+    }
+
     fn init(&mut self, _: &Header, config: &mut KernelConfig) -> io::Result<()> {
         let locks = InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS;
         // An older kernel lacks some. Shared `mmap` needs Linux 6.6.

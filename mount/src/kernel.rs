@@ -132,7 +132,11 @@ impl Filesystem for Kernel {
         Ok(())
     }
 
-    fn destroy(&mut self) {
+    fn interrupt(&self, _: &fuser::Request, _: fuser::RequestId) -> Result<(), fuser::Errno> {
+        Err(fuser::Errno::ENOSYS)
+    }
+
+    fn destroy(&self) {
         self.ended.cancel();
     }
 

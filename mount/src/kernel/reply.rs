@@ -83,7 +83,7 @@ pub(super) enum Slot {
 impl Slot {
     /// Of a request that has just been read.
     pub fn of(self, op: &'static str, header: &fuser::Request) -> Responder {
-        let span = tracing::debug_span!("fuse", op, id = header.unique().0, pid = header.pid());
+        let span = tracing::debug_span!("fuse", op, id = header.request_id().0, pid = header.pid());
         Responder { slot: self, op, caller: header.pid(), received_at: Instant::now(), span }
     }
 
