@@ -207,6 +207,7 @@ impl Listing {
                 want_attributes: options.attributes,
                 prefix: options.prefix.clone(),
                 goes_on: true,
+                ahead: None,
             };
             let ask = || async {
                 let reply = self.client.shared.shard_read(self.directory.shard(), op.clone()).await?;

@@ -72,6 +72,7 @@ impl Client {
                     new_directory: new_directory.0,
                     new_name: new_name.clone(),
                     replace: replace.to_wire(),
+                    replaced_directory: 0,
                 };
                 let moved = if !target.is_directory()
                     && let Some(result) = self.alone((old_directory, new_directory), local_move(&op)).await?
@@ -197,7 +198,7 @@ fn moved(result: pb::WriteResult, words: RenameWords<'_>) -> Result<Moved> {
 }
 
 fn local_move(op: &pb::Move) -> write_op::Op {
-    let pb::Move { old_directory, old_name, target, new_directory, new_name, replace } = op.clone();
+    let pb::Move { old_directory, old_name, target, new_directory, new_name, replace, .. } = op.clone();
     let op = pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace };
     write_op::Op::LocalMove(op)
 }

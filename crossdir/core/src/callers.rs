@@ -169,6 +169,7 @@ mod tests {
                 new_directory: InodeId::new(InodeType::Directory, ShardId(2), 1).0,
                 new_name: "new".into(),
                 replace: 0,
+                replaced_directory: 0,
             });
             let begin = pb::BeginTransaction { op: Some(op), ..Default::default() };
             rig.step(Input::Effect(Effect::Begun { transaction: ID, begin, started_at: NOW }));

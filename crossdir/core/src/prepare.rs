@@ -315,6 +315,7 @@ mod tests {
             new_directory: new,
             new_name: name(b"b"),
             replace: 0,
+            replaced_directory: 0,
         }
     }
 

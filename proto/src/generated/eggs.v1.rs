@@ -654,6 +654,23 @@ pub struct List {
     /// The asker goes on after `ListReply.looked_at` when a page ends between entries.
     #[prost(bool, tag = "11")]
     pub goes_on: bool,
+    /// Living map of now: the asker walks a tree. Hosts of 0.2.0 ignore this.
+    #[prost(message, optional, tag = "140")]
+    pub ahead: ::core::option::Option<ListAhead>,
+}
+/// Asks for the directories that a walk enters next: depth first below the page, then `next` with what is below them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAhead {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub next: ::prost::alloc::vec::Vec<u64>,
+}
+/// All living entries of a directory.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListedAhead {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<Entry>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Entry {
@@ -700,6 +717,9 @@ pub struct ListReply {
     /// Dead map: a transaction may have locked a name of this shard. If it has moved that name, the death is not listed yet.
     #[prost(bool, tag = "6")]
     pub may_lack_moves: bool,
+    /// Some of the directories of `List.ahead`. Large ones, and those of other shards, are left out.
+    #[prost(message, repeated, tag = "140")]
+    pub ahead: ::prost::alloc::vec::Vec<ListedAhead>,
 }
 /// Attributes and spans of many inodes of the shard.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1699,6 +1719,9 @@ pub struct LinkEdge {
     /// Of an inode that is moved.
     #[prost(message, optional, tag = "6")]
     pub came_from: ::core::option::Option<OtherName>,
+    /// Not 0, from level 3 on: the name must lead to this directory, which the transaction has locked. It moves to the dead map.
+    #[prost(fixed64, tag = "140")]
+    pub replaced_directory: u64,
 }
 /// The living entry moves to the dead map.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2878,6 +2901,10 @@ pub struct Move {
     pub new_name: ::prost::bytes::Bytes,
     #[prost(enumeration = "Replace", tag = "6")]
     pub replace: i32,
+    /// Not 0, from level 3 on: the empty directory that has the new name, and that the moved directory replaces. Then both names may be in
+    /// one directory. The answer is Changed or NotFound if it has lost the name.
+    #[prost(fixed64, tag = "140")]
+    pub replaced_directory: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveReply {

@@ -91,7 +91,7 @@ pub(super) fn on_one_shard(op: &Op) -> Option<(ShardId, Write)> {
             ([parent, target], Write::LocalRmdir(pb::LocalRmdir { parent, name, target }))
         }
         Op::Move(op) if !InodeId(op.target).is_directory() => {
-            let pb::Move { old_directory, old_name, target, new_directory, new_name, replace } = op;
+            let pb::Move { old_directory, old_name, target, new_directory, new_name, replace, .. } = op;
             let op = pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace };
             ([old_directory, new_directory], Write::LocalMove(op))
         }

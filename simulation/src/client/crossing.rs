@@ -256,6 +256,7 @@ impl Workload {
             new_directory: new.directory.0,
             new_name: new.name.clone(),
             replace: replace.into(),
+            replaced_directory: 0,
         });
         let Some(answer) = self.cross(id, op, way).await else { return false };
         let saw = |edge: &Edge, expect| Claim::Saw { edge: edge.clone(), expect, at: None };

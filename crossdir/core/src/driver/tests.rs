@@ -91,6 +91,7 @@ fn move_directory(target: InodeId) -> pb::begin_transaction::Op {
         new_directory: directory(2, 1).0,
         new_name: Bytes::copy_from_slice(format!("new{}", target.0).as_bytes()),
         replace: 0,
+        replaced_directory: 0,
     })
 }
 

@@ -129,6 +129,7 @@ fn link_edge(
         target: target.0,
         replace: replace.into(),
         came_from,
+        replaced_directory: 0,
     };
     Request::Write(directory.shard(), Op::LinkEdge(step))
 }

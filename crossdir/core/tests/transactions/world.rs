@@ -392,6 +392,7 @@ pub fn rename(
         new_directory: new.0,
         new_name: Bytes::copy_from_slice(new.1),
         replace: replace.into(),
+        replaced_directory: 0,
     })
 }
 

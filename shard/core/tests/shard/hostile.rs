@@ -264,7 +264,15 @@ fn steps() -> impl Strategy<Value = Op> {
         }),
         (transaction(), ids(), names(), ids(), 0i32..3, other()).prop_map(
             |(transaction, directory, name, target, replace, came_from)| {
-                Op::LinkEdge(pb::LinkEdge { transaction, directory, name, target, replace, came_from })
+                Op::LinkEdge(pb::LinkEdge {
+                    transaction,
+                    directory,
+                    name,
+                    target,
+                    replace,
+                    came_from,
+                    replaced_directory: 0,
+                })
             }
         ),
         (transaction(), ids(), names(), ids(), any::<bool>(), other()).prop_map(
@@ -413,6 +421,7 @@ fn reads() -> impl Strategy<Value = Read> {
                     want_attributes,
                     prefix,
                     goes_on: limit % 2 == 0,
+                    ahead: None,
                 })
             }
         ),

@@ -24,6 +24,7 @@ impl Requests {
                 new_directory: self.inode(),
                 new_name: self.name(),
                 replace: self.rng.random_range(-1..3),
+                replaced_directory: 0,
             }),
             3 => Op::MkdirPath(pb::MkdirPath {
                 parent: self.inode(),

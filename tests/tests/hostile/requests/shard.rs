@@ -157,7 +157,15 @@ impl Requests {
             16 => WriteOp::UnlockEdge(pb::UnlockEdge { transaction, directory, name }),
             17 => {
                 let (target, came_from) = (file, self.other_name());
-                WriteOp::LinkEdge(pb::LinkEdge { transaction, directory, name, target, replace, came_from })
+                WriteOp::LinkEdge(pb::LinkEdge {
+                    transaction,
+                    directory,
+                    name,
+                    target,
+                    replace,
+                    came_from,
+                    replaced_directory: 0,
+                })
             }
             18 => WriteOp::UnlinkEdge(pb::UnlinkEdge {
                 transaction,
@@ -338,6 +346,7 @@ impl Requests {
                 want_attributes: true,
                 prefix: self.name(),
                 goes_on: self.rng.random(),
+                ahead: None,
             }),
             4 => Op::ListEden(pb::ListEden { after_file: self.u64(), limit: self.u32() }),
             5 => Op::Check(pb::Check { cursor: self.bytes(), limit_rows: self.u32() }),

@@ -51,7 +51,15 @@ fn on_one_shard(op: &Op) -> (u64, write_op::Op) {
         Op::Rmdir(pb::Rmdir { parent, name, target }) => {
             (parent, write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name, target }))
         }
-        Op::Move(pb::Move { old_directory, old_name, target, new_directory, new_name, replace }) => {
+        Op::Move(pb::Move {
+            old_directory,
+            old_name,
+            target,
+            new_directory,
+            new_name,
+            replace,
+            replaced_directory: 0,
+        }) => {
             let op = pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace };
             (old_directory, write_op::Op::LocalMove(op))
         }

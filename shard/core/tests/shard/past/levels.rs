@@ -57,7 +57,15 @@ fn below_its_level_a_group_does_not_know_new_fields() {
     let directory = link(answer(&both(create(Some(more())), create(None))).unwrap()).inode;
     let link_edge = |came_from| {
         let (name, target) = ("d".into(), directory);
-        let link = pb::LinkEdge { transaction: 1, directory: ROOT, name, target, replace: 0, came_from };
+        let link = pb::LinkEdge {
+            transaction: 1,
+            directory: ROOT,
+            name,
+            target,
+            replace: 0,
+            came_from,
+            replaced_directory: 0,
+        };
         Some(Op::LinkEdge(link))
     };
     both(link_edge(Some(other("x"))), link_edge(None));

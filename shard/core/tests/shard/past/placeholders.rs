@@ -42,6 +42,7 @@ fn what_takes_its_name_leaves_nothing_of_it() {
         target: elsewhere,
         replace: pb::Replace::File.into(),
         came_from: None,
+        replaced_directory: 0,
     };
     let renamed_here = rename(ROOT, "g", "f", pb::Replace::File);
     for op in [put("f", |_| {}), placeholder("f"), unlink(ROOT, "f"), renamed_here, Op::LinkEdge(moved_here)]
