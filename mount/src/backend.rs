@@ -15,7 +15,7 @@ use eggs_client::{
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::names::TRUSTED_FOR;
 use eggs_mount_core::request::{Listed, NameInDir, New, Owner, Page, Renaming, When};
-use eggs_mount_core::{Answer, Attributes, Call, Errno, InodeInfo, Question, Request, View};
+use eggs_mount_core::{Answer, Attributes, Call, Errno, HandleId, InodeInfo, Question, Request, View};
 use eggs_proto::{InodeId, Time};
 
 use crate::backend::errors::Failure;
@@ -246,6 +246,36 @@ impl Mount {
         })
     }
 
+    /// `open`: the handle under which a file is opened with the same request.
+    async fn lookup(&self, view: View, place: &NameInDir, open: Option<HandleId>) -> Result<Answer, Failure> {
+        let (there, reader) = match open {
+            Some(_) => {
+                let (metadata, reader) =
+                    self.cluster.directory(place.directory)?.lookup_and_open(&place.name).await?;
+                (found(metadata), reader)
+            }
+            None => (self.cluster.lookup(view, place).await?, None),
+        };
+        if view == View::Now
+            && let Some(grown) = self.follow_growth_at(place, &there).await?
+        {
+            return Ok(Answer::Found(grown));
+        }
+        let Some((handle, reader)) = open.zip(reader) else { return Ok(Answer::Found(there)) };
+        self.files.open(handle, reader);
+        Ok(Answer::Opened(there))
+    }
+
+    async fn stat(&self, request: &Request, view: View, inode: InodeId) -> Result<InodeInfo, Failure> {
+        if let &Request::Attributes { node } = request
+            && self.names().may_grow(node)
+            && let Some(newest) = self.follow_growth(node).await?
+        {
+            return Ok(newest);
+        }
+        Ok(found(self.cluster.client.at(instant(view)).stat_inode(inode).await?))
+    }
+
     /// Makes a call. A file that was opened is kept under its handle.
     pub async fn answer(self: &Arc<Self>, question: &Question) -> Result<Answer, Failure> {
         let (cluster, request) = (&self.cluster, &question.request);
@@ -256,14 +286,7 @@ impl Mount {
         let node = request.about().1.map(|(node, _)| node);
         let done = || Answer::Done(cluster.client.now());
         Ok(match &question.call {
-            Call::Lookup { place, open: Some(handle), .. } => {
-                let directory = cluster.directory(place.directory)?;
-                let (metadata, reader) = directory.lookup_and_open(&place.name).await?;
-                let Some(reader) = reader else { return Ok(Answer::Found(found(metadata))) };
-                self.files.open(*handle, reader);
-                Answer::Opened(found(metadata))
-            }
-            Call::Lookup { view, place, open: None } => Answer::Found(cluster.lookup(*view, place).await?),
+            Call::Lookup { view, place, open } => self.lookup(*view, place, *open).await?,
             Call::Root { time } => Answer::Root(past::at(cluster, time).await?, cluster.client.now()),
             Call::Snapshot { name } => {
                 Answer::Root(past::snapshot(cluster, name).await?, cluster.client.now())
@@ -276,9 +299,7 @@ impl Mount {
                     false => done(),
                 }
             }
-            Call::Stat { view, inode } => {
-                Answer::Found(found(cluster.client.at(instant(*view)).stat_inode(*inode).await?))
-            }
+            Call::Stat { view, inode } => Answer::Found(self.stat(request, *view, *inode).await?),
             Call::Open { view, place, inode, handle } => {
                 let reader = cluster.open(*view, place.as_ref(), *inode).await?;
                 let found = found(reader.metadata().clone());
@@ -310,7 +331,10 @@ impl Mount {
                 self.truncate(file, *handle, (*size, *thread)).await.map(|()| done())?
             }
             Call::Follow { node, from, to, .. } => {
-                self.follow(*node, *from, to).await;
+                match request {
+                    Request::Truncate { .. } => self.follow_at_truncation(*node, *from, to).await?,
+                    _ => self.follow_at_open(*node, *from, to).await,
+                }
                 done()
             }
             Call::Remove { place, is_directory } => Answer::Changed(self.remove(place, *is_directory).await?),

@@ -25,6 +25,7 @@ use crate::backend::errors::needs_logging;
 use crate::backend::space::SpaceCache;
 use crate::dispatch::error_log::ErrorLog;
 use crate::dispatch::waiting::Waiting;
+use crate::follow::Moves;
 use crate::kernel::Responder;
 use crate::kernel::notices::Notices;
 use crate::process::record::Record;
@@ -44,6 +45,7 @@ pub(crate) struct Mount {
     pub cluster: Cluster,
     pub files: ReadFiles,
     pub writable: WritableFiles,
+    pub moves: Moves,
     pub space: SpaceCache,
     pub waiting: Arc<Waiting>,
     pub error_log: ErrorLog,
@@ -55,7 +57,7 @@ pub(crate) struct Mount {
     grace: Duration,
     started: Instant,
     requests: AtomicU64,
-    runtime: Handle,
+    pub runtime: Handle,
     /// What goes on in the background.
     tasks: TaskTracker,
 }
@@ -66,6 +68,7 @@ impl Mount {
             cluster,
             files: ReadFiles::default(),
             writable,
+            moves: Moves::default(),
             space: SpaceCache::default(),
             waiting: Arc::default(),
             error_log: ErrorLog::default(),
@@ -143,6 +146,7 @@ impl Mount {
                 Output::Close(handle) => self.files.close(handle),
                 Output::Release { node, handle } => self.release(node, handle),
                 Output::Ended { node, first } => self.writable.ended(node, first),
+                Output::Follow { node } => self.follow_in_background(node),
                 Output::Notice(notice) => self.notices.send(notice),
             }
         }

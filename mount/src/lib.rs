@@ -11,6 +11,7 @@
 //! - `backend`: calls to the cluster, and the errors that programs get for them.
 //! - `read`: files that are open for reading, and their read-ahead.
 //! - `write`: files that are open for writing, from staging to publication.
+//! - `follow`: open files move on to the versions of other hosts.
 //!
 //! Metrics go to the recorder of the crate `metrics`, if the program has installed one (docs/metrics.md). Each request has a `fuse` span
 //! at the level debug, and each written file a `file` span.
@@ -19,7 +20,7 @@
 //!
 //! - **MT-7** Threads that read requests of the kernel never wait: not for the cluster, a disk, a lock that is held over either, or
 //!   memory.
-//! - **MT-8** The kernel is notified from a thread that holds nothing, and for which no request waits.
+//! - **MT-8** The kernel is notified from threads that hold nothing. No request waits for a notice about a name.
 //! - **MT-9** Every request is answered once, before its deadline. One that is dropped is answered EIO, and logged.
 //! - **MT-11** A mount process never touches a path in a mount of ours. Of the programs that call it, it reads only `status`, `statm` and
 //!   `fdinfo` in /proc, and `stat` if they are exiting. Except for a first look at `statm`, this is done on threads that no answer
@@ -31,6 +32,7 @@
 
 mod backend;
 mod dispatch;
+mod follow;
 mod kernel;
 mod options;
 mod process;

@@ -97,7 +97,7 @@ pub fn serve_at<'a>(
         let session = blocking(move || pending.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
         let Some(session) = session else { return Ok(()) };
         let connection = Arc::clone(&session.connection);
-        mount.notices.begin(session.notifier());
+        mount.notices.begin(&session);
         let watching = AbortOnDropHandle::new(tokio::spawn(enforce_deadlines(Arc::downgrade(&mount))));
         let reporting = report_alive(Arc::clone(&mount), Arc::clone(&connection), manager);
         let _reporting = AbortOnDropHandle::new(tokio::spawn(reporting));

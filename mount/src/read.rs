@@ -66,9 +66,17 @@ impl Default for ReadFiles {
 
 impl ReadFiles {
     pub fn open(&self, handle: HandleId, reader: FileReader) {
-        let pieces = Pieces { ahead: Ahead::default(), fetched: BTreeMap::new(), read_at: Instant::now() };
-        let file = OpenFile { reader, pieces: Mutex::new(pieces), holes: OnceCell::new() };
-        self.files.lock().insert(handle, Arc::new(file));
+        self.files.lock().insert(handle, OpenFile::new(reader));
+    }
+
+    /// Those of the handles that are still open read another version from now on.
+    pub fn replace(&self, handles: &[HandleId], reader: &FileReader) {
+        for handle in handles {
+            let new = OpenFile::new(reader.clone());
+            let replaced = self.files.lock().get_mut(handle).map(|file| std::mem::replace(file, new));
+            // Its pieces are dropped without the lock.
+            drop(replaced);
+        }
     }
 
     /// What was opened under a handle, which is for writing from now on.
@@ -112,6 +120,11 @@ impl ReadFiles {
 }
 
 impl OpenFile {
+    fn new(reader: FileReader) -> Arc<OpenFile> {
+        let pieces = Pieces { ahead: Ahead::default(), fetched: BTreeMap::new(), read_at: Instant::now() };
+        Arc::new(OpenFile { reader, pieces: Mutex::new(pieces), holes: OnceCell::new() })
+    }
+
     /// Where the file has none but zeros. They are asked for once.
     pub async fn holes(&self, client: &Client) -> Result<&Holes> {
         let (file, size) = (self.reader.inode(), self.reader.size());

@@ -22,7 +22,7 @@ use eggs_client::AttributeChanges;
 use eggs_mount_core::attributes::without_setid;
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{NameInDir, Opening, Renaming, Writable};
-use eggs_mount_core::{Errno, Event, HandleId, InodeInfo, NodeId};
+use eggs_mount_core::{Errno, Event, HandleId, NodeId};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -147,13 +147,18 @@ impl Mount {
         file.sync().await
     }
 
-    /// Another mount has published a version.
-    pub async fn follow(&self, node: NodeId, from: InodeId, to: &InodeInfo) {
-        if let Some(file) = self.writable.get(node)
-            && let Err(errno) = file.follow(from, to.clone()).await
-        {
-            tracing::debug!(errno = errno.0, "cannot move an open file to its newest version");
-        }
+    /// Publishes what programs have written to a file, also through mappings, but not what killed writers have left half-way (MT-1).
+    pub async fn publish_now(&self, node: NodeId) -> Result<(), Errno> {
+        let Some(file) = self.writable.get(node) else { return Ok(()) };
+        self.notices.drop_pages(node, Some(0)).await;
+        file.hand_over().await
+    }
+
+    /// The unpublished changes of a file were made under a lock that has lapsed. They go where they can be undeleted.
+    #[expect(dead_code, reason = "for locks")]
+    pub async fn lock_lost(&self, node: NodeId) -> Result<(), Errno> {
+        let Some(file) = self.writable.get(node) else { return Ok(()) };
+        file.lock_lost().await
     }
 
     /// A handle for writing is closed. What it has left is published in the background.

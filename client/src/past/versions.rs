@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::names::listing::{Listed, Listing};
 use crate::names::removals::said_to_begin;
 use crate::types::{ListOptions, Metadata};
-use crate::{Client, View};
+use crate::{Client, Directory, View};
 
 /// Deaths read at once.
 const PAGE: usize = 256;
@@ -110,6 +110,15 @@ impl Client {
     }
 }
 
+/// # Versions
+impl Directory {
+    /// What a name leads to, and what it has led to before, newest first.
+    pub async fn versions(&self, name: impl AsRef<[u8]>) -> Result<Versions> {
+        let (name, what) = self.checked(name.as_ref())?;
+        self.client.at(Time::ZERO).versions_in(self.inode, name, what).await
+    }
+}
+
 impl View {
     /// All versions of the last name of a path, newest first, also those that came after the instant of the view. Only the directories
     /// on the way are those of that instant, so they may have been deleted since.
@@ -117,8 +126,12 @@ impl View {
     /// # Errors
     /// There was no such directory then. If nothing ever had the name there, that is not an error.
     pub async fn versions(&self, path: impl AsRef<[u8]>) -> Result<Versions> {
+        let (directory, name, what) = self.client().place_of(path.as_ref(), self.time()).await?;
+        self.versions_in(directory, name, what).await
+    }
+
+    async fn versions_in(&self, directory: InodeId, name: Bytes, what: String) -> Result<Versions> {
         let client = self.client();
-        let (directory, name, what) = client.place_of(path.as_ref(), self.time()).await?;
         let what: Arc<str> = what.into();
         // The shortest name that begins with it comes first.
         let options =

@@ -18,6 +18,8 @@
 //!   of it.
 //! - **MT-13** A node is forgotten only when the kernel has let go of all its look-ups, no handle is open, and none of its changes wait
 //!   to be published.
+//! - **MT-17** A file that is open only for reading changes only by growing, or at a lock. Once programs of its host open it for writing,
+//!   it is what they see.
 //! - **MT-19** A number or handle that a former process gave the kernel leads to the same directory, or to an error.
 //! - **MT-20** A name is reported missing, or a directory is listed as it is now, only if the directory was at its path, or in no tree
 //!   that is being removed, less than `PUBLISH_PAUSE` before the answer or after it.

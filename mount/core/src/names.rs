@@ -5,7 +5,7 @@
 //!
 //! A node stands for a file, not for a version: when a file is saved over, its node moves on to the new version. It does so only if no
 //! handle is open, since programs that have read half of a version need the rest of the same one (MT-10). Then the new version gets
-//! a node of its own.
+//! a node of its own, unless it has only grown (`following`).
 //!
 //! While programs of this host write a file, the shell knows best how it is, and tells ([`Event::Written`]). All who open it get the same
 //! node then, whichever version the cluster has.
@@ -15,6 +15,7 @@
 
 mod attributes;
 mod dot_eggs;
+mod following;
 mod inherited;
 mod listing;
 mod lookup;
@@ -39,6 +40,7 @@ use crate::request::{
     Answer, Call, Event, HandleId, Held, NameInDir, New, Output, Question, Reply, Request, RequestId, Shown,
 };
 
+pub use following::OpenVersion;
 use listing::Listing;
 use lookup_open::LookUp;
 use nearby::Nearby;

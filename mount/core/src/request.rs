@@ -371,6 +371,8 @@ pub enum Output {
         /// [`Writable::first`]
         first: HandleId,
     },
+    /// Moves an open file on to its newest version, if that has only grown.
+    Follow { node: NodeId },
     /// Makes the kernel drop something that it has cached.
     Notice(Notice),
 }

@@ -1,55 +1,90 @@
-//! What the kernel is told without having asked. It is told on a thread that holds nothing and that no request waits for (MT-8): the
-//! kernel may take the lock of a directory for it, and the program that has this lock may be waiting for an answer of ours.
+//! What the kernel is told without having asked. It is told on two threads that hold nothing (MT-8).
+//!
+//! No request waits for the thread of names: the kernel takes the lock of a directory for such a notice, and the program that has this
+//! lock may be waiting for an answer of ours. To drop pages, the kernel only waits until they are read or written back.
 
 use std::mem::ManuallyDrop;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
 
-use eggs_mount_core::Notice;
+use eggs_mount_core::{NodeId, Notice};
 
-use crate::kernel::Notifier;
+use crate::kernel::{Notifier, Session};
 
-/// When more notices wait, those about names are left out. They save memory, or come a second before the kernel asks by itself.
+/// When more notices about names wait, others are left out. They save memory, or come a second before the kernel asks by itself.
 const NOTICES_MAX: usize = 1024;
+
+type Job = Box<dyn FnOnce(&Notifier) + Send>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    kernel: OnceLock<Sender<Notice>>,
+    names: OnceLock<Sender<Job>>,
     waiting: Arc<AtomicUsize>,
+    /// Has at most one job for each request that waits, and for each publication that has met another one.
+    pages: OnceLock<Sender<Job>>,
+    /// The node whose pages are being dropped, or 0.
+    dropping: Arc<AtomicU64>,
+    /// Only one caller at a time occupies a blocking thread. The writes that it waits for need the others.
+    awaiting: tokio::sync::Mutex<()>,
+}
+
+fn start(name: &str, kernel: Notifier) -> Sender<Job> {
+    let (sender, jobs) = channel::<Job>();
+    let tell = move || {
+        let kernel = ManuallyDrop::new(kernel);
+        // SAFETY: the jobs use no other descriptor, close none, and log nothing.
+        unsafe { kernel.isolate_thread() };
+        jobs.into_iter().for_each(|job| job(&kernel));
+    };
+    if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(tell) {
+        tracing::warn!(%error, "cannot start a thread that invalidates the kernel's cache");
+    }
+    sender
 }
 
 impl Notices {
     /// Begins to tell the kernel. What was to be sent before is lost.
-    pub fn begin(&self, kernel: Notifier) {
-        let (sender, notices) = channel::<Notice>();
-        let waiting = Arc::clone(&self.waiting);
-        let tell = move || {
-            let kernel = ManuallyDrop::new(kernel);
-            // SAFETY: this thread uses no other descriptor, closes none, and logs nothing.
-            unsafe { kernel.isolate_thread() };
-            while let Ok(notice) = notices.recv() {
-                waiting.fetch_sub(1, Ordering::Relaxed);
-                // The kernel may have forgotten the node already.
-                let _ = kernel.tell(&notice);
-            }
-        };
-        match std::thread::Builder::new().name("eggs-notices".to_owned()).spawn(tell) {
-            Ok(_) => drop(self.kernel.set(sender)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot start the thread that invalidates the kernel's cache");
-            }
-        }
+    pub fn begin(&self, session: &Session) {
+        self.names.get_or_init(|| start("eggs-notices", session.notifier()));
+        self.pages.get_or_init(|| start("eggs-pages", session.notifier()));
     }
 
     pub fn send(&self, notice: Notice) {
-        let Some(kernel) = self.kernel.get() else { return };
-        // Of a file that is open for writing, there is one for each publication that has met another one, at most.
-        let is_about_contents = matches!(notice, Notice::Reread { .. });
-        if !is_about_contents && self.waiting.load(Ordering::Relaxed) >= NOTICES_MAX {
-            return;
-        }
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _ = kernel.send(notice);
+        let (parent, name) = match notice {
+            Notice::Reread { node } => return self.send_pages(node, Some(0), None),
+            Notice::Forget { parent, name } => (parent, name),
+        };
+        let has_room = self.waiting.load(Ordering::Relaxed) < NOTICES_MAX;
+        let Some(names) = self.names.get().filter(|_| has_room) else { return };
+        let waiting = Arc::clone(&self.waiting);
+        waiting.fetch_add(1, Ordering::Relaxed);
+        let _ = names.send(Box::new(move |kernel| {
+            waiting.fetch_sub(1, Ordering::Relaxed);
+            // The kernel may have forgotten the name already.
+            let _ = kernel.forget(parent, &name);
+        }));
+    }
+
+    /// Returns when the kernel has dropped the attributes of a node, and its pages from an offset on. Changed pages are written first.
+    /// Reads, writes, truncations and fsync must not wait for this, because it may wait for them.
+    pub async fn drop_pages(&self, node: NodeId, from: Option<u64>) {
+        let (done, is_done) = channel();
+        self.send_pages(node, from, Some(done));
+        let _turn = self.awaiting.lock().await;
+        // The thread cannot wake a task itself: that takes a descriptor of the runtime.
+        let _ = tokio::task::spawn_blocking(move || is_done.recv()).await;
+    }
+
+    fn send_pages(&self, node: NodeId, from: Option<u64>, done: Option<Sender<()>>) {
+        let Some(pages) = self.pages.get() else { return };
+        let dropping = Arc::clone(&self.dropping);
+        let _ = pages.send(Box::new(move |kernel| {
+            dropping.store(node.0, Ordering::SeqCst);
+            // The kernel may have forgotten the node already.
+            let _ = kernel.drop_pages(node, from);
+            dropping.store(0, Ordering::SeqCst);
+            drop(done);
+        }));
     }
 }

@@ -9,7 +9,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 
-use eggs_mount_core::Notice;
+use eggs_mount_core::NodeId;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_point::{Mounted, SUBTYPE};
 use fuser::{BackgroundSession, INodeNo, MountOption, SessionACL};
@@ -140,7 +140,7 @@ impl Notifier {
     /// in older kernels SIGKILL does not end that wait. If the thread kept the clones open then, the request would never end (MT-18).
     ///
     /// # Safety
-    /// The thread must do nothing afterwards but [`Notifier::tell`]. It must not even log, or drop the teller.
+    /// The thread must do nothing afterwards but notify the kernel. It must not even log, or drop the notifier.
     pub unsafe fn isolate_thread(&self) {
         let close = |first: u32, last: u32| {
             // SAFETY: the thread gets a table of its own, so others keep their descriptors. The caller uses none that is closed.
@@ -154,12 +154,12 @@ impl Notifier {
         }
     }
 
-    pub fn tell(&self, notice: &Notice) -> io::Result<()> {
-        match notice {
-            Notice::Forget { parent, name } => {
-                self.notifier.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name))
-            }
-            Notice::Reread { node } => self.notifier.inval_inode(INodeNo(node.0), 0, 0),
-        }
+    pub fn forget(&self, parent: NodeId, name: &[u8]) -> io::Result<()> {
+        self.notifier.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name))
+    }
+
+    /// Drops the attributes of a node, and its pages from an offset on.
+    pub fn drop_pages(&self, node: NodeId, from: Option<u64>) -> io::Result<()> {
+        self.notifier.inval_inode(INodeNo(node.0), from.map_or(-1, u64::cast_signed), 0)
     }
 }

@@ -72,7 +72,13 @@ pub(super) enum Command {
     /// [`WritableFile::pause`]
     Pause { change: oneshot::Receiver<NameChange>, answer: ReplyTo<()> },
     /// [`WritableFile::follow`]
-    Follow { from: InodeId, to: Box<InodeInfo>, answer: ReplyTo<()> },
+    Follow { from: InodeId, to: Box<InodeInfo>, answer: ReplyTo<Option<Hidden>> },
+    /// [`WritableFile::reveal`]
+    Reveal { answer: ReplyTo<()> },
+    /// [`WritableFile::hand_over`]
+    HandOver { answer: ReplyTo<()> },
+    /// [`WritableFile::lock_lost`]
+    LockLost { answer: ReplyTo<()> },
 }
 
 #[derive(Debug)]
@@ -209,8 +215,23 @@ impl WritableFile {
     }
 
     /// Another mount has published a version over `from`. If nothing is changed here, the file moves on to it.
-    pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<(), Errno> {
+    pub async fn follow(&self, from: InodeId, to: InodeInfo) -> Result<Option<Hidden>, Errno> {
         self.ask(|answer| Command::Follow { from, to: Box::new(to), answer }).await
+    }
+
+    /// Answered when the names core knows the version that the file has moved to.
+    pub async fn reveal(&self, _: Hidden) -> Result<(), Errno> {
+        self.ask(|answer| Command::Reveal { answer }).await
+    }
+
+    /// As [`WritableFile::sync`], but what killed writers have left half-way stays unpublished.
+    pub async fn hand_over(&self) -> Result<(), Errno> {
+        self.ask(|answer| Command::HandOver { answer }).await
+    }
+
+    /// No publication begins with the changes that were made so far.
+    pub async fn lock_lost(&self) -> Result<(), Errno> {
+        self.ask_patiently(|answer| Command::LockLost { answer }).await
     }
 
     /// Waits until no version is on its way to the name, and keeps others from it until the answer is dropped.
@@ -219,6 +240,12 @@ impl WritableFile {
         self.ask(|answer| Command::Pause { change, answer }).await?;
         Ok(Pause { change: sender })
     }
+}
+
+/// The file reads a newer version. The names core is not told while this lives, unless a program changes the file.
+#[derive(Debug)]
+pub(crate) struct Hidden {
+    pub(super) _until_dropped: oneshot::Sender<()>,
 }
 
 /// While this lives, nothing is published. Dropped, the name is as it was.

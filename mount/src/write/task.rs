@@ -28,7 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::contents::Blocked;
-use super::file::{Command, NameChange, ReplyTo, Write};
+use super::file::{Command, Hidden, NameChange, ReplyTo, Write};
 use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;
 use crate::dispatch::Mount;
@@ -66,6 +66,14 @@ async fn end_of(publication: &mut Option<Publishing>) -> Result<UploadOutcome, J
     }
 }
 
+/// Waits for ever if there is nothing to wait for.
+async fn once<F: Future + Unpin>(pending: &mut Option<F>) -> F::Output {
+    let Some(future) = pending else { return std::future::pending().await };
+    let output = future.await;
+    *pending = None;
+    output
+}
+
 /// The owner of a file core.
 pub(super) struct Task {
     core: FileCore,
@@ -93,6 +101,8 @@ pub(super) struct Task {
     /// What the names core was told last, and whether the file had a name then.
     told: Option<(InodeInfo, bool)>,
     must_reread: bool,
+    /// Ends with the [`Hidden`] of the version that the file has moved to.
+    hidden: Option<oneshot::Receiver<()>>,
     /// The mount has ended, and programs that still have the file get errors.
     is_cut_off: bool,
     mount: Weak<Mount>,
@@ -129,6 +139,7 @@ impl Task {
             later: Vec::new(),
             told: None,
             must_reread: false,
+            hidden: None,
             is_cut_off: false,
             mount: Arc::downgrade(mount),
             moved,
@@ -153,6 +164,7 @@ impl Task {
                     let since = self.last_publication.elapsed();
                     Box::pin(self.step(Event::LogsDue { since })).await;
                 }
+                _ = once(&mut self.hidden) => self.show(),
                 room = self.blocked.stream() => Box::pin(self.unblock(room)).await,
                 _ = holds.tick() => drop(self.shared.tasks.spawn(self.sources.clone().hold())),
                 request = requests.recv() => match request {
@@ -197,6 +209,8 @@ impl Task {
             Command::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
                 reply(answer, Err(Errno::STALE));
             }
+            // What it writes would be given up, too.
+            Command::Opened { .. } if self.core.is_giving_up() => self.later.push(request),
             Command::Opened { handle, opener, answer, .. } => {
                 self.step(Event::Opened { handle, opener }).await;
                 reply(answer, Ok(()));
@@ -233,8 +247,17 @@ impl Task {
                 let request = self.expect(answer);
                 self.step(Event::Paused { request }).await;
             }
-            Command::Follow { from, to, answer } => {
-                self.follow(from, *to).await;
+            Command::Follow { from, to, answer } => reply(answer, Ok(self.follow(from, *to).await)),
+            Command::Reveal { answer } => {
+                self.reveal();
+                reply(answer, Ok(()));
+            }
+            Command::HandOver { answer } => {
+                let request = self.expect(answer);
+                self.step(Event::HandedOver { request }).await;
+            }
+            Command::LockLost { answer } => {
+                self.step(Event::LockLost).await;
                 reply(answer, Ok(()));
             }
         }
@@ -272,6 +295,10 @@ impl Task {
         if version != self.sources.base.inode {
             self.sources.base = Arc::new(Base::new(&self.shared.client, version, None));
         }
+        if self.hidden.is_some() && !self.core.is_changed() {
+            return;
+        }
+        self.hidden = None;
         let attributes = Attributes { inode: version, size: self.core.size(), ..self.attributes };
         let found = InodeInfo { attributes, xattrs: self.xattrs.clone() };
         let state = (found, self.core.is_named());
@@ -492,16 +519,24 @@ impl Task {
     }
 
     /// Moves on to a version of another mount, if the file is still what that has replaced.
-    async fn follow(&mut self, from: InodeId, to: InodeInfo) {
-        if self.version() != from {
-            return;
-        }
+    async fn follow(&mut self, from: InodeId, to: InodeInfo) -> Option<Hidden> {
         let (inode, size) = (to.attributes.inode, to.attributes.size);
-        self.step(Event::Seen(Version { inode, size })).await;
-        if self.version() == inode {
-            (self.attributes, self.xattrs) = (to.attributes, to.xattrs);
-            self.show();
+        if self.version() == from {
+            let (sender, hidden) = oneshot::channel();
+            self.hidden = Some(hidden);
+            self.step(Event::Seen(Version { inode, size })).await;
+            if self.version() == inode {
+                (self.attributes, self.xattrs) = (to.attributes, to.xattrs);
+                return Some(Hidden { _until_dropped: sender });
+            }
         }
+        self.reveal();
+        None
+    }
+
+    fn reveal(&mut self) {
+        self.hidden = None;
+        self.show();
     }
 
     /// A change of the name is over. `None`: it was not made.

@@ -305,7 +305,7 @@ impl Handles {
     }
 
     /// Whether there are changes by others than killed writers.
-    fn want_publication(&self) -> bool {
+    pub fn want_publication(&self) -> bool {
         let mut writers = self.open.values().filter(|handle| handle.has_changes);
         self.has_left_changes || writers.any(|handle| handle.is_kept(self.guard))
     }

@@ -94,6 +94,10 @@ pub enum Event {
     Flushed { request: RequestId, handle: HandleId, closer: Option<Closer> },
     /// Somebody asks for what was written so far to be published.
     Synced { request: RequestId },
+    /// The same before a lock goes to another host. What killed writers have left half-way stays unpublished.
+    HandedOver { request: RequestId },
+    /// The changes so far were made under a lock that has lapsed. They are given up when the publication under way has ended.
+    LockLost,
     /// The last descriptor of a handle is gone, which is reported once. The answer comes when what it left is published, or was given
     /// up.
     Released { request: RequestId, handle: HandleId },
@@ -175,6 +179,8 @@ pub struct FileCore {
     is_new: bool,
     /// The draft should be published, although nobody waits for it.
     is_due: bool,
+    /// [`Event::LockLost`] waits for the publication under way.
+    is_giving_up: bool,
     /// A publication was refused, and nothing has changed since.
     refused: Option<Errno>,
     streams: Streams,
@@ -197,6 +203,7 @@ impl FileCore {
             name: Name::Kept,
             is_new: false,
             is_due: false,
+            is_giving_up: false,
             refused: None,
             streams: Streams::OfNewContents,
         }
@@ -229,6 +236,11 @@ impl FileCore {
     /// Whether the program that made the file is still writing it, so that its first version is yet to come.
     pub fn is_unfinished(&self) -> bool {
         self.is_new && self.layers.is_changed()
+    }
+
+    /// Whether changes that are made now would be given up with those of a lost lock.
+    pub fn is_giving_up(&self) -> bool {
+        self.is_giving_up
     }
 
     /// Where the bytes of a write go. The offset of an append is the end of the file, whatever the kernel believes.
@@ -329,6 +341,8 @@ impl FileCore {
             }
             Event::Flushed { request, handle, closer } => self.flush(request, handle, closer, outputs),
             Event::Synced { request } => self.wait(request, true, outputs),
+            Event::HandedOver { request } => self.hand_over(request, outputs),
+            Event::LockLost => self.is_giving_up = true,
             Event::Released { request, handle } => self.release(request, handle, outputs),
             Event::GaveUp { request } => self.waiters.give_up(request),
             Event::Delayed => {
@@ -445,6 +459,14 @@ impl FileCore {
         outputs.push(Output::Reply { request, result });
     }
 
+    fn hand_over(&mut self, request: RequestId, outputs: &mut Vec<Output>) {
+        match self.layers.under_way() {
+            _ if self.handles.want_publication() => self.wait(request, true, outputs),
+            Some(number) => self.waiters.add(request, number, true),
+            None => outputs.push(Output::Reply { request, result: Ok(()) }),
+        }
+    }
+
     /// The answer to a request that no publication follows. A file that is and was empty loses nothing with its name.
     fn without_publication(&self) -> Result<(), Errno> {
         let has_bytes = self.size() > 0 || self.layers.size_below() > 0;
@@ -506,6 +528,10 @@ impl FileCore {
         if self.layers.under_way().is_some() {
             return false;
         }
+        if std::mem::take(&mut self.is_giving_up) && self.layers.is_changed() {
+            self.lose(Errno::STALE, outputs);
+            self.waiters.answer(u64::MAX, Err(Errno::IO), outputs);
+        }
         let pausing = self.pausing.drain(..);
         outputs.extend(pausing.map(|request| Output::Reply { request, result: Ok(()) }));
         let is_wanted = self.is_due || !self.waiters.is_empty();
@@ -534,6 +560,7 @@ impl FileCore {
     fn meet(&mut self, newest: Option<Newest>, outputs: &mut Vec<Output>) {
         let was_published = self.version().is_some();
         match newest {
+            _ if self.is_giving_up => return self.refuse(Errno::IO, outputs),
             // Another host has removed or moved the file, or has put another one there. If it was moved, it must not miss these changes
             // without a word. A file that was never published was made on two hosts at the same time: to programs, they have opened the
             // same one.
@@ -563,7 +590,7 @@ impl FileCore {
         self.handles.reopened();
         self.refused = Some(errno);
         self.waiters.answer(number, Err(errno), outputs);
-        if !self.handles.have_writers() {
+        if !self.handles.have_writers() && !self.is_giving_up {
             self.lose(errno, outputs);
             self.waiters.answer(u64::MAX, Err(errno), outputs);
         }

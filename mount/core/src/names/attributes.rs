@@ -13,6 +13,7 @@ use crate::request::{Answer, Call, Question, Reply};
 
 impl Names {
     pub(super) fn attributes(&mut self, id: NodeId) -> Decision {
+        self.follow_written(id);
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let is_known_here = is_special(node.inode()) || node.written.is_some();
         // The kernel asks again for what it was told a moment ago: for the time of birth, and after each read.

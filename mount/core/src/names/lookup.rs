@@ -9,7 +9,9 @@ use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Entry, HandleId, NameInDir, Notice, Output, Question, Reply, Request};
+use crate::request::{
+    Answer, Call, Entry, HandleId, NameInDir, Notice, Output, Question, Reply, Request, Shown,
+};
 
 impl Names {
     pub(super) fn lookup(&mut self, parent: NodeId, name: &Bytes, thread: u32) -> Decision {
@@ -22,6 +24,7 @@ impl Names {
         let open = if view == View::Now { self.expect_open(thread, &place) } else { None };
         if view == View::Now
             && open.is_none()
+            && !self.nodes.at(view, &place).is_some_and(|id| self.may_grow(id))
             && let Some(step) = self.look_nearby(&place, thread)
         {
             return step;
@@ -120,6 +123,14 @@ impl Names {
 
     /// What the kernel is told of a name and of what it leads to. It counts as a look-up.
     pub(super) fn entry(&mut self, place: (View, NameInDir), found: InodeInfo, asked: u64) -> Entry {
+        let open = self.may_have_grown(&place.1, &found.attributes).filter(|_| place.0 == View::Now);
+        if let Some(node) = open.and_then(|id| self.nodes.get(id)) {
+            // Only a look-up finds out whether the open file follows, so the kernel must ask for one.
+            let open = InodeInfo { attributes: node.attributes, xattrs: node.xattrs.clone() };
+            let shown = self.seen(place, open, asked, self.now).shown;
+            self.nodes.outdate(shown.node);
+            return Entry { shown: Shown { believed: Duration::ZERO, ..shown }, believed: Duration::ZERO };
+        }
         let entry = self.seen(place, found, asked, self.now);
         self.believe(&entry);
         entry

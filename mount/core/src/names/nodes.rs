@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType};
 
+use super::following::Following;
 use crate::attributes::{Attributes, InodeInfo, View, Xattrs};
 use crate::numbers::{Incarnation, NodeId, OwnNumbers, number};
 use crate::request::{HandleId, NameInDir, Notice, Writable};
@@ -40,6 +41,8 @@ pub(super) struct Node {
     pub has_news: bool,
     /// The file is open for writing since this handle was opened.
     pub written: Option<HandleId>,
+    /// While it is an open file.
+    pub following: Option<Box<Following>>,
     lookups: u64,
     /// A handle for writing counts until what was written through it is published.
     pub handles: u64,
@@ -57,7 +60,16 @@ impl Node {
 
     /// Whether a version that the cluster has told of may be older than what programs of this host have written since it was asked.
     fn is_newer_than(&self, other: &Attributes, asked: u64) -> bool {
-        (self.written.is_some() || self.changed > asked) && self.is_same_file(other)
+        (self.written.is_some() || (self.changed > asked && !self.is_superseded()))
+            && self.is_same_file(other)
+    }
+
+    /// Returns the place that it had.
+    fn set_place(&mut self, place: Option<NameInDir>) -> Option<NameInDir> {
+        if let Some(following) = &mut self.following {
+            following.last_place.clone_from(&self.place);
+        }
+        std::mem::replace(&mut self.place, place)
     }
 
     fn is_same_file(&self, other: &Attributes) -> bool {
@@ -185,6 +197,7 @@ impl Nodes {
             pages: None,
             has_news: false,
             written: None,
+            following: None,
             lookups: 0,
             handles: 0,
         };
@@ -260,7 +273,7 @@ impl Nodes {
         }
     }
 
-    /// Takes in how a file is now that is open for writing. `change`: the number of this change.
+    /// Takes in how a file is now that is open for writing, or has moved on while open. `change`: the number of this change.
     pub fn written(&mut self, id: NodeId, found: InodeInfo, change: u64) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let (view, before, after) = (node.view, node.inode(), found.attributes.inode);
@@ -314,7 +327,7 @@ impl Nodes {
         if node.place == place {
             return;
         }
-        let (view, before) = (node.view, std::mem::replace(&mut node.place, place.clone()));
+        let (view, before) = (node.view, node.set_place(place.clone()));
         if let Some(before) = before {
             self.by_place.remove(&(view, before));
         }
@@ -322,7 +335,7 @@ impl Nodes {
         node.removed = false;
         let other = self.by_place.insert((view, place), id);
         if let Some(other) = other.and_then(|other| self.nodes.get_mut(&other)) {
-            other.place = None;
+            other.set_place(None);
         }
     }
 
@@ -360,6 +373,7 @@ impl Nodes {
         let node = self.nodes.get_mut(&id)?;
         node.handles = node.handles.saturating_sub(1);
         let ended = if node.handles == 0 { node.written.take() } else { None };
+        node.following.take_if(|_| node.handles == 0);
         self.drop_unused(id);
         ended
     }

@@ -124,6 +124,12 @@ impl Names {
             let (node, from, place) = (id, node.inode(), place.clone());
             return Ok(Next::Ask(Call::Follow { node, from, to: found, place, handle }));
         }
+        if !is_same && !is_older && place.is_none() && node.following.is_some() {
+            // The node has followed its file meanwhile.
+            let (view, inode) = (node.view, node.inode());
+            self.outputs.push(Output::Close(handle));
+            return Ok(Next::Ask(Call::Open { view, place: None, inode, handle: self.next_handle() }));
+        }
         let must_look = place.is_some() && (node.place.is_none() || node.has_news);
         if (!is_same && !is_older) || must_look {
             if let Some(node) = self.nodes.get_mut(id) {
@@ -144,8 +150,13 @@ impl Names {
     pub(super) fn begin_open(&mut self, id: NodeId, handle: HandleId, writes: bool) {
         self.nodes.open(id);
         self.opened.insert(handle, OpenFile { node: id, writes });
-        if let Some(node) = self.nodes.get_mut(id).filter(|_| writes) {
+        let Some(node) = self.nodes.get_mut(id) else { return };
+        let following = node.following.get_or_insert_default();
+        following.last_opened = Some(handle);
+        if writes {
             node.written = node.written.or(Some(handle));
+        } else {
+            following.readers.insert(handle);
         }
     }
 
@@ -206,6 +217,9 @@ impl Names {
         match self.opened.remove(&handle) {
             Some(OpenFile { node, writes: true }) => self.outputs.push(Output::Release { node, handle }),
             Some(OpenFile { node, writes: false }) => {
+                if let Some(following) = self.nodes.get_mut(node).and_then(|node| node.following.as_mut()) {
+                    following.readers.remove(&handle);
+                }
                 self.outputs.push(Output::Close(handle));
                 self.close_node(node);
             }

@@ -304,6 +304,7 @@ impl World {
                 Output::Ended { node, first } => {
                     assert_eq!(self.writable.remove(&node).map(|file| file.first), Some(first));
                 }
+                Output::Follow { .. } => {}
                 Output::Notice(notice) => self.notices.push(notice),
             }
         }

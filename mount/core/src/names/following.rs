@@ -1,0 +1,128 @@
+//! Open files that move on to a newer version: because another host has appended to them, or because a program has taken a lock (MT-17).
+//!
+//! The shell (`mount/src/follow.rs`) asks how a file is open, finds the newest version, lets the handles read that, and drops the kernel's
+//! pages. Only then does the node stand for the version. If the kernel learned the new size earlier, it would show the zeros with which it
+//! has filled the last page.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_proto::InodeId;
+
+use super::Names;
+use super::nodes::Node;
+use crate::attributes::{Attributes, InodeInfo, View};
+use crate::numbers::NodeId;
+use crate::request::{HandleId, NameInDir, Output};
+
+/// How often the cluster is asked whether a file has grown that is also open for writing.
+const WRITTEN_FOLLOWED_EVERY: Duration = Duration::from_secs(1);
+
+/// What a node needs to follow its file while it is open.
+#[derive(Debug, Default)]
+pub(super) struct Following {
+    /// The handles that only read.
+    pub readers: BTreeSet<HandleId>,
+    /// The handle that was opened last.
+    pub last_opened: Option<HandleId>,
+    /// The place that it has lost last.
+    pub last_place: Option<NameInDir>,
+    /// A version after which the file was rewritten or removed.
+    superseded: Option<InodeId>,
+    ask_at: Duration,
+}
+
+/// How a file is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenVersion {
+    pub attributes: Attributes,
+    /// Where the file was seen last.
+    pub place: NameInDir,
+    pub readers: Vec<HandleId>,
+    /// It is open for writing, so its task answers all handles.
+    pub is_written: bool,
+    last_opened: Option<HandleId>,
+}
+
+impl Node {
+    /// Whether the file was rewritten or removed after the version that is open.
+    pub fn is_superseded(&self) -> bool {
+        self.following.as_ref().is_some_and(|following| following.superseded == Some(self.inode()))
+    }
+
+    fn follows_growth(&self) -> bool {
+        let is_read = self.following.as_ref().is_some_and(|following| !following.readers.is_empty());
+        is_read && self.view == View::Now && !self.removed && !self.is_superseded()
+    }
+}
+
+impl Names {
+    /// `None`: the node is not open, or has no newer versions.
+    pub fn open_version(&self, id: NodeId) -> Option<OpenVersion> {
+        let node = self.nodes.get(id).filter(|node| node.view == View::Now && !node.removed)?;
+        let following = node.following.as_ref()?;
+        Some(OpenVersion {
+            attributes: node.attributes,
+            place: node.place.as_ref().or(following.last_place.as_ref())?.clone(),
+            readers: following.readers.iter().copied().collect(),
+            is_written: node.written.is_some(),
+            last_opened: following.last_opened,
+        })
+    }
+
+    /// Whether the node is open for reading only, and its file may still grow.
+    pub fn may_grow(&self, id: NodeId) -> bool {
+        self.nodes.get(id).is_some_and(|node| node.follows_growth() && node.written.is_none())
+    }
+
+    /// The node at a place, if it may have grown into the version that was found there.
+    pub fn may_have_grown(&self, place: &NameInDir, found: &Attributes) -> Option<NodeId> {
+        let id = self.nodes.at(View::Now, place).filter(|&id| self.may_grow(id))?;
+        let open = &self.nodes.get(id)?.attributes;
+        (found.is_file() && open.identity == found.identity && open.inode != found.inode).then_some(id)
+    }
+
+    /// The file was rewritten or removed after `version`, so the cluster is not asked about its growth again.
+    pub fn supersede(&mut self, id: NodeId, version: InodeId) {
+        if let Some(following) = self.nodes.get_mut(id).and_then(|node| node.following.as_mut()) {
+            following.superseded = Some(version);
+        }
+    }
+
+    /// Another host has renamed the file that was open as `from`.
+    pub fn found_elsewhere(&mut self, id: NodeId, from: &OpenVersion, place: NameInDir) {
+        if self.nodes.at(View::Now, &from.place) == Some(id) {
+            // The kernel still has it under the old name, and a look-up corrects both.
+            return;
+        }
+        if let Some(following) = self.nodes.get_mut(id).and_then(|node| node.following.as_mut()) {
+            following.last_place = Some(place);
+        }
+    }
+
+    /// The readers of `from` read the version `to` now, and the kernel has no page that differs from it. Returns false if the file was
+    /// opened again or closed meanwhile: then the node stays with its version.
+    pub fn move_on(&mut self, id: NodeId, from: &OpenVersion, to: InodeInfo) -> bool {
+        let Some(node) = self.nodes.get_mut(id) else { return false };
+        let last_opened = node.following.as_ref().and_then(|following| following.last_opened);
+        if last_opened != from.last_opened || node.inode() != from.attributes.inode {
+            node.pages = None;
+            return false;
+        }
+        node.has_news = true;
+        self.changes += 1;
+        self.nodes.written(id, to, self.changes);
+        true
+    }
+
+    /// `stat` of a file that is open for writing never waits for the cluster, so it is followed in the background.
+    pub(super) fn follow_written(&mut self, id: NodeId) {
+        let node = self.nodes.get_mut(id).filter(|node| node.written.is_some() && node.follows_growth());
+        if let Some(following) = node.and_then(|node| node.following.as_mut())
+            && following.ask_at <= self.now
+        {
+            following.ask_at = self.now + WRITTEN_FOLLOWED_EVERY;
+            self.outputs.push(Output::Follow { node: id });
+        }
+    }
+}

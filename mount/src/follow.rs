@@ -1,0 +1,204 @@
+//! Moves open files on to versions that other hosts have published: when they have only grown, and when a program takes a lock (MT-17).
+//!
+//! The order is always the same. The handles read the new version, then the kernel drops the pages that differ, and only then is the new
+//! size shown. A node makes one such move at a time.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use eggs_client::{ClientError, FileReader, OtherName, Went};
+use eggs_mount_core::names::OpenVersion;
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Errno, InodeInfo, NodeId};
+use eggs_proto::InodeId;
+use parking_lot::Mutex;
+
+use crate::backend::errors::errno;
+use crate::backend::{Cluster, found};
+use crate::dispatch::Mount;
+
+/// A move begins again if a program of this host opens or changes the file meanwhile.
+const TRIES_MAX: usize = 16;
+/// A file that other hosts have renamed more often than this counts as removed.
+const RENAMES_MAX: usize = 16;
+/// So does a file whose former name has had more versions of other files since.
+const VERSIONS_MAX: usize = 1024;
+
+type Turn = tokio::sync::Mutex<()>;
+
+/// The nodes that are being moved.
+#[derive(Debug, Default)]
+pub(crate) struct Moves(Mutex<BTreeMap<NodeId, Weak<Turn>>>);
+
+impl Moves {
+    fn of(&self, node: NodeId) -> Arc<Turn> {
+        let mut moves = self.0.lock();
+        moves.retain(|_, turn| turn.strong_count() > 0);
+        let turn = moves.get(&node).and_then(Weak::upgrade).unwrap_or_default();
+        moves.insert(node, Arc::downgrade(&turn));
+        turn
+    }
+}
+
+impl Cluster {
+    /// The newest version of the file that was at `place`, and where it is now. `None`: it was removed.
+    async fn find(
+        &self,
+        mut place: NameInDir,
+        identity: u64,
+    ) -> Result<Option<(FileReader, NameInDir)>, ClientError> {
+        for _ in 0..RENAMES_MAX {
+            match self.directory(place.directory)?.lookup_and_open(&place.name).await {
+                Ok((there, reader)) if there.is_file() && there.identity == identity => {
+                    let reader = match reader {
+                        Some(reader) => reader,
+                        None => self.client.open_inode(there.inode).await?,
+                    };
+                    return Ok(Some((reader, place)));
+                }
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => {}
+            }
+            match self.went(&place, identity).await {
+                Ok(Some(Went::To(OtherName { directory, name }))) => place = NameInDir { directory, name },
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => break,
+            }
+        }
+        Ok(None)
+    }
+
+    /// How a file has lost its name.
+    async fn went(&self, place: &NameInDir, identity: u64) -> Result<Option<Went>, ClientError> {
+        let mut versions = self.directory(place.directory)?.versions(&place.name).await?;
+        for _ in 0..VERSIONS_MAX {
+            let Some(version) = versions.next().await? else { break };
+            if version.metadata.is_some_and(|metadata| metadata.identity == identity) {
+                return Ok(version.went);
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Mount {
+    async fn newest(&self, node: NodeId, open: &OpenVersion) -> Result<Option<FileReader>, ClientError> {
+        let newest = self.cluster.find(open.place.clone(), open.attributes.identity).await?;
+        let Some((reader, place)) = newest else { return Ok(None) };
+        if place != open.place {
+            self.names().found_elsewhere(node, open, place);
+        }
+        Ok(Some(reader))
+    }
+
+    /// Moves an open file to its newest version if that has only grown. Returns this version, if the node stands for it now.
+    pub async fn follow_growth(&self, node: NodeId) -> Result<Option<InodeInfo>, ClientError> {
+        let _turn = self.moves.of(node).lock_owned().await;
+        for _ in 0..TRIES_MAX {
+            let Some(open) = self.names().open_version(node) else { break };
+            let (version, size) = (open.attributes.inode, open.attributes.size);
+            let newest = match self.newest(node, &open).await? {
+                Some(newest) if newest.inode() == version || size == 0 => newest,
+                _ => {
+                    self.names().supersede(node, version);
+                    break;
+                }
+            };
+            if newest.inode() == version || self.move_on(node, &open, &newest, size).await {
+                return Ok(Some(found(newest.metadata().clone())));
+            }
+            if open.is_written {
+                // It has changes, whose publication meets the newer version.
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// As [`Mount::follow_growth`], for the open file at a place where a look-up has found `there`. So the file keeps its inode number.
+    pub async fn follow_growth_at(
+        &self,
+        place: &NameInDir,
+        there: &InodeInfo,
+    ) -> Result<Option<InodeInfo>, ClientError> {
+        let Some(node) = self.names().may_have_grown(place, &there.attributes) else { return Ok(None) };
+        self.follow_growth(node).await
+    }
+
+    pub fn follow_in_background(self: &Arc<Self>, node: NodeId) {
+        if self.moves.of(node).try_lock().is_err() {
+            return;
+        }
+        let mount = Arc::clone(self);
+        // A mount that ends does not wait for it.
+        self.runtime.spawn(async move {
+            if let Err(error) = mount.follow_growth(node).await {
+                tracing::debug!(%error, "cannot follow an open file");
+            }
+        });
+    }
+
+    /// Moves an open file to its newest version, whatever has changed (MT-14). If that is another one, changes of this host are published
+    /// on top of it. A file that was removed stays as it is.
+    #[expect(dead_code, reason = "for locks")]
+    pub async fn refresh(&self, node: NodeId) -> Result<(), Errno> {
+        let _turn = self.moves.of(node).lock_owned().await;
+        for _ in 0..TRIES_MAX {
+            let Some(open) = self.names().open_version(node) else { return Ok(()) };
+            let newest = self.newest(node, &open).await.map_err(|error| errno(&error))?;
+            let Some(newest) = newest.filter(|newest| newest.inode() != open.attributes.inode) else {
+                // This waits for earlier notices, such as that of a publication which has met another version.
+                self.notices.drop_pages(node, None).await;
+                return Ok(());
+            };
+            if self.move_on(node, &open, &newest, 0).await {
+                return Ok(());
+            }
+            self.publish_now(node).await?;
+        }
+        Err(Errno::IO)
+    }
+
+    /// Returns whether the file has moved. The first `same` bytes of both versions are equal.
+    async fn move_on(&self, node: NodeId, open: &OpenVersion, to: &FileReader, same: u64) -> bool {
+        let info = found(to.metadata().clone());
+        if open.is_written {
+            return self.move_written(node, open.attributes.inode, info).await;
+        }
+        self.files.replace(&open.readers, to);
+        self.notices.drop_pages(node, Some(same)).await;
+        let has_moved = self.names().move_on(node, open, info);
+        self.notices.drop_pages(node, (!has_moved).then_some(same)).await;
+        has_moved
+    }
+
+    /// Moves a file that is open for writing, unless it has changes.
+    async fn move_written(&self, node: NodeId, from: InodeId, to: InodeInfo) -> bool {
+        let Some(file) = self.writable.get(node) else { return false };
+        let Ok(Some(hidden)) = file.follow(from, to).await else { return false };
+        self.notices.drop_pages(node, Some(0)).await;
+        let is_shown = file.reveal(hidden).await.is_ok();
+        self.notices.drop_pages(node, None).await;
+        is_shown
+    }
+
+    /// An open has found that another mount has published `to` over the version `from` of a file that is open for writing.
+    pub async fn follow_at_open(&self, node: NodeId, from: InodeId, to: &InodeInfo) {
+        let _turn = self.moves.of(node).lock_owned().await;
+        self.move_written(node, from, to.clone()).await;
+    }
+
+    /// The same for truncate(2), during which the kernel cannot drop changed pages.
+    pub async fn follow_at_truncation(
+        &self,
+        node: NodeId,
+        from: InodeId,
+        to: &InodeInfo,
+    ) -> Result<(), Errno> {
+        let Some(file) = self.writable.get(node) else { return Ok(()) };
+        match file.follow(from, to.clone()).await? {
+            Some(hidden) => file.reveal(hidden).await,
+            None => Ok(()),
+        }
+    }
+}
