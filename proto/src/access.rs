@@ -48,6 +48,7 @@ pub(crate) mod purpose {
     pub const WRITE: &str = "writing files";
     pub const CHANGE_DIRECTORIES: &str = "changing directories";
     pub const PURGE: &str = "purging";
+    pub const SHARE: &str = "setting the policy share";
     pub const KEEP_PAST: &str = "changing how long the past is kept";
     pub const CHANGE_CLUSTER: &str = "changing the cluster";
     pub const MAINTAIN: &str = "the cluster's own work";

@@ -120,6 +120,8 @@ service_error! {
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
         /// No instant before `Error.oldest` can be read there.
         Collected = 61, Never, "what was there earlier is not kept any more";
+        /// A piece names a file that is purged, or not published yet.
+        NoLender = 70, Never, "the file to borrow from does not exist";
     }
 }
 

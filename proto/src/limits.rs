@@ -19,6 +19,8 @@ pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
 pub const LEVEL_PAST: u32 = 2;
 /// An empty file can hold a name for its writer without becoming part of the past. 0.2.0 does not know this level.
 pub const LEVEL_PLACEHOLDERS: u32 = 3;
+/// Files have pieces and loans.
+pub const LEVEL_LOANS: u32 = LEVEL_PLACEHOLDERS;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
@@ -54,8 +56,16 @@ pub const BLOCK_BYTES_MAX: u32 = 128 << 20;
 /// Operations in one write request.
 pub const BATCH_OPS_MAX: usize = 512;
 /// Spans either file may have when contents are swapped. They all move in one batch, which holds up every group of the
-/// host for as long: these are a few milliseconds, and files of 64 GiB in spans of the usual size.
-pub const SWAP_SPANS_MAX: usize = 1024;
+/// host for as long: a few milliseconds for each thousand. These are files of 1 TiB in spans of the usual size.
+pub const SWAP_SPANS_MAX: usize = 1 << 14;
+/// The same below [`LEVEL_LOANS`].
+pub const SWAP_SPANS_BEFORE_LOANS: usize = 1024;
+/// Pieces of one file: some 2 MB, which one command deletes and one page of fsck reads.
+pub const PIECES_MAX: usize = 1 << 16;
+/// Pieces and loans in one write request.
+pub const WRITE_PIECES_MAX: usize = 1 << 14;
+/// Files that one file borrows from, which its row lists. Also the loans that one operation names.
+pub const LENDERS_MAX: usize = 1024;
 /// Bytes of one encoded metadata request or reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Requests in one call of `StepService` …

@@ -65,6 +65,7 @@ messages! {
     AppliedRow Membership SessionRow
     BlockCountRow DeadEdgeRow DirectoryRow Done EdenRow EdgeRow FileRow KeptRow PastAttributesRow ShardMetaRow Span TransactionRow
     DiskDomains SpanCountRow
+    LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
     BlockServiceRow GroupRow InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
 

@@ -28,6 +28,10 @@ macro_rules! shard_requests {
                 StatEden          "stat_eden"           Long   READER    read::stat_eden(shard, view, op);
                 Check             "check"               Long   READER    read::check_rows(shard, view, op);
                 OpenMany          "open_many"           Long   READER    read::open_many(shard, view, op);
+                GetPieces         "get_pieces"          Long   READER    pieces::get(shard, view, op);
+                ListLoans         "list_loans"          Long   READER    loans::list(shard, view, op);
+                GetLoanStates     "get_loan_states"     Long   READER    loans::states(shard, view, op);
+                ListMarked        "list_marked"         Long   DAEMON    pieces::list_marked(view, op);
                 ListFiles         "list_files"          Long   DAEMON    stored::list_files(view, op);
                 ListServiceFiles  "list_service_files"  Long   DAEMON    stored::list_service_files(view, op);
                 ListUnderSpread   "list_under_spread"   Long   DAEMON    shapes::list(view, op);
@@ -71,6 +75,10 @@ macro_rules! shard_writes {
                 SetRetention   ADMIN        KEEP_PAST           works    set_retention::apply(&op);
                 Undelete       WRITER       CHANGE_DIRECTORIES  refused  undelete::apply(&op);
                 Purge          ADMIN        PURGE               works    purge::apply(&op);
+                SetSharing     ADMIN        SHARE               works    set_sharing::apply(&op);
+                Lend           WRITER       WRITE               refused  lend::apply(&op);
+                ReturnLoans    ADMIN        PURGE               works    return_loans::apply(&op);
+                TrustLoans     ADMIN        PURGE               works    return_loans::trust(&op);
                 LocalMkdir     WRITER       CHANGE_DIRECTORIES  refused  local_mkdir::apply(&op);
                 LocalRmdir     WRITER       CHANGE_DIRECTORIES  works    local_rmdir::apply(&op);
                 LocalMove      WRITER       CHANGE_DIRECTORIES  works    local_move::apply(&op);
@@ -86,6 +94,7 @@ macro_rules! shard_writes {
                 SwapContents        swap_contents::apply(&op, choices);
                 RecordScrub         record_scrub::apply(&op);
                 ForgetGarbage       forget_garbage::apply(&op);
+                Unmark              unmark::apply(&op);
                 Collect             collect::apply(&op);
                 Visited             visited::apply(&op);
                 // Of the coordinator.
@@ -170,7 +179,7 @@ macro_rules! needs_room {
     }};
     // Extending the deadline of a file works.
     (no_data $op:ident) => {
-        $op.span.is_some() || $op.certify.is_some()
+        $op.span.is_some() || $op.certify.is_some() || $op.pieces.is_some() || !$op.lenders.is_empty()
     };
 }
 

@@ -12,7 +12,9 @@ use crate::limits::{
     BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_EMPTY, CLASS_FLASH, CLASS_HDD, CLASS_INLINE,
     DATA_BLOCKS_MAX, INLINE_BYTES_MAX, PARITY_BLOCKS_MAX, SPAN_BYTES_MAX,
 };
-use crate::pb::{BlockPolicy, BlockRule, Policies, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy};
+use crate::pb::{
+    BlockPolicy, BlockRule, Policies, Retention, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
+};
 use crate::retention;
 
 pub const DEFAULT_INLINE_BYTES: u32 = 4 << 10;
@@ -77,6 +79,24 @@ pub fn inherit(near: Policies, far: &Policies) -> Policies {
         block: near.block.or_else(|| far.block.clone()),
         stripe: near.stripe.or(far.stripe),
         retention,
+    }
+}
+
+/// The policy `share`, if it is set.
+pub fn share(policies: &Policies) -> Option<bool> {
+    policies.retention.as_ref()?.share
+}
+
+/// Whether new files may have pieces where these policies hold. Programs before level 3 cannot read such files.
+pub fn shares(policies: &Policies) -> bool {
+    share(policies) == Some(true)
+}
+
+/// Sets or unsets `share` among the policies of a directory. Its past is kept as before.
+pub fn set_share(own: &mut Policies, share: Option<bool>) {
+    if self::share(own) != share {
+        let retention = Retention { share, ..retention::own(own).unwrap_or_default() };
+        own.retention = (retention != Retention::default()).then_some(retention);
     }
 }
 

@@ -73,7 +73,11 @@ pub fn keeps_all(own: &Policies) -> bool {
 /// What a directory says itself.
 pub fn own(own: &Policies) -> Option<Retention> {
     match keeps_all(own) {
-        true => Some(Retention { kept: Some(of_snapshot(SnapshotPolicy::default())), before: Vec::new() }),
+        true => Some(Retention {
+            kept: Some(of_snapshot(SnapshotPolicy::default())),
+            before: Vec::new(),
+            share: None,
+        }),
         false => own.retention.clone(),
     }
 }
@@ -91,9 +95,9 @@ fn over(near: &Kept, far: &Kept) -> Kept {
 /// What holds in a directory from now on, when `far` holds in the one above. What was set before is left out.
 pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Retention> {
     let Some(far) = far else { return near };
-    let near = near.and_then(|near| near.kept).unwrap_or_default();
-    let kept = over(&near, &far.kept.unwrap_or_default());
-    Some(Retention { kept: Some(kept), before: Vec::new() })
+    let near = near.unwrap_or_default();
+    let kept = near.kept.map(|near| over(&near, &far.kept.unwrap_or_default())).or(far.kept);
+    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share) })
 }
 
 /// What is wrong with it, for people.
@@ -122,7 +126,7 @@ pub fn changed(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
-    let Retention { kept, mut before } = retention.unwrap_or_default();
+    let Retention { kept, mut before, share } = retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
         let mut kept = over(set, &kept);
@@ -154,7 +158,8 @@ pub fn changed(
         before.push(FormerKept { kept: Some(former), until: now.saturating_add(POLICY_DELAY).0 });
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
-    Ok((!says_nothing).then_some(Retention { kept: Some(kept), before }))
+    let retention = Retention { kept: (!says_nothing).then_some(kept), before, share };
+    Ok((retention != Retention::default()).then_some(retention))
 }
 
 /// The policy as 0.1.0's programs say it: `None` keeps everything there.
@@ -187,8 +192,13 @@ mod tests {
 
     #[test]
     fn each_word_is_inherited_by_itself() {
-        let above = Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), before: Vec::new() };
-        let own = Retention { kept: Some(Kept { versions: Some(9), ..Kept::default() }), before: Vec::new() };
+        let above =
+            Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), before: Vec::new(), share: None };
+        let own = Retention {
+            kept: Some(Kept { versions: Some(9), ..Kept::default() }),
+            before: Vec::new(),
+            share: None,
+        };
         let kept = inherit(Some(own), Some(&above)).unwrap().kept.unwrap();
         assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), weekly: None });
         assert_eq!(inherit(None, Some(&above)), Some(above));
@@ -231,7 +241,7 @@ mod tests {
     #[test]
     fn a_policy_from_before_keeps_everything() {
         let old = Policies { snapshot: Some(SnapshotPolicy::default()), ..Policies::default() };
-        let above = Retention { kept: Some(keep(DAY)), before: Vec::new() };
+        let above = Retention { kept: Some(keep(DAY)), before: Vec::new(), share: None };
         let kept = inherit(own(&old), Some(&above)).unwrap().kept.unwrap();
         assert_eq!((kept.keep_ns, kept.versions), (Some(ALL_TIME), Some(ALL_VERSIONS)));
         let again = Policies { retention: Some(above.clone()), ..old };

@@ -29,6 +29,7 @@ fn object(op: &write_op::Op) -> Object {
         Op::StartEden(op) => Object::Inode("directory", op.directory),
         Op::SetPolicy(op) => Object::Inode("directory", op.directory),
         Op::SetRetention(op) => Object::Inode("directory", op.directory),
+        Op::SetSharing(op) => Object::Inode("directory", op.directory),
         Op::ExtendEden(op) => Object::Inode("file", op.file),
         Op::CertifyEarly(op) => Object::Inode("file", op.file),
         Op::ReplaceBlocks(op) => Object::Inode("file", op.file),

@@ -236,6 +236,7 @@ impl EdenFile {
             note: self.what.to_string(),
             span: first,
             more: self.more.with_name.clone(),
+            lenders: Vec::new(),
         });
         let shard = self.directory.shard();
         let (results, begun) = Unpublished::begin(&self.client.shared, shard, vec![start]).await?;
@@ -252,7 +253,7 @@ impl EdenFile {
     ) -> Result<pb::EdenReply> {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let asked = self.client.shared.elapsed();
-        let extend = pb::ExtendEden { file: file.0, cookie, certify, span };
+        let extend = pb::ExtendEden { file: file.0, cookie, certify, span, ..Default::default() };
         let reply = self.client.shared.write_one(self.directory, write_op::Op::ExtendEden(extend)).await?;
         let reply = eden_reply(reply, &self.what)?;
         self.client.shared.keeper.lock().kept(file, asked);
@@ -356,6 +357,7 @@ impl EdenFile {
             size: self.sum.length,
             crc: self.sum.value,
             expected,
+            ..Default::default()
         }))
     }
 

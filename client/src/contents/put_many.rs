@@ -177,6 +177,7 @@ impl Directory {
                 size: sum.length,
                 crc: sum.value,
                 expected: 0,
+                ..Default::default()
             })
         };
         let answer = |(placed, _): &(Placed, _), result| published(result, placed.sum, &placed.writer.what);
@@ -211,6 +212,7 @@ impl Directory {
                         note: what.to_string(),
                         span: Some(span),
                         more: more[n].with_name.clone(),
+                        lenders: Vec::new(),
                     }));
                     asked.push((n, file, what, prepared, blocks));
                 }

@@ -102,7 +102,7 @@ impl Client {
             let mut spans: Vec<Span> = Vec::new();
             let mut offset = 0;
             loop {
-                let page = pb::GetSpans { file: file.0, offset, limit: 256, in_writing };
+                let page = pb::GetSpans { file: file.0, offset, limit: 256, in_writing, knows_pieces: false };
                 let pb::GetSpansReply { spans: page, more, .. } = self.shared.ask_about(file, page).await?;
                 let end = page.last().map(|span| span.offset.saturating_add(span.size.into()));
                 match end {

@@ -133,7 +133,13 @@ impl Shared {
     async fn push_out(self: &Arc<Self>, (shard, files): Batch) {
         let asked = self.elapsed();
         let extend = |&(file, cookie): &(InodeId, u64)| {
-            write_op::Op::ExtendEden(pb::ExtendEden { file: file.0, cookie, certify: None, span: None })
+            write_op::Op::ExtendEden(pb::ExtendEden {
+                file: file.0,
+                cookie,
+                certify: None,
+                span: None,
+                ..Default::default()
+            })
         };
         let results = match self.shard_write(shard, files.iter().map(extend).collect()).await {
             Ok(results) => results,

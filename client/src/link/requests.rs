@@ -39,6 +39,10 @@ requests! {
     List(List) => List(ListReply), "list";
     OpenMany(OpenMany) => OpenMany(OpenManyReply), "open";
     GetSpans(GetSpans) => GetSpans(GetSpansReply), "spans";
+    GetPieces(GetPieces) => GetPieces(GetPiecesReply), "pieces";
+    ListLoans(ListLoans) => ListLoans(ListLoansReply), "loans";
+    GetLoanStates(GetLoanStates) => GetLoanStates(GetLoanStatesReply), "loans";
+    ListMarked(ListMarked) => ListMarked(ListMarkedReply), "marked files";
     StatEden(StatEden) => StatEden(StatEdenReply), "unfinished file";
     ListEden(ListEden) => ListEden(ListEdenReply), "unfinished files";
     Status(ShardStatus) => Status(ShardStatusReply), "status";

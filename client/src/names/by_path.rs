@@ -339,7 +339,8 @@ impl Client {
 
     /// A page of a file's spans from the one that holds `offset`, and whether there are more.
     pub(crate) async fn span_page(&self, file: InodeId, offset: u64) -> Result<(Vec<pb::Span>, bool)> {
-        let request = pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false };
+        let request =
+            pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false, knows_pieces: false };
         self.shared.ask_about(file, request).await.map(|page| (page.spans, page.more))
     }
 

@@ -65,8 +65,11 @@ impl Upkeep {
         after: InodeId,
         limit: u32,
     ) -> Result<pb::ListGarbageReply> {
-        let page =
-            self.client.shared.ask_shard(shard, pb::ListGarbage { after_file: after.0, limit }).await?;
+        let page = self
+            .client
+            .shared
+            .ask_shard(shard, pb::ListGarbage { after_file: after.0, limit, with_loans: false })
+            .await?;
         if page.more && page.blocks.last().is_none_or(|last| last.file <= after.0) {
             return Err(ClientError::protocol("a page of garbage does not follow the one before"));
         }
@@ -83,7 +86,7 @@ impl Upkeep {
     /// cluster secret, this works also for a file that is being written.
     pub async fn span_of(&self, file: InodeId, offset: u64) -> Result<Option<Span>> {
         let in_writing = self.client.shared.options.secret.is_some();
-        let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing };
+        let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing, knows_pieces: false };
         let page = if_found(self.client.shared.ask_about(file, op).await)?;
         Ok(page.and_then(|page| page.spans.into_iter().next()))
     }
@@ -155,9 +158,9 @@ impl Upkeep {
 
     /// Tells a shard that these blocks were erased, with the proofs.
     pub async fn forget_garbage(&self, shard: ShardId, blocks: Vec<pb::ErasedBlock>) -> Result<()> {
-        let ops = blocks
-            .chunks(BATCH_OPS_MAX)
-            .map(|blocks| write_op::Op::ForgetGarbage(pb::ForgetGarbage { blocks: blocks.to_vec() }));
+        let ops = blocks.chunks(BATCH_OPS_MAX).map(|blocks| {
+            write_op::Op::ForgetGarbage(pb::ForgetGarbage { blocks: blocks.to_vec(), loans: Vec::new() })
+        });
         for result in self.write_ops(shard, ops.collect()).await? {
             done(result, 0)?;
         }

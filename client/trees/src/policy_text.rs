@@ -273,7 +273,8 @@ mod tests {
     fn how_long_the_past_is_kept_is_said_in_words() {
         let set = |typed: &str| {
             let Parsed::Kept(kept) = parse(typed).unwrap() else { panic!("{typed}") };
-            let retention = Some(eggs_proto::pb::Retention { kept: Some(kept), before: Vec::new() });
+            let retention =
+                Some(eggs_proto::pb::Retention { kept: Some(kept), before: Vec::new(), share: None });
             Policies { retention, ..Policies::default() }
         };
         for typed in [

@@ -656,9 +656,8 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
                 format!("error {} of the shard: {}", error.code, error.message),
             )),
         },
-        Some(Wire::Eden(_) | Wire::Numbers(_) | Wire::Collect(_) | Wire::LocalMkdir(_)) | None => {
-            Err("a reply of another kind".to_owned())
-        }
+        Some(Wire::Eden(_) | Wire::Lend(_) | Wire::Numbers(_) | Wire::Collect(_) | Wire::LocalMkdir(_))
+        | None => Err("a reply of another kind".to_owned()),
     }
 }
 

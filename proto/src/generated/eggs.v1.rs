@@ -103,6 +103,15 @@ pub struct Attributes {
     /// Files: a reader holds the file, and it is not collected before then; 0: no reader does.
     #[prost(fixed64, tag = "16")]
     pub held_until: u64,
+    /// Files: the first version of a line in which each only appends to the one before; 0: the inode itself.
+    #[prost(fixed64, tag = "80")]
+    pub grows_from: u64,
+    /// Set if the file has pieces: the size of its own spans, which are then not its contents.
+    #[prost(uint64, optional, tag = "81")]
+    pub own_size: ::core::option::Option<u64>,
+    /// The file was purged, and stays only for those that borrow from it.
+    #[prost(bool, tag = "82")]
+    pub nameless: bool,
     /// Devices: the number (`eggs_proto::Device`).
     #[prost(uint32, tag = "17")]
     pub device: u32,
@@ -179,6 +188,10 @@ pub struct Retention {
     /// What was set before and still holds, so that a mistake can be mended: of both the one that keeps more counts.
     #[prost(message, repeated, tag = "2")]
     pub before: ::prost::alloc::vec::Vec<FormerKept>,
+    /// The policy `share`: new files may have pieces, and so keep bytes of other files. It is off unless a directory above has it. It is
+    /// here because released programs rely on the fields of Policies (`eggs_proto::policy::shares`).
+    #[prost(bool, optional, tag = "80")]
+    pub share: ::core::option::Option<bool>,
 }
 /// A word that is unset is inherited. If no directory above has it either, all is kept, and no snapshots are made.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -410,7 +423,7 @@ pub struct ShardRequest {
     pub shard: u32,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 25"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 12, 13, 14, 83, 15, 16, 17, 18, 25"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -437,6 +450,12 @@ pub mod shard_request {
         Write(super::Write),
         #[prost(message, tag = "11")]
         OpenMany(super::OpenMany),
+        #[prost(message, tag = "80")]
+        GetPieces(super::GetPieces),
+        #[prost(message, tag = "81")]
+        ListLoans(super::ListLoans),
+        #[prost(message, tag = "82")]
+        GetLoanStates(super::GetLoanStates),
         /// Of the janitor; they need the cluster secret.
         #[prost(message, tag = "12")]
         ListFiles(super::ListFiles),
@@ -444,6 +463,8 @@ pub mod shard_request {
         ListServiceFiles(super::ListServiceFiles),
         #[prost(message, tag = "14")]
         ListGarbage(super::ListGarbage),
+        #[prost(message, tag = "83")]
+        ListMarked(super::ListMarked),
         /// Of the writer of a file: its cookie says so.
         #[prost(message, tag = "15")]
         StatEden(super::StatEden),
@@ -464,7 +485,7 @@ pub struct ShardReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 25"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 12, 13, 14, 15, 16, 17, 18, 25"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -493,6 +514,14 @@ pub mod shard_reply {
         Write(super::WriteReply),
         #[prost(message, tag = "11")]
         OpenMany(super::OpenManyReply),
+        #[prost(message, tag = "80")]
+        GetPieces(super::GetPiecesReply),
+        #[prost(message, tag = "81")]
+        ListLoans(super::ListLoansReply),
+        #[prost(message, tag = "82")]
+        GetLoanStates(super::GetLoanStatesReply),
+        #[prost(message, tag = "83")]
+        ListMarked(super::ListMarkedReply),
         #[prost(message, tag = "12")]
         ListFiles(super::ListFilesReply),
         #[prost(message, tag = "13")]
@@ -568,6 +597,9 @@ pub struct WalkReply {
     /// The spans above are all of the file.
     #[prost(bool, tag = "6")]
     pub all_spans: bool,
+    /// Of a file with pieces, instead of these two. A program that does not know pieces asks for the spans, and is refused.
+    #[prost(message, optional, tag = "80")]
+    pub composed: ::core::option::Option<Composed>,
     /// Policies of the directories walked here (start included), nearer ones winning.
     #[prost(message, optional, tag = "7")]
     pub policies: ::core::option::Option<Policies>,
@@ -615,6 +647,9 @@ pub struct GetSpans {
     /// Also of a file in writing, the span in progress as its last. Of the janitor; needs the cluster secret.
     #[prost(bool, tag = "4")]
     pub in_writing: bool,
+    /// The asker looks at `GetSpansReply.own_size`. Others are refused a file with pieces, whose spans are not its contents.
+    #[prost(bool, tag = "80")]
+    pub knows_pieces: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetSpansReply {
@@ -622,6 +657,9 @@ pub struct GetSpansReply {
     pub spans: ::prost::alloc::vec::Vec<Span>,
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// As in Attributes. A file can lose its pieces between two requests, and never gets any.
+    #[prost(uint64, optional, tag = "80")]
+    pub own_size: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct List {
@@ -746,6 +784,9 @@ pub struct Opened {
     /// … which are all.
     #[prost(bool, tag = "4")]
     pub all_spans: bool,
+    /// As in WalkReply.
+    #[prost(message, optional, tag = "80")]
+    pub composed: ::core::option::Option<Composed>,
 }
 /// The published files of the shard in the order of their ids, living or dead.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -766,6 +807,7 @@ pub struct ListFilesReply {
 pub struct StoredFile {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
+    /// Of its own spans.
     #[prost(uint64, tag = "2")]
     pub size: u64,
     #[prost(fixed32, tag = "3")]
@@ -834,14 +876,25 @@ pub struct ListGarbage {
     /// Blocks.
     #[prost(uint32, tag = "2")]
     pub limit: u32,
+    /// Also loans, which count towards the limit.
+    #[prost(bool, tag = "80")]
+    pub with_loans: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListGarbageReply {
     #[prost(message, repeated, tag = "1")]
     pub blocks: ::prost::alloc::vec::Vec<GarbageBlock>,
-    /// Go on after the file of the last block (all of that file's that fit are here).
+    /// Go on after the last file that a block or loan names (all of that file's that fit are here).
     #[prost(bool, tag = "2")]
     pub more: bool,
+    #[prost(message, repeated, tag = "80")]
+    pub loans: ::prost::alloc::vec::Vec<GarbageLoan>,
+    /// With `with_loans`: ListMarked has something.
+    #[prost(bool, tag = "81")]
+    pub has_marked: bool,
+    /// With `with_loans`: as in CheckReply.
+    #[prost(fixed64, tag = "82")]
+    pub loans_unsure_since: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GarbageBlock {
@@ -1013,6 +1066,21 @@ pub struct CheckReply {
     pub living_directories: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "8")]
     pub locks: ::prost::alloc::vec::Vec<HeldLock>,
+    /// Loans of files of this shard to those of others.
+    #[prost(message, repeated, tag = "80")]
+    pub lent: ::prost::alloc::vec::Vec<Loan>,
+    /// Loans of other shards that files of this one list.
+    #[prost(message, repeated, tag = "81")]
+    pub borrowed: ::prost::alloc::vec::Vec<BorrowedLoan>,
+    /// They are not counted in `files`.
+    #[prost(uint64, tag = "82")]
+    pub nameless_files: u64,
+    /// Of the nameless files: those without loans. ReturnLoans purges them.
+    #[prost(fixed64, repeated, tag = "83")]
+    pub unlent: ::prost::alloc::vec::Vec<u64>,
+    /// Not 0: the shard has continued with its last copy then, and may lack loans. Purged files stay, nameless, until TrustLoans.
+    #[prost(fixed64, tag = "84")]
+    pub loans_unsure_since: u64,
 }
 /// A name or a directory that a transaction has locked.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1050,6 +1118,251 @@ pub struct ShardStatusReply {
     #[prost(message, optional, tag = "8")]
     pub membership: ::core::option::Option<Membership>,
 }
+/// A range of a file's contents. It begins where the piece before it ends.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Piece {
+    #[prost(uint64, tag = "1")]
+    pub size: u64,
+    #[prost(fixed32, tag = "2")]
+    pub crc: u32,
+    /// The published file whose contents have the bytes. 0: they are zeros, or in the file's own spans.
+    #[prost(fixed64, tag = "3")]
+    pub lender: u64,
+    #[prost(bool, tag = "4")]
+    pub zeros: bool,
+    /// Where they begin in the lender's contents, or in the own spans.
+    #[prost(uint64, tag = "5")]
+    pub source_offset: u64,
+    /// The shard only stores these two for writers: the CRC-32 of the source before `source_offset`, and how many files a read passes.
+    #[prost(fixed32, tag = "6")]
+    pub crc_before: u32,
+    #[prost(uint32, tag = "7")]
+    pub depth: u32,
+}
+/// Pieces for the end of a file. The write that adds them makes the loans of its own shard, or is refused with NoLender.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NewPieces {
+    /// At least one; at most `WRITE_PIECES_MAX` in a request. Those of the own spans lie within what is certified.
+    #[prost(message, repeated, tag = "1")]
+    pub pieces: ::prost::alloc::vec::Vec<Piece>,
+    /// One for each lender of another shard that these pieces name. An earlier operation must have listed it in `lenders`.
+    #[prost(message, repeated, tag = "2")]
+    pub receipts: ::prost::alloc::vec::Vec<Receipt>,
+    /// These as in Composition. The last values count.
+    #[prost(uint64, tag = "3")]
+    pub keeps: u64,
+    #[prost(bool, tag = "4")]
+    pub restripe: bool,
+}
+/// The sums of a file with pieces.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Composition {
+    /// How many there are, and their size and CRC-32 together.
+    #[prost(uint32, tag = "1")]
+    pub pieces: u32,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
+    /// The bytes that the file may keep alive, as its writer counts them.
+    #[prost(uint64, tag = "4")]
+    pub keeps: u64,
+    /// Its writer has marked it for the janitor to restripe.
+    #[prost(bool, tag = "5")]
+    pub restripe: bool,
+    /// The rest is set when the file is published. Its own spans have this size and CRC-32.
+    #[prost(uint64, tag = "6")]
+    pub own_size: u64,
+    #[prost(fixed32, tag = "7")]
+    pub own_crc: u32,
+    #[prost(fixed64, tag = "8")]
+    pub published_at: u64,
+}
+/// What a reader of a file with pieces begins with.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Composed {
+    #[prost(message, optional, tag = "1")]
+    pub composition: ::core::option::Option<Composition>,
+    /// The first ones.
+    #[prost(message, repeated, tag = "2")]
+    pub pieces: ::prost::alloc::vec::Vec<Piece>,
+    /// The first of its own spans, and whether these are all.
+    #[prost(message, repeated, tag = "3")]
+    pub spans: ::prost::alloc::vec::Vec<Span>,
+    #[prost(bool, tag = "4")]
+    pub all_spans: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPieces {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    /// The first piece returned is the one that holds this offset.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetPiecesReply {
+    /// Unset: the file has no pieces, or none any more. Its spans are its contents.
+    #[prost(message, optional, tag = "1")]
+    pub composition: ::core::option::Option<Composition>,
+    /// Where the first piece begins.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub pieces: ::prost::alloc::vec::Vec<Piece>,
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+}
+/// Keeps `lender` from being purged. It is a row of the lender's shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Loan {
+    #[prost(fixed64, tag = "1")]
+    pub lender: u64,
+    #[prost(fixed64, tag = "2")]
+    pub borrower: u64,
+}
+/// Makes loans of published files of this shard, also of nameless ones. It may be repeated, and fsck makes lost loans again with it.
+/// A borrower of this shard gets only loans that it lists. Answers lend.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Lend {
+    /// At most `LENDERS_MAX`.
+    #[prost(message, repeated, tag = "1")]
+    pub loans: ::prost::alloc::vec::Vec<Loan>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LendReply {
+    /// In order. A loan whose lender is gone has none.
+    #[prost(message, repeated, tag = "1")]
+    pub receipts: ::prost::alloc::vec::Vec<Receipt>,
+}
+/// Says that a loan was made. It guards against a writer's mistakes and is not signed: a forged one harms only the forger's file.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Receipt {
+    #[prost(fixed64, tag = "1")]
+    pub lender: u64,
+    #[prost(fixed64, tag = "2")]
+    pub borrower: u64,
+    /// Of the lender.
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+}
+/// Ends loans that are garbage, or whose state is OVER. Nameless lenders without other loans are purged, also for the borrower 0. It may
+/// be repeated, and come late. Answers collect.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReturnLoans {
+    /// At most `LENDERS_MAX`.
+    #[prost(message, repeated, tag = "1")]
+    pub loans: ::prost::alloc::vec::Vec<Loan>,
+}
+/// fsck has made all loans again that other shards list. Refused with Changed if the shard is unsure since another instant.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrustLoans {
+    /// `CheckReply.loans_unsure_since`, as read before the other shards were.
+    #[prost(fixed64, tag = "1")]
+    pub unsure_since: u64,
+}
+/// A loan to return. The lender may be of the same shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GarbageLoan {
+    /// The expired eden file that lists it.
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    #[prost(fixed64, tag = "2")]
+    pub lender: u64,
+    #[prost(fixed64, tag = "3")]
+    pub borrower: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BorrowedLoan {
+    #[prost(fixed64, tag = "1")]
+    pub lender: u64,
+    #[prost(fixed64, tag = "2")]
+    pub borrower: u64,
+    /// OVER: it is listed as garbage.
+    #[prost(enumeration = "LoanState", tag = "3")]
+    pub state: i32,
+}
+/// Of loans whose borrowers are of this shard.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetLoanStates {
+    /// At most `LENDERS_MAX`.
+    #[prost(message, repeated, tag = "1")]
+    pub loans: ::prost::alloc::vec::Vec<Loan>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetLoanStatesReply {
+    /// In order.
+    #[prost(enumeration = "LoanState", repeated, tag = "1")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+}
+/// The borrowers of a file, in the order of their ids. Refused with NotFound if the file is gone.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLoans {
+    #[prost(fixed64, tag = "1")]
+    pub lender: u64,
+    #[prost(fixed64, tag = "2")]
+    pub after_borrower: u64,
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLoansReply {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub borrowers: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// Of the lender, as in Attributes.
+    #[prost(bool, tag = "3")]
+    pub nameless: bool,
+}
+/// The files that their writers have marked for restriping, in the order of their ids. A mark goes with the file's pieces.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListMarked {
+    #[prost(fixed64, tag = "1")]
+    pub after_file: u64,
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListMarkedReply {
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<MarkedFile>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkedFile {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    /// Where it was published, and whether that name still leads to it.
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "4")]
+    pub is_current: bool,
+    /// Other files borrow from it.
+    #[prost(bool, tag = "5")]
+    pub is_lent: bool,
+}
+/// Takes files off that list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unmark {
+    /// At most `BATCH_OPS_MAX`.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<u64>,
+}
+/// Sets the policy `share` of a directory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetSharing {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// Unset: it is inherited again.
+    #[prost(bool, optional, tag = "2")]
+    pub share: ::core::option::Option<bool>,
+}
 /// Independent operations, applied in order, each with its own answer; one log entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Write {
@@ -1065,7 +1378,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 70, 71"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1102,6 +1415,14 @@ pub mod write_op {
         SetRetention(super::SetRetention),
         #[prost(message, tag = "14")]
         HoldFiles(super::HoldFiles),
+        #[prost(message, tag = "80")]
+        SetSharing(super::SetSharing),
+        #[prost(message, tag = "81")]
+        Lend(super::Lend),
+        #[prost(message, tag = "82")]
+        ReturnLoans(super::ReturnLoans),
+        #[prost(message, tag = "83")]
+        TrustLoans(super::TrustLoans),
         /// Steps of cross-directory transactions; they need the cluster secret.
         #[prost(message, tag = "20")]
         CreateDirectory(super::CreateDirectory),
@@ -1146,6 +1467,8 @@ pub mod write_op {
         RecordScrub(super::RecordScrub),
         #[prost(message, tag = "54")]
         ForgetGarbage(super::ForgetGarbage),
+        #[prost(message, tag = "84")]
+        Unmark(super::Unmark),
         /// Of the shard's own leader, never of a client.
         #[prost(message, tag = "55")]
         SetLevel(super::SetLevel),
@@ -1202,7 +1525,7 @@ pub struct WriteResult {
     /// The instant at which it happened.
     #[prost(fixed64, tag = "15")]
     pub time: u64,
-    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 80, 6, 7")]
     pub result: ::core::option::Option<write_result::Result>,
 }
 /// Nested message and enum types in `WriteResult`.
@@ -1219,6 +1542,8 @@ pub mod write_result {
         Done(super::Done),
         #[prost(message, tag = "5")]
         Numbers(super::NumbersReply),
+        #[prost(message, tag = "80")]
+        Lend(super::LendReply),
         #[prost(message, tag = "6")]
         Collect(super::CollectReply),
         #[prost(message, tag = "7")]
@@ -1242,6 +1567,9 @@ pub struct StartEden {
     pub span: ::core::option::Option<NewSpan>,
     #[prost(message, optional, tag = "5")]
     pub more: ::core::option::Option<MoreAttributes>,
+    /// As in ExtendEden.
+    #[prost(fixed64, repeated, tag = "80")]
+    pub lenders: ::prost::alloc::vec::Vec<u64>,
 }
 /// Every change of an eden file pushes its deadline out.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1256,6 +1584,12 @@ pub struct ExtendEden {
     /// Places the next one.
     #[prost(message, optional, tag = "4")]
     pub span: ::core::option::Option<NewSpan>,
+    /// Files of other shards that the writer will send Lend for. Those of this shard are ignored.
+    #[prost(fixed64, repeated, tag = "80")]
+    pub lenders: ::prost::alloc::vec::Vec<u64>,
+    /// They are added after `certify`, and before `span`.
+    #[prost(message, optional, tag = "81")]
+    pub pieces: ::core::option::Option<NewPieces>,
 }
 /// Completes the span in progress while its writer pauses, so that the shard counts it. The writer need not wait for the answer: its next
 /// request may certify the same span again. From level 3 on.
@@ -1372,7 +1706,7 @@ pub struct PlacedBlock {
     pub crc: u32,
 }
 /// Publishes the file under a name. The span in progress is certified in the same step.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LinkEden {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
@@ -1391,6 +1725,13 @@ pub struct LinkEden {
     pub size: u64,
     #[prost(fixed32, tag = "8")]
     pub crc: u32,
+    /// The last pieces. If the file has any, `size` and `crc` are those of its pieces.
+    #[prost(message, optional, tag = "80")]
+    pub pieces: ::core::option::Option<NewPieces>,
+    /// The file begins with all bytes of `expected`. It continues that version's line (`Attributes.grows_from`), unless another file has
+    /// done so, or the version is of another shard. Ignored below level 3.
+    #[prost(bool, tag = "81")]
+    pub appends: bool,
     /// Not 0: what the name must lead to now, else the answer is Changed.
     #[prost(fixed64, tag = "9")]
     pub expected: u64,
@@ -1424,6 +1765,12 @@ pub struct PutSmall {
     pub bytes: ::prost::bytes::Bytes,
     #[prost(bool, tag = "4")]
     pub symlink: bool,
+    /// Of this shard only. With them, `bytes` is the file's own span.
+    #[prost(message, optional, tag = "80")]
+    pub pieces: ::core::option::Option<NewPieces>,
+    /// As in LinkEden.
+    #[prost(bool, tag = "81")]
+    pub appends: bool,
     #[prost(message, optional, tag = "5")]
     pub attributes: ::core::option::Option<NewAttributes>,
     #[prost(enumeration = "Replace", tag = "6")]
@@ -1860,7 +2207,7 @@ pub struct Undelete {
     pub new_name: ::prost::bytes::Bytes,
 }
 /// A dead entry goes for good; when it owns a file of this shard, the file goes with it and its blocks may be erased. The
-/// coordinator purges those that own a directory, or a file of another shard.
+/// coordinator purges those that own a directory, or a file of another shard. A file that is lent stays (`Attributes.nameless`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Purge {
     #[prost(fixed64, tag = "1")]
@@ -1998,7 +2345,7 @@ pub struct SwapBlocks {
     pub proofs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// The spans of an eden file, whose contents are the same (size and CRC), take the place of a published file's, which
-/// become garbage.
+/// become garbage. So do its pieces and loans. The eden file must have neither.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwapContents {
     #[prost(fixed64, tag = "1")]
@@ -2033,7 +2380,7 @@ pub struct CollectedDeath {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CollectReply {
-    /// Of the files that went with the entries.
+    /// The files that went, also nameless ones that have lost their last loan, and the bytes of their own spans.
     #[prost(uint64, tag = "1")]
     pub files: u64,
     #[prost(uint64, tag = "2")]
@@ -2042,6 +2389,11 @@ pub struct CollectReply {
     /// same inode is still there.
     #[prost(uint32, repeated, tag = "3")]
     pub left: ::prost::alloc::vec::Vec<u32>,
+    /// The same of files whose entries went, and which stay because they are lent.
+    #[prost(uint64, tag = "80")]
+    pub lent_files: u64,
+    #[prost(uint64, tag = "81")]
+    pub lent_bytes: u64,
 }
 /// The collector has looked at the dead entries of a directory, or at where it was.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2072,6 +2424,9 @@ pub struct RecordScrub {
 pub struct ForgetGarbage {
     #[prost(message, repeated, tag = "1")]
     pub blocks: ::prost::alloc::vec::Vec<ErasedBlock>,
+    /// These loans are returned.
+    #[prost(message, repeated, tag = "80")]
+    pub loans: ::prost::alloc::vec::Vec<GarbageLoan>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ErasedBlock {
@@ -2118,6 +2473,39 @@ impl Placing {
             "PLACING_STAYS" => Some(Self::Stays),
             "PLACING_LEAVES" => Some(Self::Leaves),
             "PLACING_SPREADS" => Some(Self::Spreads),
+            _ => None,
+        }
+    }
+}
+/// What the borrower's shard knows of a loan. It only moves down this list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LoanState {
+    /// The borrower is in writing, or not made yet. The loan need not exist, and must not be returned.
+    Pending = 0,
+    /// The borrower is published, with or without a name, and needs it.
+    Needed = 1,
+    /// The borrower will never need it.
+    Over = 2,
+}
+impl LoanState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Pending => "LOAN_STATE_PENDING",
+            Self::Needed => "LOAN_STATE_NEEDED",
+            Self::Over => "LOAN_STATE_OVER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOAN_STATE_PENDING" => Some(Self::Pending),
+            "LOAN_STATE_NEEDED" => Some(Self::Needed),
+            "LOAN_STATE_OVER" => Some(Self::Over),
             _ => None,
         }
     }
@@ -6300,6 +6688,19 @@ pub struct FileRow {
     pub born_at: u64,
     #[prost(fixed64, tag = "14")]
     pub held_until: u64,
+    #[prost(fixed64, tag = "80")]
+    pub grows_from: u64,
+    #[prost(bool, tag = "81")]
+    pub nameless: bool,
+    /// Another version has continued its line.
+    #[prost(bool, tag = "82")]
+    pub continued: bool,
+    /// Set if it has pieces.
+    #[prost(message, optional, tag = "83")]
+    pub composition: ::core::option::Option<Composition>,
+    /// The files of which it needs loans, in ascending order.
+    #[prost(fixed64, repeated, tag = "84")]
+    pub lenders: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, tag = "15")]
     pub device: u32,
 }
@@ -6366,6 +6767,18 @@ pub struct EdenRow {
     pub moved: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, optional, tag = "13")]
     pub more: ::core::option::Option<MoreAttributes>,
+    /// Set if it has pieces.
+    #[prost(message, optional, tag = "80")]
+    pub composition: ::core::option::Option<Composition>,
+    /// The files of which it may have loans, in ascending order. Once it has expired, these loans are garbage.
+    #[prost(fixed64, repeated, tag = "81")]
+    pub lenders: ::prost::alloc::vec::Vec<u64>,
+    /// Those of them that no piece names yet, in ascending order.
+    #[prost(fixed64, repeated, tag = "82")]
+    pub unused_lenders: ::prost::alloc::vec::Vec<u64>,
+    /// Not 0, of an expired file: the loans were made for this other file.
+    #[prost(fixed64, tag = "83")]
+    pub borrower: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -6378,6 +6791,26 @@ pub struct Replacement {
     pub indexes: ::prost::alloc::vec::Vec<u32>,
     #[prost(fixed64, repeated, tag = "4")]
     pub blocks: ::prost::alloc::vec::Vec<u64>,
+}
+/// Q: pieces that follow each other.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PiecesRow {
+    /// Where the first one begins.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub pieces: ::prost::alloc::vec::Vec<Piece>,
+}
+/// R
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoanRow {}
+/// V: where a marked file was published.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkRow {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
 }
 /// B: how many blocks of the file are on the block service.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6439,6 +6872,9 @@ pub struct ShardMetaRow {
     pub gone_directories: u64,
     #[prost(uint64, tag = "10")]
     pub gone_files: u64,
+    /// As in CheckReply.
+    #[prost(fixed64, tag = "80")]
+    pub loans_unsure_since: u64,
     /// The N and U rows count the spans of the files up to this id, which is 2^64 - 1 once all are counted. Unset: they count
     /// nothing, and those that are left are to be deleted.
     #[prost(fixed64, optional, tag = "20")]

@@ -1,8 +1,9 @@
-//! fsck of a shard: the invariants SH-1 to SH-10, SH-19, SH-20 and SH-22 to SH-24, row by row.
+//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20 and SH-22 to SH-24, row by row.
 //!
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
 
+mod loans;
 mod shapes;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId,
 use crate::context::{next_inode, read_meta};
 use crate::schema::{self, Key, ShardTable, Step};
 use crate::shapes::is_counted;
-use crate::{counts, span};
+use crate::{counts, pieces, span};
 
 /// Rows of one page when the caller does not say.
 const ROWS: u32 = 4096;
@@ -46,13 +47,15 @@ pub fn check<T: Table + ?Sized>(
         checker.reply.rows += 1;
         checker.row(key, value.clone())?;
         left -= 1;
-        let full = left == 0 || checker.reply.findings.len() >= FINDINGS_MAX;
+        let full =
+            left == 0 || checker.reply.findings.len() >= FINDINGS_MAX || checker.shared >= loans::PAGE_MAX;
         if full {
             cursor = Some(key.clone());
         }
         Ok(!full)
     })?;
     checker.reply.cursor = cursor.unwrap_or_default();
+    checker.reply.loans_unsure_since = checker.meta.loans_unsure_since;
     Ok(checker.reply)
 }
 
@@ -63,6 +66,8 @@ struct Checker<'a, T: ?Sized> {
     domains: pb::DiskDomains,
     /// Nothing was applied later; `None` when nothing was applied through a group.
     clock: Option<Time>,
+    /// Pieces and loans that this page has looked at.
+    shared: usize,
     reply: pb::CheckReply,
 }
 
@@ -100,6 +105,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             meta,
             domains: domains.unwrap_or_default(),
             clock,
+            shared: 0,
             reply: pb::CheckReply::default(),
         })
     }
@@ -136,6 +142,9 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             Some(Key::Dead(directory, name, died_at)) => self.dead(directory, name, died_at, value)?,
             Some(Key::File(id)) => self.file(id, value)?,
             Some(Key::Span(file, last)) => self.span(file, last, value)?,
+            Some(Key::Pieces(file, last)) => self.pieces_row(file, last, value)?,
+            Some(Key::Loan(lender, borrower)) => self.loan(lender, borrower)?,
+            Some(Key::Mark(file)) => self.mark(file, value)?,
             Some(Key::Eden(id)) => self.eden(id, value)?,
             Some(Key::PastAttributes(inode, until)) => self.past_attributes(inode, until, value)?,
             Some(Key::Blocks(service, file)) => self.blocks(service, file, value)?,
@@ -272,8 +281,14 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         }
         let key =
             if target.is_directory() { schema::directory_key(target) } else { schema::file_key(target) };
-        if !self.exists(&key)? {
-            self.find(3, format_args!("{what} leads to {target}, which does not exist"));
+        match self.view.get(&key)? {
+            None => self.find(3, format_args!("{what} leads to {target}, which does not exist")),
+            Some(row)
+                if target.is_file() && pb::FileRow::decode(row.clone()).is_ok_and(|row| row.nameless) =>
+            {
+                self.find(3, format_args!("{what} leads to {target}, which is purged"));
+            }
+            Some(_) => {}
         }
         Ok(())
     }
@@ -368,7 +383,9 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             self.find(7, format_args!("special file {id} has contents"));
         }
         self.shapes(id)?;
-        self.contents(id, Some(&FileSums { size: row.size, crc: row.crc }))
+        self.file_loans(id, &row)?;
+        let (size, crc) = pieces::own_sums(&row);
+        self.contents(id, Some(&FileSums { size, crc }))
     }
 
     fn eden(&mut self, id: InodeId, value: Bytes) -> Result<(), TableError> {
@@ -382,6 +399,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if row.cookie == 0 {
             self.find(6, format_args!("{what} has no cookie"));
         }
+        self.eden_loans(id, &row)?;
         if row.expired {
             // Some of its blocks may be erased already.
             return self.contents(id, None);

@@ -57,6 +57,10 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     meta_has_changed: bool,
     /// An entry has died, and its directory is not written back yet.
     pub has_buried: bool,
+    /// The files that this operation has purged.
+    pub purged: pb::CollectReply,
+    /// How many loans this command has ended without being asked to.
+    pub loans_ended: usize,
 }
 
 impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
@@ -67,7 +71,17 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t, T>) -> Result<Self, TableError> {
         let meta = read_meta(&*tx)?;
         level::known(meta.level)?;
-        Ok(Context { shard, time, began: time, tx, meta, meta_has_changed: false, has_buried: false })
+        Ok(Context {
+            shard,
+            time,
+            began: time,
+            tx,
+            meta,
+            meta_has_changed: false,
+            has_buried: false,
+            purged: pb::CollectReply::default(),
+            loans_ended: 0,
+        })
     }
 
     pub fn meta(&self) -> &pb::ShardMetaRow {
@@ -239,6 +253,7 @@ const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     next_number: 0,
     gone_directories: 0,
     gone_files: 0,
+    loans_unsure_since: 0,
     counted_until: None,
     domains_hash: 0,
 };

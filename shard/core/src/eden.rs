@@ -6,6 +6,8 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop};
 use crate::counts;
+use crate::garbage::is_listed_in;
+use crate::ops::purge_file::purge_unlent;
 use crate::schema::{self, ShardTable};
 use crate::span;
 
@@ -112,8 +114,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// The writer is gone. What may be in blocks stays listed until it is erased; a file that left
     /// nothing behind goes at once.
     pub fn expire(&mut self, file: InodeId, mut row: pb::EdenRow) -> Result<(), TableError> {
-        let spans = self.tx.first_rows(schema::SPAN, file.0, 1)?;
-        if spans.is_empty() && row.pending.is_none() && row.garbage.is_empty() {
+        let lenders = self.stop_borrowing(file, &mut row)?;
+        purge_unlent(self, lenders)?;
+        if !self.tx.has_rows(schema::SPAN, file.0)? && !is_listed_in(&row) {
             self.count_gone(file);
             return self.tx.delete(schema::eden_key(file));
         }

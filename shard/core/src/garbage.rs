@@ -1,11 +1,11 @@
-//! Blocks that nobody needs any more: those of expired eden files.
+//! Blocks and loans that nobody needs any more: those of expired eden files.
 //!
 //! What an expired eden file lists never becomes part of a file again, and ids of blocks are used once: leave to erase them
 //! stays right however old it is (SH-17). A block is listed until its erasure is proven. Of a span some of whose blocks are
 //! erased the others stay where they are; the span goes with the last of them, the file with its last span.
 //!
 //! A file whose first spans have no blocks is listed with a block of id 0 on the service of id 0, which no cluster has: to
-//! forget that is to let go of those spans.
+//! forget that is to let go of those spans, and of its pieces. While it has loans, these stand for it instead.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,27 @@ use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, pb};
 
-use crate::context::{Context, Stop};
+use crate::context::{Context, Stop, read_meta};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
-use crate::{counts, eden};
+use crate::{counts, eden, loans};
 
 /// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are found by it.
 pub(crate) const SPANS_MAX: usize = 4096;
+
+/// The garbage of one file that the janitor has dealt with.
+#[derive(Debug, Default)]
+pub(crate) struct Cleared {
+    /// Block service and block.
+    pub erased: BTreeSet<(u64, u64)>,
+    /// Lender and borrower.
+    pub returned: BTreeSet<(u64, u64)>,
+}
+
+/// Whether an expired file has garbage beside its spans.
+pub(crate) fn is_listed_in(row: &pb::EdenRow) -> bool {
+    row.pending.is_some() || !row.garbage.is_empty() || !row.lenders.is_empty() || row.composition.is_some()
+}
 
 pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGarbage) -> Result<pb::ListGarbageReply, Stop> {
     let limit = page_limit(op.limit);
@@ -35,19 +49,29 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGarbage) -> Result<
         let Some(Key::Eden(file)) = Key::parse(key) else {
             return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
-        reply.more = reply.blocks.len() >= limit || spans == 0;
+        let listed = reply.blocks.len() + reply.loans.len();
+        reply.more = listed >= limit || spans == 0;
         if reply.more {
             return Ok(false);
         }
+        let loan = |&lender| pb::GarbageLoan { file: file.0, lender, borrower: loans::borrower(file, &row) };
+        let mut loans: Vec<_> = row.lenders.iter().filter(|_| op.with_loans).map(loan).collect();
         let mut blocks = of_file(view, file, row, &mut spans)?;
         // A file too large for a page of its own is listed in part: the rest when that is erased.
-        reply.more = !reply.blocks.is_empty() && reply.blocks.len() + blocks.len() > limit;
+        reply.more = listed > 0 && listed + blocks.len() + loans.len() > limit;
         if !reply.more {
             blocks.truncate(limit);
             reply.blocks.append(&mut blocks);
+            // These do not wait for its blocks, whose disks may be away.
+            loans.truncate(limit);
+            reply.loans.append(&mut loans);
         }
         Ok(!reply.more)
     })?;
+    if op.with_loans {
+        reply.has_marked = !view.page(&[schema::MARK], &prefix_end(&[schema::MARK]), 1)?.is_empty();
+        reply.loans_unsure_since = read_meta(view)?.loans_unsure_since;
+    }
     Ok(reply)
 }
 
@@ -69,7 +93,7 @@ fn of_file<T: Table + ?Sized>(
         blocks.extend(counts::blocks(&span).iter().map(eden::garbage));
         Ok(true)
     })?;
-    if blocks.is_empty() {
+    if blocks.is_empty() && row.lenders.is_empty() {
         blocks.push(pb::Block::default());
     }
     let garbage = |block: pb::Block| pb::GarbageBlock {
@@ -82,15 +106,17 @@ fn of_file<T: Table + ?Sized>(
 }
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
-    /// These blocks (service, block) of the file are erased; of what lives, or has a writer, nothing is forgotten.
+    /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten.
     pub fn forget(
         &mut self,
         file: InodeId,
-        erased: &BTreeSet<(u64, u64)>,
+        Cleared { erased, returned }: &Cleared,
         spans: &mut usize,
     ) -> Result<(), TableError> {
         let row: Option<pb::EdenRow> = schema::get(&*self.tx, &schema::eden_key(file))?;
         let Some(mut row) = row.filter(|row| row.expired) else { return Ok(()) };
+        let borrower = loans::borrower(file, &row);
+        row.lenders.retain(|&lender| !returned.contains(&(lender, borrower)));
         let is_left = |block: &pb::Block| !erased.contains(&(block.block_service, block.block));
         let mut found = row.garbage.extract_if(.., |block| !is_left(block)).count();
         if let Some(blocks) = row.pending.as_mut().and_then(|pending| pending.blocks.as_mut()) {
@@ -126,7 +152,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             }
         }
         self.recount(file, &gone, &[])?;
-        if left || row.pending.is_some() || !row.garbage.is_empty() {
+        *spans -= self.drop_pieces(file, &mut row.composition, *spans)?;
+        if left || is_listed_in(&row) {
             return self.put(schema::eden_key(file), &row);
         }
         self.count_gone(file);

@@ -8,7 +8,7 @@
 use std::mem::take;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
 
@@ -61,7 +61,8 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 2] = [(LEVEL_PAST, take_level_2), (LEVEL_PLACEHOLDERS, take_level_3)];
+    const STEPS: [(u32, Take); 3] =
+        [(LEVEL_PAST, take_level_2), (LEVEL_LOANS, take_loans), (LEVEL_PLACEHOLDERS, take_level_3)];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
 
@@ -82,6 +83,26 @@ fn take_level_3(op: &mut Op) -> Addition {
         _ => {}
     }
     Addition::Parts(None)
+}
+
+/// The part of level 3 that is about pieces and loans.
+fn take_loans(op: &mut Op) -> Addition {
+    const WHAT: &str = "sharing contents";
+    let shares = match op {
+        Op::PutSmall(pb::PutSmall { pieces, appends, .. })
+        | Op::LinkEden(pb::LinkEden { pieces, appends, .. }) => {
+            *appends = false;
+            pieces.take().is_some()
+        }
+        Op::StartEden(op) => !take(&mut op.lenders).is_empty(),
+        Op::ExtendEden(op) => op.pieces.take().is_some() | !take(&mut op.lenders).is_empty(),
+        Op::ForgetGarbage(op) => !take(&mut op.loans).is_empty(),
+        Op::SetSharing(_) | Op::Lend(_) | Op::ReturnLoans(_) | Op::TrustLoans(_) | Op::Unmark(_) => {
+            return Addition::All(WHAT);
+        }
+        _ => false,
+    };
+    Addition::Parts(shares.then_some(WHAT))
 }
 
 /// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
@@ -140,6 +161,11 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::SwapBlocks(_)
         | Op::SwapContents(_)
         | Op::RecordScrub(_)
+        | Op::SetSharing(_)
+        | Op::Lend(_)
+        | Op::ReturnLoans(_)
+        | Op::TrustLoans(_)
+        | Op::Unmark(_)
         | Op::ForgetGarbage(_)
         | Op::SetLevel(_)
         | Op::SkipNumbers(_)

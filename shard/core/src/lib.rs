@@ -5,9 +5,15 @@
 //! [`read`], [`list`] and [`walk`] (what changes nothing), [`look`] (which replica answers them, and when), [`check`] (fsck),
 //! [`level`] (what waits until all hosts are upgraded), [`shapes`] (how the spans are spread).
 //!
-//! Invariants, cited by [`check`] and the tests. `check` looks for the first ten, SH-19, SH-20, SH-22 and SH-24 in the rows;
+//! Invariants, cited by [`check`] and the tests. `check` looks for LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 and SH-24 in the rows;
 //! the rest are about how states follow each other, and the tests hold them.
 //!
+//! - **LN-1** Each piece lies within its file's own spans, or within a published file that has a loan for it, or is of zeros. A file
+//!   with loans is not purged: it stays, nameless. So does every file with contents while its shard may have lost loans.
+//! - **LN-2** A loan is returned only after its borrower has expired, was purged, or is published without pieces of the lender. Until
+//!   then a file of the borrower's shard lists it. Only a late `Lend` leaves a loan that nothing lists, and fsck returns that.
+//! - **LN-3** The pieces of a file cover it and have together its CRC. Lenders are published before their borrowers, and a published
+//!   file gets no pieces, so borrowing makes no cycle.
 //! - **SH-1** Every row has a known tag, a well-formed key and a value that decodes.
 //! - **SH-2** The directory of every edge, living or dead, exists on this shard (removed ones do).
 //! - **SH-3** The target of a living edge, or of a dead one that owns it, exists when its inode belongs to this shard. A
@@ -16,7 +22,8 @@
 //! - **SH-5** The intervals `[created_at, died_at)` of one name do not overlap; the living one comes last. An interval is empty only if one
 //!   command has published and unlinked the file, from level 3 on.
 //! - **SH-6** A file is published (F) or in writing (E), never both; every span belongs to one.
-//! - **SH-7** The spans of a file begin at 0, leave no gap, sum to its size and have together its CRC. The pending span
+//! - **SH-7** The spans of a file begin at 0, leave no gap, sum to its size and have together its CRC; a file with pieces has
+//!   a second size and CRC for them. The pending span
 //!   of a file in writing begins at its size; that of copies of blocks holds just these. An expired file lists the blocks
 //!   that are not erased yet.
 //! - **SH-8** B holds, for every block service and file, how many blocks of the file's spans are there.
@@ -69,10 +76,12 @@ mod edges;
 mod garbage;
 pub mod level;
 pub mod list;
+mod loans;
 pub mod look;
 pub mod machine;
 mod ops;
 mod past;
+mod pieces;
 mod placement;
 mod places;
 pub mod prepare;

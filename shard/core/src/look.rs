@@ -83,6 +83,10 @@ pub fn instant(op: &Op) -> Time {
         Op::List(op) => op.at,
         Op::Stat(op) => op.at,
         Op::GetSpans(_)
+        | Op::GetPieces(_)
+        | Op::ListLoans(_)
+        | Op::GetLoanStates(_)
+        | Op::ListMarked(_)
         | Op::ListEden(_)
         | Op::StatEden(_)
         | Op::Check(_)

@@ -59,6 +59,7 @@ impl ShardMachine {
         let mut results = Vec::with_capacity(ops.len());
         for (instant, op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);
+            context.purged = pb::CollectReply::default();
             results.push(apply_one(&mut context, op)?);
         }
         context.finish()?;

@@ -78,6 +78,6 @@ fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
         owner: row.owner,
         was_in: row.was_in,
         keeps_all: retention::keeps_all(&own),
-        retention: own.retention,
+        retention: own.retention.filter(|retention| retention.kept.is_some()),
     }
 }

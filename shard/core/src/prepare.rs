@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX};
+use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::layout_name;
 use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, ShardId, Time, mac, pb};
@@ -54,6 +54,10 @@ pub fn prepare<T: Table + ?Sized>(
     if made > BATCH_OPS_MAX {
         return Err(ShardError::TooLarge.with(format_args!("{made} directories to make at once")));
     }
+    let shared: usize = write.ops.iter().map(pieces_and_loans).sum();
+    if shared > WRITE_PIECES_MAX {
+        return Err(ShardError::TooLarge.with(format_args!("{shared} pieces and loans at once")));
+    }
     let meta = read_meta(view).map_err(|error| ShardError::Internal.with(error))?;
     let mut preparation = Preparation { shard, view, now, entropy, cluster, level: meta.level };
     let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<Vec<_>, TableError>>();
@@ -68,6 +72,21 @@ pub fn prepare<T: Table + ?Sized>(
 fn held_files(op: &pb::WriteOp) -> usize {
     match &op.op {
         Some(Op::HoldFiles(hold)) => hold.files.len(),
+        _ => 0,
+    }
+}
+
+fn pieces_and_loans(op: &pb::WriteOp) -> usize {
+    let pieces =
+        |new: &Option<pb::NewPieces>| new.as_ref().map_or(0, |new| new.pieces.len().max(new.receipts.len()));
+    match &op.op {
+        Some(Op::PutSmall(op)) => pieces(&op.pieces),
+        Some(Op::LinkEden(op)) => pieces(&op.pieces),
+        Some(Op::ExtendEden(op)) => pieces(&op.pieces) + op.lenders.len(),
+        Some(Op::StartEden(op)) => op.lenders.len(),
+        Some(Op::Lend(op)) => op.loans.len(),
+        Some(Op::ReturnLoans(op)) => op.loans.len(),
+        Some(Op::ForgetGarbage(op)) => op.loans.len(),
         _ => 0,
     }
 }
@@ -257,7 +276,7 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             let key = self.cluster.key(service);
             key.is_some_and(|key| mac::matches(&mac::erase_proof(key, service, block), &proof))
         });
-        if op.blocks.is_empty() {
+        if op.blocks.is_empty() && op.loans.is_empty() {
             return Err(ShardError::BadProof.with("no block is proven to be erased"));
         }
         Ok(())

@@ -45,6 +45,18 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         })
     }
 
+    /// The file of `row` only appends to `before`, and inherits its `grows_from`. Only one file does, also after an undelete: so of two
+    /// files with the same `grows_from`, the shorter one is the beginning of the other.
+    pub fn grow(&mut self, before: InodeId, row: &mut pb::FileRow) -> Result<(), TableError> {
+        let key = schema::file_key(before);
+        let old: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
+        let Some(old) = old.filter(|old| before.is_file() && !old.continued && old.size <= row.size) else {
+            return Ok(());
+        };
+        row.grows_from = if old.grows_from == 0 { before.0 } else { old.grows_from };
+        self.put(key, &pb::FileRow { continued: true, ..old })
+    }
+
     /// What `file` continues: the regular file that it replaces, or nothing.
     fn line(&self, file: InodeId, replaced: Option<&pb::EdgeRow>) -> Result<Line, TableError> {
         let before = replaced.map(|edge| InodeId(edge.target)).filter(|before| before.is_file());

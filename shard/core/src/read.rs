@@ -12,7 +12,7 @@ use crate::context::{Stop, local, next_inode, read_meta};
 use crate::eden::{overdue, placed_blocks};
 use crate::ops::expire_eden;
 use crate::schema::{self, Key};
-use crate::{check, past};
+use crate::{check, past, pieces};
 
 /// A page ends when its entries have this many bytes, so that a reply fits a message with room for
 /// the last entry.
@@ -145,6 +145,9 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         changed_at: row.changed_at,
         born_at: 0,
         held_until: 0,
+        grows_from: 0,
+        own_size: None,
+        nameless: false,
         device: 0,
         later: false,
     }
@@ -168,16 +171,25 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         changed_at: row.changed_at,
         born_at: row.born_at,
         held_until: row.held_until,
+        grows_from: row.grows_from,
+        own_size: row.composition.map(|sums| sums.own_size),
+        nameless: row.nameless,
         device: row.device,
         later: false,
     }
 }
 
+/// The row of a published file of the view's shard, which may be nameless.
+pub(crate) fn file_row<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<pb::FileRow, Stop> {
+    let row = schema::get(view, &schema::file_key(file))?;
+    row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
+}
+
 /// Whether an inode of the view's shard was purged. One that is not made yet, as far as this replica has come, was not.
 pub(crate) fn is_gone<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<bool, TableError> {
     let key = if inode.is_directory() { schema::directory_key(inode) } else { schema::file_key(inode) };
-    if view.get(&key)?.is_some() {
-        return Ok(false);
+    if let Some(row) = view.get(&key)? {
+        return Ok(inode.is_file() && schema::decode::<pb::FileRow>(row)?.nameless);
     }
     let mut meta = read_meta(view)?;
     Ok(inode.kind().is_some_and(|kind| inode.counter() < *next_inode(&mut meta, kind)))
@@ -199,18 +211,21 @@ fn get_spans<T: Table + ?Sized>(
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(format_args!("inode {file}")).into());
     }
-    let pending = match view.get(&schema::file_key(file))? {
-        Some(_) => None,
-        None if op.in_writing => in_writing(view, file)?.pending,
+    let (own_size, pending) = match schema::get::<pb::FileRow, _>(view, &schema::file_key(file))? {
+        Some(row) => (row.composition.map(|sums| sums.own_size), None),
+        None if op.in_writing => (None, in_writing(view, file)?.pending),
         None => return Err(ShardError::NotFound.with(format_args!("inode {file}")).into()),
     };
+    if own_size.is_some() && !op.knows_pieces {
+        return Err(pieces::unknown_to_asker(file).into());
+    }
     let limit = page_limit(op.limit);
     let (mut spans, mut more) = spans(view, file, op.offset, limit, PAGE_BYTES)?;
     if let Some(pending) = pending.filter(|_| !more) {
         more = spans.len() == limit;
         spans.extend((!more).then_some(pending));
     }
-    Ok(pb::GetSpansReply { spans, more })
+    Ok(pb::GetSpansReply { spans, more, own_size })
 }
 
 /// The file, when it is being written and is to become a published one.
@@ -245,21 +260,25 @@ fn open<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<pb::Opened, Table
         let error = ShardError::NotFound.with(format_args!("inode {inode}"));
         return Ok(pb::Opened { error: Some(error), ..Default::default() });
     };
-    let (spans, more) = first_spans(view, &attributes)?;
-    Ok(pb::Opened { error: None, attributes: Some(attributes), spans, all_spans: !more })
+    let contents = first_contents(view, &attributes)?;
+    Ok(pb::Opened { attributes: Some(attributes), ..contents })
 }
 
-/// The first spans of an inode, and whether there are more: a help beside its attributes, so no more than
-/// [`FIRST_SPANS_BYTES`] of them.
-pub(crate) fn first_spans<T: Table + ?Sized>(
+/// The first spans and pieces of an inode: a help beside its attributes, so no more than [`FIRST_SPANS_BYTES`] of spans.
+pub(crate) fn first_contents<T: Table + ?Sized>(
     view: &T,
     attributes: &pb::Attributes,
-) -> Result<(Vec<pb::Span>, bool), TableError> {
+) -> Result<pb::Opened, TableError> {
     let inode = InodeId(attributes.inode);
-    if inode.is_directory() || attributes.size == 0 {
-        return Ok((Vec::new(), false));
+    let (spans, more) = match attributes.own_size.unwrap_or(attributes.size) {
+        0 => (Vec::new(), false),
+        _ => spans(view, inode, 0, PAGE_ENTRIES_MAX as usize, FIRST_SPANS_BYTES)?,
+    };
+    if attributes.own_size.is_none() {
+        return Ok(pb::Opened { spans, all_spans: !more, ..Default::default() });
     }
-    spans(view, inode, 0, PAGE_ENTRIES_MAX as usize, FIRST_SPANS_BYTES)
+    let composed = pb::Composed { spans, all_spans: !more, ..pieces::first(view, inode)? };
+    Ok(pb::Opened { composed: Some(composed), ..Default::default() })
 }
 
 /// The span that begins at `offset`.

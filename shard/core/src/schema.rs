@@ -11,6 +11,9 @@
 //! F file                   FileRow           published files and symlinks
 //! S file last              Span              `last` is the offset of its last byte: the span that holds
 //!                                            an offset is the first key not below it, one seek
+//! Q file last              PiecesRow         the contents of a file with pieces, up to 128 in a row; `last` as in S
+//! R lender borrower        LoanRow           loans of this shard's files to files of any shard
+//! V file                   MarkRow           files with pieces that the janitor should restripe
 //! E file                   EdenRow           files in writing, and what is left of those given up
 //! A inode until            PastAttributesRow what a change of attributes at that instant replaced; the last 16
 //! B block_service file     BlockCountRow     reverse index for migration
@@ -34,6 +37,9 @@ pub const LIVING: u8 = b'L';
 pub const DEAD: u8 = b'X';
 pub const FILE: u8 = b'F';
 pub const SPAN: u8 = b'S';
+pub const PIECES: u8 = b'Q';
+pub const LOAN: u8 = b'R';
+pub const MARK: u8 = b'V';
 pub const EDEN: u8 = b'E';
 pub const PAST_ATTRIBUTES: u8 = b'A';
 pub const BLOCKS: u8 = b'B';
@@ -101,6 +107,19 @@ pub fn file_key(file: InodeId) -> Vec<u8> {
 /// `last`: the offset of the span's last byte.
 pub fn span_key(file: InodeId, last: u64) -> Vec<u8> {
     two_ids(SPAN, file.0, last)
+}
+
+/// `last`: the offset of the last byte of the row's last piece.
+pub fn pieces_key(file: InodeId, last: u64) -> Vec<u8> {
+    two_ids(PIECES, file.0, last)
+}
+
+pub fn loan_key(lender: InodeId, borrower: InodeId) -> Vec<u8> {
+    two_ids(LOAN, lender.0, borrower.0)
+}
+
+pub fn mark_key(file: InodeId) -> Vec<u8> {
+    id_key(MARK, file.0)
 }
 
 pub fn eden_key(file: InodeId) -> Vec<u8> {
@@ -194,6 +213,10 @@ pub enum Key<'a> {
     Dead(InodeId, &'a [u8], Time),
     File(InodeId),
     Span(InodeId, u64),
+    Pieces(InodeId, u64),
+    /// Lender and borrower.
+    Loan(InodeId, InodeId),
+    Mark(InodeId),
     Eden(InodeId),
     PastAttributes(InodeId, Time),
     Blocks(BlockServiceId, InodeId),
@@ -234,6 +257,9 @@ impl<'a> Key<'a> {
             }
             FILE => only(Key::File(InodeId(first))),
             SPAN => Some(Key::Span(InodeId(first), then_u64()?)),
+            PIECES => Some(Key::Pieces(InodeId(first), then_u64()?)),
+            LOAN => Some(Key::Loan(InodeId(first), InodeId(then_u64()?))),
+            MARK => only(Key::Mark(InodeId(first))),
             EDEN => only(Key::Eden(InodeId(first))),
             PAST_ATTRIBUTES => Some(Key::PastAttributes(InodeId(first), Time(then_u64()?))),
             BLOCKS => Some(Key::Blocks(BlockServiceId(first), InodeId(then_u64()?))),
@@ -325,6 +351,9 @@ mod tests {
             ),
             (file_key(FILE_ID), "462020000000000003", Key::File(FILE_ID)),
             (span_key(FILE_ID, 255), "53202000000000000300000000000000ff", Key::Span(FILE_ID, 255)),
+            (pieces_key(FILE_ID, 255), "51202000000000000300000000000000ff", Key::Pieces(FILE_ID, 255)),
+            (loan_key(FILE_ID, DIR), "5220200000000000030020000000000102", Key::Loan(FILE_ID, DIR)),
+            (mark_key(FILE_ID), "562020000000000003", Key::Mark(FILE_ID)),
             (eden_key(FILE_ID), "452020000000000003", Key::Eden(FILE_ID)),
             (
                 past_attributes_key(FILE_ID, Time(5)),

@@ -137,17 +137,9 @@ pub(crate) fn combine(a: u32, b: u32, b_size: u64) -> u32 {
     hasher.finalize()
 }
 
-/// CRC-32 of `size` zero bytes, by doubling.
-pub(crate) fn crc_of_zeros(size: u32) -> u32 {
-    let (mut crc, mut power_crc, mut power) = (0, crc32fast::hash(&[0]), 1u64);
-    while power <= u64::from(size) {
-        if u64::from(size) & power != 0 {
-            crc = combine(crc, power_crc, power);
-        }
-        power_crc = combine(power_crc, power_crc, power);
-        power *= 2;
-    }
-    crc
+/// CRC-32 of `size` zero bytes. They only shift the register, which begins as all ones and is inverted at the end.
+pub(crate) fn crc_of_zeros(size: impl Into<u64>) -> u32 {
+    !combine(u32::MAX, 0, size.into())
 }
 
 #[cfg(test)]
@@ -156,10 +148,13 @@ mod tests {
 
     #[test]
     fn crcs_of_zeros() {
-        for size in [1, 2, 3, 7, 4096, 100_000] {
+        for size in [1u32, 2, 3, 7, 4096, 100_000] {
             assert_eq!(crc_of_zeros(size), crc32fast::hash(&vec![0; size as usize]), "{size}");
         }
-        assert_eq!(crc_of_zeros(0), 0);
+        assert_eq!(crc_of_zeros(0u32), 0);
+        for half in (0..62).map(|bit| 1u64 << bit) {
+            assert_eq!(crc_of_zeros(2 * half), combine(crc_of_zeros(half), crc_of_zeros(half), half));
+        }
     }
 
     #[test]

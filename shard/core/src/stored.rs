@@ -5,9 +5,9 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 
 use crate::context::Stop;
-use crate::counts;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
+use crate::{counts, pieces};
 
 /// Symlinks are left out: they are never in blocks.
 pub(crate) fn list_files<T: Table + ?Sized>(
@@ -25,10 +25,11 @@ pub(crate) fn list_files<T: Table + ?Sized>(
         }
         let Some(Key::File(file)) = Key::parse(key) else { return Err(not_a_key()) };
         let row: pb::FileRow = schema::decode(value.clone())?;
+        let (size, crc) = pieces::own_sums(&row);
         reply.files.push(pb::StoredFile {
             file: file.0,
-            size: row.size,
-            crc: row.crc,
+            size,
+            crc,
             scrubbed_at: row.scrubbed_at,
             created_at: row.created_at,
         });

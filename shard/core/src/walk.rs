@@ -187,9 +187,8 @@ fn describe<T: Table + ?Sized>(
     if walk.want_spans
         && let Some(attributes) = &attributes
     {
-        let (spans, more) = read::first_spans(view, attributes)?;
-        reply.spans = spans;
-        reply.all_spans = !more;
+        let first = read::first_contents(view, attributes)?;
+        (reply.spans, reply.all_spans, reply.composed) = (first.spans, first.all_spans, first.composed);
     }
     if walk.want_attributes {
         reply.attributes = attributes;

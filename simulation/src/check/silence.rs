@@ -67,7 +67,13 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, String> {
             continue;
         }
         for (file, cookie) in files {
-            let keep = Op::ExtendEden(pb::ExtendEden { file: file.0, cookie, certify: None, span: None });
+            let keep = Op::ExtendEden(pb::ExtendEden {
+                file: file.0,
+                cookie,
+                certify: None,
+                span: None,
+                ..Default::default()
+            });
             let until = calls.port.now() + PATIENCE;
             let results = calls.write(shard, vec![keep], until).await;
             let result = results.map_err(|_| "nobody answers a silent writer".to_owned())?;
@@ -84,7 +90,7 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, String> {
 async fn end(calls: &Calls, silent: Silent) -> Result<(), String> {
     let Written { eden, certify, .. } = silent.written;
     let (file, cookie) = (eden.file, eden.cookie);
-    let certify = Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None });
+    let certify = Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None, ..Default::default() });
     for op in [certify, Op::AbandonEden(pb::AbandonEden { file, cookie })] {
         let until = calls.port.now() + PATIENCE;
         let results = calls.write(InodeId(file).shard(), vec![op], until).await;

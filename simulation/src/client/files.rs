@@ -209,7 +209,13 @@ impl Calls {
                 }),
                 Some(eden) => {
                     let (file, cookie) = (eden.file, eden.cookie);
-                    Op::ExtendEden(pb::ExtendEden { file, cookie, certify: certify.take(), span })
+                    Op::ExtendEden(pb::ExtendEden {
+                        file,
+                        cookie,
+                        certify: certify.take(),
+                        span,
+                        ..Default::default()
+                    })
                 }
             };
             let placed = self.eden(beside, op, until).await?;
@@ -235,7 +241,7 @@ impl Calls {
     /// A block of a span of a file in writing is moved, as from a disk that is to be emptied. Its writer notices nothing.
     async fn move_written(&self, eden: &pb::EdenReply, until: u64) -> Result<(), FileError> {
         let file = InodeId(eden.file);
-        let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true };
+        let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true, knows_pieces: false };
         let janitor = self.with_secret();
         let spans = janitor.spans(op, until).await?.spans;
         let Some(span) = spans.get(self.port.below(spans.len().max(1))) else { return Ok(()) };
@@ -341,7 +347,7 @@ impl Calls {
         let mut contents = Vec::with_capacity(size as usize);
         while (contents.len() as u64) < size {
             let offset = contents.len() as u64;
-            let op = pb::GetSpans { file: file.0, offset, limit: 2, in_writing: false };
+            let op = pb::GetSpans { file: file.0, offset, limit: 2, in_writing: false, knows_pieces: false };
             let reply = self.spans(op, until).await?;
             // The file may have got other spans since the last page.
             let page = check_page(reply.spans, offset, true, size, !reply.more)

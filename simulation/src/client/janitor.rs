@@ -321,7 +321,13 @@ impl Janitor {
     /// Looks at the span again, and replaces what it must not keep.
     async fn repair(&mut self, key: SpanKey) -> Result<(), FileError> {
         let SpanKey { file, offset } = key;
-        let op = Read::GetSpans(pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false });
+        let op = Read::GetSpans(pb::GetSpans {
+            file: file.0,
+            offset,
+            limit: 1,
+            in_writing: false,
+            knows_pieces: false,
+        });
         let Ok(ShardAnswer::GetSpans(reply)) = self.calls.read(file.shard(), op, self.until()).await? else {
             return Ok(());
         };
@@ -354,7 +360,7 @@ impl Janitor {
     async fn sweep(&self, shard: ShardId) -> Result<usize, GaveUp> {
         let (mut after_file, mut count) = (0, 0);
         loop {
-            let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100 });
+            let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100, with_loans: false });
             let Ok(ShardAnswer::ListGarbage(page)) = self.calls.read(shard, op, self.until()).await? else {
                 return Ok(count);
             };
@@ -363,7 +369,7 @@ impl Janitor {
             count += page.blocks.len();
             let erased = self.erase(page.blocks).await;
             if !erased.is_empty() {
-                let op = Op::ForgetGarbage(pb::ForgetGarbage { blocks: erased });
+                let op = Op::ForgetGarbage(pb::ForgetGarbage { blocks: erased, loans: Vec::new() });
                 self.calls.write(shard, vec![op], self.until()).await?;
             }
             if !page.more {

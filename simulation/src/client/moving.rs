@@ -161,7 +161,8 @@ impl Workload {
     async fn try_move(&self, calls: &Calls, until: u64) -> Result<(), FileError> {
         let Some(file) = self.any_file(calls, until).await? else { return Ok(()) };
         let inode = InodeId(file.file);
-        let op = pb::GetSpans { file: file.file, offset: 0, limit: 0, in_writing: false };
+        let op =
+            pb::GetSpans { file: file.file, offset: 0, limit: 0, in_writing: false, knows_pieces: false };
         let spans = calls.spans(op, until).await?.spans;
         let in_blocks: Vec<&pb::Span> = spans.iter().filter(|span| span.blocks.is_some()).collect();
         if in_blocks.is_empty() {

@@ -200,6 +200,7 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
         | ShardError::NoAttribute
         | ShardError::NotWriter
         | ShardError::Expired
+        | ShardError::NoLender
         | ShardError::BadSpan
         | ShardError::BadProof
         | ShardError::Collected => CrossdirError::Internal,

@@ -14,65 +14,49 @@ use crate::ops::purge_file;
 use crate::removal;
 use crate::schema::{self, ShardTable};
 
-/// What became of an entry.
-enum Collected {
-    Left,
-    /// With a file of this size.
-    File(u64),
-    /// It owned a directory or nothing, or is gone already.
-    Name,
-}
-
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Collect) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let order = removal::order(op.removal.as_ref())?;
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("what is to be collected").into());
     }
-    let mut reply = pb::CollectReply::default();
+    let mut left = Vec::new();
     for (index, death) in (0..).zip(&op.deaths) {
-        match collect(context, directory, death, &order)? {
-            Collected::Left => reply.left.push(index),
-            Collected::File(bytes) => {
-                reply.files += 1;
-                reply.bytes = reply.bytes.saturating_add(bytes);
-            }
-            Collected::Name => {}
+        if !collect(context, directory, death, &order)? {
+            left.push(index);
         }
     }
-    Ok(pb::write_result::Result::Collect(reply))
+    Ok(pb::write_result::Result::Collect(pb::CollectReply { left, ..context.purged }))
 }
 
+/// Returns whether the entry is gone.
 fn collect<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     directory: InodeId,
     named: &pb::CollectedDeath,
     order: &pb::Removal,
-) -> Result<Collected, Stop> {
+) -> Result<bool, Stop> {
     let death = Death { directory, name: &named.name, died_at: Time(named.died_at) };
     let row = match context.dead_edge(death, named.target, TransactionId(0)) {
         Ok(row) => row,
-        Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(Collected::Name),
-        Err(Stop::Refused(_)) => return Ok(Collected::Left),
+        Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(true),
+        Err(Stop::Refused(_)) => return Ok(false),
         Err(error) => return Err(error),
     };
     let target = InodeId(row.target);
     if (row.owned && target.shard() != context.shard) || !context.may_collect(&row, death.died_at, order)? {
-        return Ok(Collected::Left);
+        return Ok(false);
     }
-    let mut collected = Collected::Name;
     if row.owned && target.is_directory() {
         if !may_collect_directory(context, target)? {
-            return Ok(Collected::Left);
+            return Ok(false);
         }
         context.delete_directory(target)?;
     } else if row.owned {
-        let file: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(target))?;
-        collected = Collected::File(file.map_or(0, |file| file.size));
         purge_file::purge(context, target)?;
     }
     context.purge_edge(death, &row, order)?;
-    Ok(collected)
+    Ok(true)
 }
 
 /// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and fails there if it is gone.

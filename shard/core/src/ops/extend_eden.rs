@@ -1,4 +1,4 @@
-//! ExtendEden: completes the span in progress, places the next one; with neither, only pushes the
+//! ExtendEden: completes the span in progress, adds pieces and lenders, places the next span; with none of these, only pushes the
 //! deadline out. CertifyEarly: only completes the span.
 
 use eggs_machine::Table;
@@ -14,13 +14,16 @@ pub(crate) fn apply<T: Table + ?Sized>(
 ) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
+    let size = row.size + certified.as_ref().map_or(0, |span| u64::from(span.size));
     if let Some(new) = &op.span {
         if row.pending.is_some() {
             return Err(ShardError::BadSpan.with("a span is still in progress").into());
         }
-        let size = row.size + certified.as_ref().map_or(0, |span| u64::from(span.size));
         check_place(new, size, &choices.block_services)?;
     }
+    let pieces = context.accept_pieces(file, &mut row, size, op.pieces.as_ref())?;
+    context.list_lenders(&mut row, &op.lenders)?;
+    context.add_pieces(file, &pieces)?;
     if let Some(span) = certified {
         context.append(file, &mut row, span)?;
     }
@@ -33,5 +36,5 @@ pub(crate) fn certify_early<T: Table + ?Sized>(
     pb::CertifyEarly { file, cookie, certify }: pb::CertifyEarly,
     choices: &pb::ChosenOp,
 ) -> Answer {
-    apply(context, pb::ExtendEden { file, cookie, certify, span: None }, choices)
+    apply(context, pb::ExtendEden { file, cookie, certify, span: None, ..Default::default() }, choices)
 }

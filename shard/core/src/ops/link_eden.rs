@@ -18,7 +18,9 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let old = context.replaceable(directory, &op.name, file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &op.name)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
-    let (size, crc) = sums(&row, certified.as_ref())?;
+    let own = sums(&row, certified.as_ref())?;
+    let pieces = context.accept_pieces(file, &mut row, own.0, op.pieces.as_ref())?;
+    let (size, crc) = row.composition.map_or(own, |sums| (sums.size, sums.crc));
     if (size, crc) != (op.size, op.crc) {
         let what = format_args!(
             "{size} bytes with CRC {crc:#010x} were written, not {} with {:#010x}",
@@ -30,8 +32,13 @@ pub(crate) fn apply<T: Table + ?Sized>(
     if let Some(span) = certified {
         context.append(file, &mut row, span)?;
     }
-    let (attributes, more) = (row.attributes.unwrap_or_default(), row.more.unwrap_or_default());
-    let published = context.published(file, row.created_at, (size, crc), attributes, more, old.as_ref())?;
+    let (attributes, more) = (row.attributes.unwrap_or_default(), row.more.take().unwrap_or_default());
+    let mut published = context.published(file, row.created_at, own, attributes, more, old.as_ref())?;
+    context.add_pieces(file, &pieces)?;
+    context.publish_pieces(file, &mut published, row, (directory, &op.name))?;
+    if op.appends {
+        context.grow(InodeId(op.expected), &mut published)?;
+    }
     context.put(schema::file_key(file), &published)?;
     context.tx.delete(schema::eden_key(file))?;
     let reply = context.link(directory, &op.name, file, old.as_ref(), None)?;
@@ -40,16 +47,17 @@ pub(crate) fn apply<T: Table + ?Sized>(
 }
 
 /// Blocks that were replaced while the file was written may hold bytes: they stay listed under an
-/// eden file of their own that has already expired.
+/// eden file of their own that has already expired. So do the loans that no piece has used.
 fn keep_garbage<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     file: InodeId,
     row: &mut pb::EdenRow,
 ) -> Result<(), Stop> {
-    if row.garbage.is_empty() {
+    if row.garbage.is_empty() && row.unused_lenders.is_empty() {
         return Ok(());
     }
     let id = context.new_inode(InodeType::File)?;
+    row.lenders.retain(|lender| row.unused_lenders.binary_search(lender).is_err());
     let left = pb::EdenRow {
         cookie: row.cookie,
         deadline: context.time.0,
@@ -57,6 +65,8 @@ fn keep_garbage<T: Table + ?Sized>(
         created_at: context.time.0,
         expired: true,
         garbage: std::mem::take(&mut row.garbage),
+        borrower: if row.unused_lenders.is_empty() { 0 } else { file.0 },
+        lenders: std::mem::take(&mut row.unused_lenders),
         ..Default::default()
     };
     Ok(context.put(schema::eden_key(id), &left)?)

@@ -1,13 +1,14 @@
 //! PurgeFile, a step: a file or symlink that no edge owns any more goes for good.
 //!
 //! It becomes what a writer who died leaves behind: an expired eden file, which lists its blocks until they are erased.
-//! One without blocks is gone at once.
+//! One without blocks is gone at once. One with loans stays, nameless, until the last of them ends (LN-1).
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema::{self, ShardTable};
+use crate::{garbage, pieces};
 
 /// Spans without blocks that go at once; with more of them a file is left for the eraser.
 const SPANS_AT_ONCE: usize = 64;
@@ -29,31 +30,72 @@ pub(crate) fn purge<T: Table + ?Sized>(
     file: InodeId,
 ) -> Result<(), TableError> {
     let key = schema::file_key(file);
-    let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else { return Ok(()) };
+    let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else {
+        context.purged.files += 1;
+        return Ok(());
+    };
+    if !context.may_be_lent(file, &row)? {
+        let lenders = remove(context, file, row)?;
+        return purge_unlent(context, lenders);
+    }
+    context.purged.lent_files += 1;
+    context.purged.lent_bytes = context.purged.lent_bytes.saturating_add(pieces::own_sums(&row).0);
+    context.forget_attributes(file)?;
+    context.put(key, &pb::FileRow { nameless: true, xattrs: Vec::new(), ..row })
+}
+
+/// Purges those of the files that are nameless and have no loans, and then their lenders in the same way.
+pub(crate) fn purge_unlent<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    mut files: Vec<InodeId>,
+) -> Result<(), TableError> {
+    while let Some(file) = files.pop() {
+        if let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &schema::file_key(file))?
+            && row.nameless
+            && !context.may_be_lent(file, &row)?
+        {
+            files.extend(remove(context, file, row)?);
+        }
+    }
+    Ok(())
+}
+
+/// Makes garbage of a published file. Returns the lenders that have lost a loan by that.
+fn remove<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    file: InodeId,
+    row: pb::FileRow,
+) -> Result<Vec<InodeId>, TableError> {
     let spans = context.tx.first_rows(schema::SPAN, file.0, SPANS_AT_ONCE + 1)?;
     let mut left = spans.len() > SPANS_AT_ONCE;
     for (_, span) in &spans {
         left |= schema::decode::<pb::Span>(span.clone())?.blocks.is_some();
     }
-    context.tx.delete(key)?;
+    context.tx.delete(schema::file_key(file))?;
     context.forget_attributes(file)?;
-    if !left {
-        for (key, _) in spans {
-            context.tx.delete(key)?;
-        }
-        context.count_gone(file);
-        return Ok(());
+    match left {
+        true => context.count_file(file, -1)?,
+        false => spans.into_iter().try_for_each(|(key, _)| context.tx.delete(key))?,
     }
-    context.count_file(file, -1)?;
-    let eden = pb::EdenRow {
+    let (size, crc) = pieces::own_sums(&row);
+    context.purged.files += 1;
+    context.purged.bytes = context.purged.bytes.saturating_add(size);
+    let mut eden = pb::EdenRow {
         cookie: NO_WRITER,
         deadline: context.time.0,
         note: "purged".to_owned(),
         created_at: row.created_at,
-        size: row.size,
-        crc: row.crc,
+        size,
+        crc,
         expired: true,
+        composition: row.composition,
+        lenders: row.lenders,
         ..Default::default()
     };
-    context.put(schema::eden_key(file), &eden)
+    let lenders = context.stop_borrowing(file, &mut eden)?;
+    match left || garbage::is_listed_in(&eden) {
+        true => context.put(schema::eden_key(file), &eden)?,
+        false => context.count_gone(file),
+    }
+    Ok(lenders)
 }

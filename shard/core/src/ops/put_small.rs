@@ -17,6 +17,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     expect(op.expected, old.as_ref(), &op.name)?;
     let more = xattrs::of_new(op.more.unwrap_or_default())?;
     let special = SpecialFile::from_number(op.special_file);
+    let mut written = pb::EdenRow::default();
+    let pieces = context.accept_pieces(some_file, &mut written, op.bytes.len() as u64, op.pieces.as_ref())?;
     let file = context.new_inode(kind)?;
     let file = special.map_or(file, |special| file.of_special_file(special));
     let attributes = op.attributes.unwrap_or_default();
@@ -26,9 +28,14 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     if special.is_some_and(SpecialFile::is_device) {
         row.device = op.device;
     }
+    context.add_pieces(file, &pieces)?;
+    context.publish_pieces(file, &mut row, written, (directory, &op.name))?;
+    if op.appends && file.is_file() {
+        context.grow(InodeId(op.expected), &mut row)?;
+    }
     context.put_new(schema::file_key(file), &row);
     if !op.bytes.is_empty() {
-        context.put_new(schema::span_key(file, row.size - 1), &span::inline(op.bytes, crc));
+        context.put_new(schema::span_key(file, sums.0 - 1), &span::inline(op.bytes, crc));
     }
     // A name that goes from one file to the next must not be missing from the past in between.
     let placeholder = op.placeholder && old.as_ref().is_none_or(|old| old.placeholder);
@@ -41,6 +48,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
 fn check_contents(op: &pb::PutSmall) -> Result<InodeType, pb::Error> {
     if op.placeholder && (op.special_file != 0 || !op.bytes.is_empty()) {
         return Err(ShardError::Malformed.with("a placeholder that is not an empty file"));
+    }
+    if op.pieces.is_some() && (op.placeholder || op.symlink || op.special_file != 0) {
+        return Err(ShardError::Malformed.with("pieces in what is not a regular file"));
     }
     if op.special_file != 0 {
         let is_known = SpecialFile::from_number(op.special_file).is_some();

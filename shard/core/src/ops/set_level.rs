@@ -1,8 +1,8 @@
 //! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can ([`crate::level`]).
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
-use eggs_proto::{InodeId, pb, retention};
+use eggs_proto::limits::{LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::{InodeId, pb, policy, retention};
 
 use super::count_spans;
 use crate::context::{Answer, Context, done};
@@ -24,7 +24,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     done()
 }
 
-/// The policy that a new cluster begins with, if people have not been faster.
+/// The policies that a new cluster begins with, if people have not been faster.
 fn keep<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, keep_ns: u64) -> Result<(), TableError> {
     let key = schema::directory_key(InodeId::ROOT);
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
@@ -32,7 +32,11 @@ fn keep<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, keep_ns: u64) -> Re
     if policies.snapshot.is_none() && policies.retention.is_none() {
         let kept = pb::Kept { keep_ns: Some(keep_ns), ..pb::Kept::default() };
         policies.snapshot = retention::to_snapshot(&kept);
-        policies.retention = Some(pb::Retention { kept: Some(kept), before: Vec::new() });
+        policies.retention = Some(pb::Retention { kept: Some(kept), before: Vec::new(), share: None });
+    }
+    // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know pieces.
+    if context.meta().level >= LEVEL_LOANS {
+        policy::set_share(&mut policies, Some(true));
     }
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     context.put(key, &row)

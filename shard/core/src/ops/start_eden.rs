@@ -23,7 +23,6 @@ pub(crate) fn apply<T: Table + ?Sized>(
         check_place(span, 0, &choices.block_services)?;
     }
     let more = op.more.map(xattrs::of_new).transpose()?;
-    let file = context.new_inode(InodeType::File)?;
     let mut row = pb::EdenRow {
         cookie: choices.cookie,
         note: cut_note(op.note),
@@ -32,6 +31,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
         more,
         ..Default::default()
     };
+    context.list_lenders(&mut row, &op.lenders)?;
+    let file = context.new_inode(InodeType::File)?;
     let blocks = context.place(file, &mut row, op.span, &choices.block_services)?;
     Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
 }

@@ -1,14 +1,16 @@
 //! SwapContents: the spans of an eden file take the place of a published file's, whose contents are the same. What the file
-//! had becomes the eden file's, which has no writer any more: its blocks are garbage.
+//! had becomes the eden file's, which has no writer any more: its blocks and loans are garbage. A file with pieces becomes plain.
 
 use eggs_machine::{Row, Table, TableError};
-use eggs_proto::limits::SWAP_SPANS_MAX;
+use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done};
-use crate::counts;
 use crate::eden::sums;
+use crate::ops::purge_file::purge_unlent;
+use crate::read::file_row;
 use crate::schema::{self, Key, ShardTable};
+use crate::{counts, pieces};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -20,9 +22,12 @@ pub(crate) fn apply<T: Table + ?Sized>(
     if file.kind() != Some(InodeType::File) {
         return Err(ShardError::Malformed.with(format_args!("{file} is no file")).into());
     }
-    let published: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
-    let published = published.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")))?;
+    let mut published = file_row(&*context.tx, file)?;
     let (eden, mut row) = context.writing(op.eden, op.cookie)?;
+    if row.composition.is_some() || !row.lenders.is_empty() {
+        // They could be of a file that borrows from this one (LN-3).
+        return Err(ShardError::BadSpan.with(format_args!("pieces for the contents of {file}")).into());
+    }
     let certified = context.certified(eden, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let (size, crc) = sums(&row, certified.as_ref())?;
     if (size, crc) != (published.size, published.crc) {
@@ -41,9 +46,16 @@ pub(crate) fn apply<T: Table + ?Sized>(
     [file, eden].into_iter().try_for_each(|file| context.count_file(file, -1))?;
     exchange(context, file, &old, eden, &new)?;
     [file, eden].into_iter().try_for_each(|file| context.count_file(file, 1))?;
+    (row.size, row.crc) = pieces::own_sums(&published);
+    context.drop_pieces(file, &mut published.composition, pieces::ROWS_MAX)?;
+    let lenders = context.end_loans(file, &mut published.lenders, LENDERS_MAX)?;
+    if !published.lenders.is_empty() {
+        (row.borrower, row.lenders) = (file.0, std::mem::take(&mut published.lenders));
+    }
     // Nobody has looked at the new blocks yet.
     context.put(schema::file_key(file), &pb::FileRow { scrubbed_at: 0, ..published })?;
     context.expire(eden, row)?;
+    purge_unlent(context, lenders)?;
     done()
 }
 
@@ -53,10 +65,10 @@ fn spans<T: Table + ?Sized>(
     file: InodeId,
     more: usize,
 ) -> Result<Vec<Row>, Stop> {
-    let rows = context.tx.first_rows(schema::SPAN, file.0, SWAP_SPANS_MAX + 1)?;
-    if rows.len() + more > SWAP_SPANS_MAX {
-        let what =
-            format_args!("{file} has more than {SWAP_SPANS_MAX} spans, which is what can be swapped at once");
+    let limit = if context.meta().level < LEVEL_LOANS { SWAP_SPANS_BEFORE_LOANS } else { SWAP_SPANS_MAX };
+    let rows = context.tx.first_rows(schema::SPAN, file.0, limit + 1)?;
+    if rows.len() + more > limit {
+        let what = format_args!("{file} has more than {limit} spans, which is what can be swapped at once");
         return Err(ShardError::TooLarge.with(what).into());
     }
     Ok(rows)

@@ -73,7 +73,7 @@ fn an_entry_goes_with_its_file_and_the_past_says_so() {
     let death = dead(&shard, ROOT);
     shard.now += 2 * HOUR;
     let order = order(&shard, &[], shard.now);
-    let went = pb::CollectReply { files: 1, bytes: 5, left: vec![] };
+    let went = pb::CollectReply { files: 1, bytes: 5, left: vec![], ..Default::default() };
     assert_eq!(collect(&mut shard, &order, &death), went);
     assert_eq!((shard.stat(file), dead(&shard, ROOT)), (None, vec![]));
     let before = shard.rows();

@@ -131,7 +131,8 @@ fn a_purged_file_leaves_its_blocks_to_the_eraser_and_nothing_else() {
     );
     // Nobody writes to it again, with whatever cookie.
     for cookie in [placed.cookie, 1] {
-        let extend = pb::ExtendEden { file: placed.file, cookie, certify: None, span: None };
+        let extend =
+            pb::ExtendEden { file: placed.file, cookie, certify: None, span: None, ..Default::default() };
         assert!(matches!(shard.refused(Op::ExtendEden(extend)), ShardError::Expired | ShardError::NotWriter));
     }
     assert_eq!(shard.refused(purge(ROOT, &death)), ShardError::NotFound);

@@ -24,7 +24,7 @@ fn erase(garbage: &[pb::GarbageBlock]) -> Vec<pb::ErasedBlock> {
 }
 
 fn forget(blocks: Vec<pb::ErasedBlock>) -> Op {
-    Op::ForgetGarbage(pb::ForgetGarbage { blocks })
+    Op::ForgetGarbage(pb::ForgetGarbage { blocks, loans: Vec::new() })
 }
 
 /// A file in writing of two spans in blocks and one pending, abandoned; 6 blocks each.
@@ -37,6 +37,7 @@ fn abandoned(shard: &mut Shard) -> u64 {
             cookie,
             certify: Some(pb::CertifySpan { offset, proofs: Shard::proofs(&eden.blocks) }),
             span: Some(blocks_span(offset + 1000, 1000, 1, 4, 2)),
+            ..Default::default()
         })));
     }
     shard.ok(Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes: vec![3], avoid: vec![] }));
@@ -195,13 +196,20 @@ fn what_has_no_blocks_goes_as_well() {
             cookie,
             certify: None,
             span: Some(zeros_span(offset, 1)),
+            ..Default::default()
         }));
         offset += 1;
     }
     let span = Some(blocks_span(offset, 1000, 1, 4, 2));
-    let placed = eden(shard.ok(Op::ExtendEden(pb::ExtendEden { file: id, cookie, certify: None, span })));
+    let placed = eden(shard.ok(Op::ExtendEden(pb::ExtendEden {
+        file: id,
+        cookie,
+        certify: None,
+        span,
+        ..Default::default()
+    })));
     let certify = Some(pb::CertifySpan { offset, proofs: Shard::proofs(&placed.blocks) });
-    shard.ok(Op::ExtendEden(pb::ExtendEden { file: id, cookie, certify, span: None }));
+    shard.ok(Op::ExtendEden(pb::ExtendEden { file: id, cookie, certify, span: None, ..Default::default() }));
     shard.ok(Op::AbandonEden(pb::AbandonEden { file: id, cookie }));
     let nothing = shard.garbage();
     assert_eq!(nothing.len(), 1);

@@ -34,6 +34,7 @@ fn sample() -> Shard {
         cookie: file.cookie,
         certify: Some(pb::CertifySpan { offset: 0, proofs: vec![] }),
         span: Some(blocks_span(10, 4, 2, 2, 0)),
+        ..Default::default()
     });
     let proven: Vec<u64> = file.blocks.iter().map(|block| block.block).collect();
     answer(&shard.apply(&choose(extend, &[7, 2], &proven))[0]).unwrap();

@@ -126,10 +126,17 @@ fn client_ops() -> impl Strategy<Value = Op> {
     );
     prop_oneof![
         (ids(), attributes(), new_spans(), more()).prop_map(|(directory, attributes, span, more)| {
-            Op::StartEden(pb::StartEden { directory, attributes, note: "é".repeat(900), span, more })
+            Op::StartEden(pb::StartEden {
+                directory,
+                attributes,
+                note: "é".repeat(900),
+                span,
+                more,
+                lenders: Vec::new(),
+            })
         }),
         (ids(), times(), certifications(), new_spans()).prop_map(|(file, cookie, certify, span)| {
-            Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span })
+            Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span, ..Default::default() })
         }),
         (ids(), times(), prop::collection::vec(numbers(), 0..4)).prop_map(|(file, cookie, indexes)| {
             Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid: vec![1] })
@@ -392,7 +399,10 @@ fn janitor_ops() -> impl Strategy<Value = Op> {
                 let proof = proofs.into_iter().next().unwrap_or_default();
                 pb::ErasedBlock { file, block_service, block, proof }
             };
-            Op::ForgetGarbage(pb::ForgetGarbage { blocks: blocks.into_iter().map(erased).collect() })
+            Op::ForgetGarbage(pb::ForgetGarbage {
+                blocks: blocks.into_iter().map(erased).collect(),
+                loans: Vec::new(),
+            })
         }),
     ]
 }
@@ -404,7 +414,7 @@ fn reads() -> impl Strategy<Value = Read> {
             false => Read::Stat(pb::Stat { inode: id, at: time }),
         }),
         (ids(), times(), numbers(), any::<bool>()).prop_map(|(file, offset, limit, in_writing)| {
-            Read::GetSpans(pb::GetSpans { file, offset, limit, in_writing })
+            Read::GetSpans(pb::GetSpans { file, offset, limit, in_writing, knows_pieces: false })
         }),
         (ids(), any::<bool>(), names(), prop::array::uniform4(times()), numbers(), names()).prop_map(
             |(directory, dead, after_name, [after_died_at, at, since, until], limit, prefix)| {
@@ -428,8 +438,11 @@ fn reads() -> impl Strategy<Value = Read> {
         (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListEden(pb::ListEden { after_file, limit })),
         (ids(), numbers())
             .prop_map(|(after_file, limit)| Read::ListFiles(pb::ListFiles { after_file, limit })),
-        (ids(), numbers())
-            .prop_map(|(after_file, limit)| Read::ListGarbage(pb::ListGarbage { after_file, limit })),
+        (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListGarbage(pb::ListGarbage {
+            after_file,
+            limit,
+            with_loans: false
+        })),
         (times(), ids(), numbers()).prop_map(|(block_service, after_file, limit)| {
             Read::ListServiceFiles(pb::ListServiceFiles { block_service, after_file, limit })
         }),

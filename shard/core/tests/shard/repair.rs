@@ -281,8 +281,20 @@ fn replacements_that_cannot_be() {
     let (file, cookie) = (placed.file, placed.cookie);
     for op in [
         publish(&placed, certify.clone(), "copies", 1000, 77),
-        Op::ExtendEden(pb::ExtendEden { file, cookie, certify: certify.clone(), span: None }),
-        Op::ExtendEden(pb::ExtendEden { file, cookie, certify: None, span: Some(zeros_span(0, 5)) }),
+        Op::ExtendEden(pb::ExtendEden {
+            file,
+            cookie,
+            certify: certify.clone(),
+            span: None,
+            ..Default::default()
+        }),
+        Op::ExtendEden(pb::ExtendEden {
+            file,
+            cookie,
+            certify: None,
+            span: Some(zeros_span(0, 5)),
+            ..Default::default()
+        }),
         Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes: vec![0], avoid: vec![] }),
         swap_contents(inline, &placed, certify),
     ] {
@@ -360,6 +372,7 @@ fn contents_of_every_kind_are_swapped() {
         cookie: two.cookie,
         certify: None,
         span: Some(zeros_span(12, 10)),
+        ..Default::default()
     }));
     shard.ok(swap_contents(file, &two, None));
     shard.verify();
@@ -398,6 +411,7 @@ fn too_many_spans_are_not_swapped() {
             cookie: long.cookie,
             certify: None,
             span,
+            ..Default::default()
         }));
     }
     let crc = crc(&[0; 1025]);
@@ -514,7 +528,8 @@ fn services_that_are_gone_take_nothing() {
 
 /// Whoever empties a disk sees the spans of files in writing, the one in progress too.
 fn in_writing(shard: &Shard, file: u64) -> Vec<pb::Span> {
-    let op = Read::GetSpans(pb::GetSpans { file, offset: 0, limit: 0, in_writing: true });
+    let op =
+        Read::GetSpans(pb::GetSpans { file, offset: 0, limit: 0, in_writing: true, knows_pieces: false });
     assert!(op.needs().secret, "nobody else sees half a file");
     match shard.read(op) {
         Reply::GetSpans(reply) => reply.spans,
@@ -542,7 +557,7 @@ fn a_disk_is_emptied_under_a_writer_who_notices_nothing() {
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 5, 4, 2)))));
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&file.blocks) });
     let span = Some(blocks_span(1000, 1000, 6, 4, 2));
-    let extend = pb::ExtendEden { file: file.file, cookie: file.cookie, certify, span };
+    let extend = pb::ExtendEden { file: file.file, cookie: file.cookie, certify, span, ..Default::default() };
     let second = eden(shard.ok(Op::ExtendEden(extend)));
     let spans = in_writing(&shard, file.file);
     assert_eq!(spans.iter().map(|span| span.offset).collect::<Vec<_>>(), [0, 1000]);

@@ -43,6 +43,7 @@ fn write(
             cookie: file.cookie,
             certify,
             span,
+            ..Default::default()
         })));
         certify = Some(pb::CertifySpan { offset, proofs: Shard::proofs(&file.blocks) });
     }
@@ -156,7 +157,7 @@ proptest! {
                     let (file, cookie) = (eden.file, eden.cookie);
                     let early = Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify: certify.clone() });
                     prop_assert_eq!(shard.one(early.clone()).1.is_ok(), n >= raised_at);
-                    shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None }));
+                    shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None, ..Default::default() }));
                     prop_assert_eq!(shard.one(early).1.is_ok(), n >= raised_at, "when it comes late");
                     open.push(eden);
                 }
@@ -192,7 +193,8 @@ fn an_early_certification_does_no_harm_after_the_next_span() {
     let (pb::EdenReply { file, cookie, .. }, certify) = write(&mut shard, 1, (4, 2));
     let early = Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify: certify.clone() });
     let span = Some(blocks_span(1000, 1000, crc(&[0; 1000]), 4, 2));
-    let next = eden(shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span })));
+    let next =
+        eden(shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span, ..Default::default() })));
     assert_eq!(shard.refused(early), ShardError::BadSpan);
     let certify = Some(pb::CertifySpan { offset: 1000, proofs: Shard::proofs(&next.blocks) });
     shard.ok(publish(&next, certify, "file", 2000, crc(&[0; 2000])));

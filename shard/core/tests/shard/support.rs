@@ -252,7 +252,13 @@ impl Shard {
     }
 
     pub fn spans(&self, file: u64) -> Vec<pb::Span> {
-        match self.read(Read::GetSpans(pb::GetSpans { file, offset: 0, limit: 0, in_writing: true })) {
+        match self.read(Read::GetSpans(pb::GetSpans {
+            file,
+            offset: 0,
+            limit: 0,
+            in_writing: true,
+            knows_pieces: false,
+        })) {
             Reply::GetSpans(reply) => reply.spans,
             other => panic!("{other:?}"),
         }
@@ -266,7 +272,7 @@ impl Shard {
     /// A page of garbage, signed.
     pub fn garbage_page(&self, after_file: u64, limit: u32) -> pb::ListGarbageReply {
         let Reply::ListGarbage(mut reply) =
-            self.read(Read::ListGarbage(pb::ListGarbage { after_file, limit }))
+            self.read(Read::ListGarbage(pb::ListGarbage { after_file, limit, with_loans: false }))
         else {
             panic!("no garbage")
         };

@@ -14,7 +14,13 @@ use prost::Message;
 use crate::support::*;
 
 fn extend(eden: &pb::EdenReply, certify: Option<pb::CertifySpan>, span: Option<pb::NewSpan>) -> Op {
-    Op::ExtendEden(pb::ExtendEden { file: eden.file, cookie: eden.cookie, certify, span })
+    Op::ExtendEden(pb::ExtendEden {
+        file: eden.file,
+        cookie: eden.cookie,
+        certify,
+        span,
+        ..Default::default()
+    })
 }
 
 fn publish(eden: &pb::EdenReply, certify: Option<pb::CertifySpan>, size: u64, crc: u32) -> Op {
@@ -36,7 +42,13 @@ fn certify(offset: u64, placed: &[pb::PlacedBlock]) -> Option<pb::CertifySpan> {
 }
 
 fn spans(shard: &Shard, file: u64, offset: u64) -> Vec<pb::Span> {
-    match shard.read(Read::GetSpans(pb::GetSpans { file, offset, limit: 0, in_writing: false })) {
+    match shard.read(Read::GetSpans(pb::GetSpans {
+        file,
+        offset,
+        limit: 0,
+        in_writing: false,
+        knows_pieces: false,
+    })) {
         Reply::GetSpans(reply) => reply.spans,
         other => panic!("{other:?}"),
     }

@@ -31,6 +31,7 @@ impl Requests {
             retention: this.some(|this| pb::Retention {
                 kept: this.kept(),
                 before: this.many(|this| pb::FormerKept { kept: this.kept(), until: this.u64() }),
+                share: None,
             }),
         })
     }
@@ -81,12 +82,14 @@ impl Requests {
                 note: "hostile".repeat(self.rng.random_range(0..300)),
                 span: self.span(),
                 more: self.more(),
+                lenders: Vec::new(),
             }),
             1 => WriteOp::ExtendEden(pb::ExtendEden {
                 file,
                 cookie,
                 certify: self.certify(),
                 span: self.span(),
+                ..Default::default()
             }),
             2 => WriteOp::ReplaceBlocks(pb::ReplaceBlocks {
                 file,
@@ -104,6 +107,7 @@ impl Requests {
                 size: self.u64(),
                 crc: self.u32(),
                 expected: self.u64(),
+                ..Default::default()
             }),
             4 => WriteOp::AbandonEden(pb::AbandonEden { file, cookie }),
             5 => WriteOp::PutSmall(pb::PutSmall {
@@ -118,6 +122,7 @@ impl Requests {
                 special_file: if self.rng.random_bool(0.9) { 0 } else { self.rng.random_range(0..16) },
                 device: self.u32(),
                 placeholder: self.rng.random_bool(0.1),
+                ..Default::default()
             }),
             6 => WriteOp::Rename(pb::Rename { directory, old_name: name, new_name: self.name(), replace }),
             7 => WriteOp::Unlink(pb::Unlink { directory, name, expected: self.u64() }),
@@ -333,6 +338,7 @@ impl Requests {
                 offset: self.u64(),
                 limit: self.u32(),
                 in_writing: self.rng.random(),
+                knows_pieces: false,
             }),
             3 => Op::List(pb::List {
                 directory: self.inode(),

@@ -107,6 +107,7 @@ impl World {
                 cookie: file.cookie,
                 certify: certify.take(),
                 span: Some(span),
+                ..Default::default()
             };
             let placed = eden(self.shard.ok(Op::ExtendEden(op))).blocks;
             certify = Some(pb::CertifySpan { offset, proofs: Shard::proofs(&placed) });

@@ -1,0 +1,158 @@
+//! Loans keep files from being purged while others have pieces of them (LN-1, LN-2).
+//!
+//! The lender's shard has an R row for each loan, and the borrower's row lists its lenders. Within a shard one command changes both.
+//! Across shards the order makes up for that:
+//!
+//! 1. The eden file lists the lender, so the loan will be returned whatever becomes of the writer.
+//! 2. `Lend` makes the loan, and answers with a receipt.
+//! 3. Pieces are accepted only with that receipt.
+//! 4. When the borrower goes or loses its pieces, an expired eden file lists the loan as garbage.
+//! 5. The janitor sends `ReturnLoans`, and then `ForgetGarbage`.
+//!
+//! Ids are used once and a published file gets no new lenders, so a loan that is over stays over: a return may come late, or twice.
+
+use eggs_machine::table::{after, prefix_end};
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS};
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+
+use crate::context::{Context, Stop, local, read_meta};
+use crate::read::{file_row, page_limit};
+use crate::schema::{self, Key, ShardTable};
+
+/// Loans that one command ends because their borrowers go. Each may purge a file that has loans itself. The rest become garbage.
+const ENDED_MAX: usize = 1024;
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Adds files of other shards to those of which a file in writing may have loans.
+    pub fn list_lenders(&self, row: &mut pb::EdenRow, lenders: &[u64]) -> Result<(), pb::Error> {
+        for &lender in lenders {
+            let lender = regular_file(lender)?;
+            if lender.shard() != self.shard && insert(&mut row.lenders, lender)? {
+                insert(&mut row.unused_lenders, lender)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether another file may need the contents of this one.
+    pub fn may_be_lent(&self, file: InodeId, row: &pb::FileRow) -> Result<bool, TableError> {
+        if self.meta().level < LEVEL_LOANS || !file.is_file() {
+            return Ok(false);
+        }
+        Ok(self.meta().loans_unsure_since != 0 && row.size > 0 || self.tx.has_rows(schema::LOAN, file.0)?)
+    }
+
+    /// Ends up to `limit` loans within this shard. Takes their lenders out of the list, and returns them.
+    pub fn end_loans(
+        &mut self,
+        borrower: InodeId,
+        lenders: &mut Vec<u64>,
+        limit: usize,
+    ) -> Result<Vec<InodeId>, TableError> {
+        let local = lenders.extract_if(.., |lender| InodeId(*lender).shard() == self.shard);
+        let ended: Vec<InodeId> = local.take(limit).map(InodeId).collect();
+        self.loans_ended += ended.len();
+        ended.iter().try_for_each(|&lender| self.tx.delete(schema::loan_key(lender, borrower)))?;
+        Ok(ended)
+    }
+
+    /// Drops what costs little of the pieces and loans of a file that expires now. Returns the lenders that have lost a loan.
+    pub fn stop_borrowing(
+        &mut self,
+        file: InodeId,
+        row: &mut pb::EdenRow,
+    ) -> Result<Vec<InodeId>, TableError> {
+        row.unused_lenders.clear();
+        self.drop_pieces(file, &mut row.composition, 1)?;
+        self.end_loans(file, &mut row.lenders, ENDED_MAX.saturating_sub(self.loans_ended))
+    }
+}
+
+/// Only regular files lend and borrow.
+pub(crate) fn regular_file(id: u64) -> Result<InodeId, pb::Error> {
+    match InodeId(id) {
+        id if id.is_file() => Ok(id),
+        id => {
+            Err(ShardError::Malformed
+                .with(format_args!("a loan with inode {id}, which is not a regular file")))
+        }
+    }
+}
+
+/// Adds a lender to an ordered list. Returns whether it is new there.
+pub(crate) fn insert(lenders: &mut Vec<u64>, lender: InodeId) -> Result<bool, pb::Error> {
+    let Err(at) = lenders.binary_search(&lender.0) else { return Ok(false) };
+    if lenders.len() >= LENDERS_MAX {
+        return Err(ShardError::TooLarge.with(format_args!("pieces of more than {LENDERS_MAX} files")));
+    }
+    lenders.insert(at, lender.0);
+    Ok(true)
+}
+
+/// Refuses too many loans for one operation.
+pub(crate) fn bounded(loans: &[pb::Loan]) -> Result<&[pb::Loan], pb::Error> {
+    match loans.len() {
+        0..=LENDERS_MAX => Ok(loans),
+        count => Err(ShardError::Malformed.with(format_args!("{count} loans at once"))),
+    }
+}
+
+/// For which file the loans were made that the eden file `file` lists.
+pub(crate) fn borrower(file: InodeId, row: &pb::EdenRow) -> u64 {
+    if row.borrower == 0 { file.0 } else { row.borrower }
+}
+
+/// Whether a borrower of the view's shard is published or has a writer, and lists the lender.
+pub(crate) fn is_in_use<T: Table + ?Sized>(
+    view: &T,
+    lender: InodeId,
+    borrower: InodeId,
+) -> Result<bool, TableError> {
+    if let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(borrower))? {
+        return Ok(row.lenders.contains(&lender.0));
+    }
+    let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(borrower))?;
+    Ok(row.is_some_and(|row| !row.expired && row.lenders.contains(&lender.0)))
+}
+
+pub(crate) fn states<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::GetLoanStates,
+) -> Result<pb::GetLoanStatesReply, Stop> {
+    let (next_file, mut reply) = (read_meta(view)?.next_file, pb::GetLoanStatesReply::default());
+    for loan in bounded(&op.loans)? {
+        let borrower = local(shard, loan.borrower)?;
+        let eden: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(borrower))?;
+        // Such a file can still list the lender, before a return that is decided now arrives.
+        reply.push_states(if borrower.counter() >= next_file || eden.is_some_and(|row| !row.expired) {
+            pb::LoanState::Pending
+        } else if is_in_use(view, InodeId(loan.lender), borrower)? {
+            pb::LoanState::Needed
+        } else {
+            pb::LoanState::Over
+        });
+    }
+    Ok(reply)
+}
+
+pub(crate) fn list<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::ListLoans,
+) -> Result<pb::ListLoansReply, Stop> {
+    let (lender, limit) = (local(shard, op.lender)?, page_limit(op.limit));
+    let nameless = file_row(view, lender)?.nameless;
+    let from = after(&schema::loan_key(lender, InodeId(op.after_borrower)));
+    let rows = view.page(&from, &prefix_end(&schema::id_key(schema::LOAN, lender.0)), limit + 1)?;
+    let borrowers = rows.iter().take(limit).map(|(key, _)| match Key::parse(key) {
+        Some(Key::Loan(_, borrower)) => Ok(borrower.0),
+        _ => Err(TableError("a key of the loans is invalid".to_owned())),
+    });
+    Ok(pb::ListLoansReply {
+        borrowers: borrowers.collect::<Result<_, _>>()?,
+        more: rows.len() > limit,
+        nameless,
+    })
+}

@@ -1,0 +1,26 @@
+//! Lend: published files of this shard get loans for files of other shards. fsck also makes lost loans again with it.
+
+use eggs_machine::Table;
+use eggs_proto::{InodeId, pb};
+
+use crate::context::{Answer, Context};
+use crate::{loans, schema};
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Lend) -> Answer {
+    for loan in loans::bounded(&op.loans)? {
+        loans::regular_file(context.local(loan.lender)?.0)?;
+        loans::regular_file(loan.borrower)?;
+    }
+    let mut receipts = Vec::new();
+    for loan in &op.loans {
+        let (lender, borrower) = (InodeId(loan.lender), InodeId(loan.borrower));
+        let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &schema::file_key(lender))? else {
+            continue;
+        };
+        if borrower.shard() != context.shard || loans::is_in_use(&*context.tx, lender, borrower)? {
+            context.put(schema::loan_key(lender, borrower), &pb::LoanRow {})?;
+            receipts.push(pb::Receipt { lender: lender.0, borrower: borrower.0, size: row.size });
+        }
+    }
+    Ok(pb::write_result::Result::Lend(pb::LendReply { receipts }))
+}

@@ -1,0 +1,258 @@
+//! Pieces: contents that are ranges of other files, of the file's own spans, or zeros (LN-1, LN-3).
+//!
+//! A piece names bytes, never blocks. So every block still belongs to one file, and a lender can be repaired and restriped without its
+//! borrowers. [`crate::loans`] keeps the lenders from being purged.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use eggs_machine::table::{after, prefix_end, scan};
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::PIECES_MAX;
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+
+use crate::context::{Context, Stop, local};
+use crate::read::{file_row, page_limit};
+use crate::schema::{self, Key, ShardTable};
+use crate::{loans, span};
+
+/// Pieces in every row of a file but the last: some 4 KB.
+const ROW_PIECES: usize = 128;
+/// Rows of the file with the most pieces.
+pub(crate) const ROWS_MAX: usize = PIECES_MAX / ROW_PIECES;
+/// Pieces that come with the attributes of a file.
+const FIRST_PIECES: usize = 1024;
+
+/// Pieces that are checked and not written yet.
+#[derive(Default)]
+pub(crate) struct Accepted<'a> {
+    /// Where the first one begins.
+    offset: u64,
+    pieces: &'a [pb::Piece],
+    /// Those of this shard.
+    lenders: Vec<InodeId>,
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Checks pieces for the end of a file whose spans have `own_size` bytes, and adds them to the sums and lenders in `row`.
+    pub fn accept_pieces<'a>(
+        &self,
+        file: InodeId,
+        row: &mut pb::EdenRow,
+        own_size: u64,
+        new: Option<&'a pb::NewPieces>,
+    ) -> Result<Accepted<'a>, Stop> {
+        let Some(new) = new else { return Ok(Accepted::default()) };
+        let mut sums = pb::Composition {
+            keeps: new.keeps,
+            restripe: new.restripe,
+            ..row.composition.unwrap_or_default()
+        };
+        if new.pieces.is_empty() {
+            return Err(ShardError::Malformed.with("an empty list of pieces").into());
+        }
+        if sums.pieces as usize + new.pieces.len() > PIECES_MAX {
+            return Err(ShardError::TooLarge.with(format_args!("more than {PIECES_MAX} pieces")).into());
+        }
+        let (offset, sizes) = (sums.size, self.accept_lenders(file, row, new)?);
+        for piece in &new.pieces {
+            let source_size = sizes.get(&InodeId(piece.lender)).copied().unwrap_or(own_size);
+            if let Err(why) = validate(piece, source_size) {
+                return Err(ShardError::BadSpan
+                    .with(format_args!("the piece at {} {why}", sums.size))
+                    .into());
+            }
+            add(&mut sums, piece);
+        }
+        if sums.size > span::FILE_BYTES_MAX {
+            return Err(ShardError::TooLarge.with("the pieces together").into());
+        }
+        row.composition = Some(sums);
+        let lenders = sizes.into_keys().filter(|lender| lender.shard() == self.shard).collect();
+        Ok(Accepted { offset, pieces: &new.pieces, lenders })
+    }
+
+    /// Notes in `row` which files the pieces name, and returns their sizes. Refuses a file that has no loan and cannot get one here.
+    fn accept_lenders(
+        &self,
+        file: InodeId,
+        row: &mut pb::EdenRow,
+        new: &pb::NewPieces,
+    ) -> Result<BTreeMap<InodeId, u64>, Stop> {
+        let receipts = new.receipts.iter().filter(|receipt| receipt.borrower == file.0);
+        let receipts: BTreeMap<u64, u64> = receipts.map(|receipt| (receipt.lender, receipt.size)).collect();
+        let mut sizes = BTreeMap::new();
+        for piece in new.pieces.iter().filter(|piece| piece.lender != 0) {
+            let lender = loans::regular_file(piece.lender)?;
+            if sizes.contains_key(&lender) {
+                continue;
+            }
+            let was_listed = !loans::insert(&mut row.lenders, lender)?;
+            let size = if lender.shard() == self.shard {
+                let found: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(lender))?;
+                found.ok_or_else(|| ShardError::NoLender.with(format_args!("inode {lender}")))?.size
+            } else {
+                let size = receipts.get(&lender.0).filter(|_| was_listed);
+                *size.ok_or_else(|| {
+                    ShardError::Malformed.with(format_args!("a piece of {lender} without a loan"))
+                })?
+            };
+            sizes.insert(lender, size);
+        }
+        row.unused_lenders.retain(|&lender| !sizes.contains_key(&InodeId(lender)));
+        Ok(sizes)
+    }
+
+    /// Writes the pieces, and their loans within this shard.
+    pub fn add_pieces(&mut self, file: InodeId, new: &Accepted<'_>) -> Result<(), TableError> {
+        for &lender in &new.lenders {
+            self.put(schema::loan_key(lender, file), &pb::LoanRow {})?;
+        }
+        let mut all = pb::PiecesRow::default();
+        // The last row is filled up, so that a file has at most `ROWS_MAX` however its pieces came.
+        if let Some(last) = new.offset.checked_sub(1) {
+            let key = schema::pieces_key(file, last);
+            all = schema::get(&*self.tx, &key)?.unwrap_or(pb::PiecesRow { offset: new.offset, ..all });
+            self.tx.delete(key)?;
+        }
+        all.pieces.extend_from_slice(new.pieces);
+        let mut end = all.offset;
+        for pieces in all.pieces.chunks(ROW_PIECES) {
+            let row = pb::PiecesRow { offset: end, pieces: pieces.to_vec() };
+            end += pieces.iter().map(|piece| piece.size).sum::<u64>();
+            self.put(schema::pieces_key(file, end - 1), &row)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the pieces of `written`, if it has any, the contents of the file that gets this name. `row` comes with the sums of its spans.
+    pub fn publish_pieces(
+        &mut self,
+        file: InodeId,
+        row: &mut pb::FileRow,
+        written: pb::EdenRow,
+        (directory, name): (InodeId, &Bytes),
+    ) -> Result<(), TableError> {
+        let Some(sums) = written.composition else { return Ok(()) };
+        row.composition =
+            Some(pb::Composition { own_size: row.size, own_crc: row.crc, published_at: self.time.0, ..sums });
+        (row.size, row.crc, row.lenders) = (sums.size, sums.crc, written.lenders);
+        if sums.restripe {
+            self.put(schema::mark_key(file), &pb::MarkRow { directory: directory.0, name: name.clone() })?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a file's mark and up to `rows` rows of its pieces, and returns how many. Unsets `composition` if no piece is left.
+    pub fn drop_pieces(
+        &mut self,
+        file: InodeId,
+        composition: &mut Option<pb::Composition>,
+        rows: usize,
+    ) -> Result<usize, TableError> {
+        if composition.is_none() {
+            return Ok(0);
+        }
+        self.tx.delete(schema::mark_key(file))?;
+        let mut found = self.tx.first_rows(schema::PIECES, file.0, rows + 1)?;
+        composition.take_if(|_| found.len() <= rows);
+        found.truncate(rows);
+        found.iter().try_for_each(|(key, _)| self.tx.delete(key.clone()))?;
+        Ok(found.len())
+    }
+}
+
+/// What is wrong with a piece whose source has `source_size` bytes.
+pub(crate) fn validate(piece: &pb::Piece, source_size: u64) -> Result<(), &'static str> {
+    let is_within = piece.source_offset.checked_add(piece.size).is_some_and(|end| end <= source_size);
+    match piece.zeros {
+        _ if piece.size == 0 => Err("is empty"),
+        true if piece.lender != 0 => Err("is of zeros and has a lender"),
+        true if piece.crc != span::crc_of_zeros(piece.size) => Err("does not have the CRC of its zeros"),
+        false if !is_within => Err("ends after its source"),
+        _ => Ok(()),
+    }
+}
+
+/// Adds the next piece to the sums of a file.
+pub(crate) fn add(sums: &mut pb::Composition, piece: &pb::Piece) {
+    sums.pieces += 1;
+    sums.size = sums.size.saturating_add(piece.size);
+    sums.crc = span::combine(sums.crc, piece.crc, piece.size);
+}
+
+/// The size and CRC of a file's spans.
+pub(crate) fn own_sums(row: &pb::FileRow) -> (u64, u32) {
+    row.composition.map_or((row.size, row.crc), |sums| (sums.own_size, sums.own_crc))
+}
+
+/// The refusal for a program that would take a file's own spans for its contents. `UnsupportedVersion` would make it give up on the
+/// whole cluster.
+pub(crate) fn unknown_to_asker(file: InodeId) -> pb::Error {
+    let message =
+        format!("inode {file} has shared contents, which this version cannot read: upgrade this program");
+    pb::Error { message, ..ShardError::Malformed.bare() }
+}
+
+pub(crate) fn get<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::GetPieces,
+) -> Result<pb::GetPiecesReply, Stop> {
+    let file = local(shard, op.file)?;
+    let composition = file_row(view, file)?.composition;
+    Ok(pb::GetPiecesReply { composition, ..page(view, file, op.offset, page_limit(op.limit))? })
+}
+
+/// The sums and the first pieces of a file, without spans.
+pub(crate) fn first<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<pb::Composed, TableError> {
+    let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
+    let pieces = page(view, file, 0, FIRST_PIECES)?.pieces;
+    Ok(pb::Composed { composition: row.and_then(|row| row.composition), pieces, ..Default::default() })
+}
+
+/// The pieces from the one that holds `offset` on.
+fn page<T: Table + ?Sized>(
+    view: &T,
+    file: InodeId,
+    offset: u64,
+    limit: usize,
+) -> Result<pb::GetPiecesReply, TableError> {
+    let mut page = pb::GetPiecesReply { offset, ..Default::default() };
+    let to = prefix_end(&schema::id_key(schema::PIECES, file.0));
+    scan(view, &schema::pieces_key(file, offset), &to, |_, value| {
+        let pb::PiecesRow { offset: mut start, pieces } = schema::decode(value.clone())?;
+        for piece in pieces {
+            let end = start.saturating_add(piece.size);
+            if end > offset {
+                page.offset = page.offset.min(start);
+                page.pieces.push(piece);
+            }
+            start = end;
+        }
+        Ok(page.pieces.len() <= limit)
+    })?;
+    page.more = page.pieces.len() > limit;
+    page.pieces.truncate(limit);
+    Ok(page)
+}
+
+pub(crate) fn list_marked<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::ListMarked,
+) -> Result<pb::ListMarkedReply, Stop> {
+    let (limit, from) = (page_limit(op.limit), after(&schema::mark_key(InodeId(op.after_file))));
+    let rows = view.page(&from, &prefix_end(&[schema::MARK]), limit + 1)?;
+    let mut reply = pb::ListMarkedReply { files: Vec::new(), more: rows.len() > limit };
+    for (key, value) in rows.into_iter().take(limit) {
+        let Some(Key::Mark(InodeId(file))) = Key::parse(&key) else {
+            return Err(TableError("a key of the marked files is invalid".to_owned()).into());
+        };
+        let pb::MarkRow { directory, name } = schema::decode(value)?;
+        let edge: Option<pb::EdgeRow> = schema::get(view, &schema::living_key(InodeId(directory), &name))?;
+        let is_current = edge.is_some_and(|edge| edge.target == file);
+        let is_lent = view.has_rows(schema::LOAN, file)?;
+        reply.files.push(pb::MarkedFile { file, directory, name, is_current, is_lent });
+    }
+    Ok(reply)
+}
