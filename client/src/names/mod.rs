@@ -12,6 +12,7 @@ pub(crate) mod path;
 pub(crate) mod publish;
 pub(crate) mod removals;
 pub(crate) mod rename;
+mod rename_over;
 pub(crate) mod single_shard;
 pub(crate) mod view;
 pub(crate) mod walk;

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use eggs_machine::Table;
 use eggs_proto::balance::Balance;
-use eggs_proto::limits::{LEVEL_PAST, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX};
+use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX};
 use eggs_proto::names::{self, NameError};
 use eggs_proto::xattrs::{self, XattrError};
 use eggs_proto::{CrossdirError, InodeId, ServiceError, SessionId, ShardId, pb};
@@ -75,7 +75,7 @@ pub fn prepare<T: Table + ?Sized>(
     };
     match machine::answer(view, session, sequence) {
         Ok(Answer::Stale) => return Err(CrossdirError::StaleSession.bare()),
-        Ok(Answer::Unknown) if level < LEVEL_PAST => check_level(&op)?,
+        Ok(Answer::Unknown) => check_level(&op, level)?,
         Ok(_) => {}
         Err(error) => return Err(CrossdirError::Internal.with(error)),
     }
@@ -85,8 +85,13 @@ pub fn prepare<T: Table + ?Sized>(
 }
 
 /// Refuses what the rows of older replicas cannot hold.
-fn check_level(op: &Intent) -> Result<(), pb::Error> {
+fn check_level(op: &Intent, level: u32) -> Result<(), pb::Error> {
     match op {
+        Intent::Move(op) if op.replaced_directory != 0 && level < LEVEL_PLACEHOLDERS => {
+            Err(CrossdirError::UnsupportedVersion
+                .with("replacing a directory must wait until all hosts have the new version"))
+        }
+        _ if level >= LEVEL_PAST => Ok(()),
         Intent::Mkdir(pb::Mkdir { more: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion
             .with("more attributes of a new directory must wait until all hosts have the new version")),
         Intent::PurgeInode(pb::PurgeInode { removal: Some(_), .. }) => Err(CrossdirError::UnsupportedVersion
@@ -175,8 +180,18 @@ fn check_move(op: &pb::Move) -> Result<(), pb::Error> {
         return Err(CrossdirError::Malformed.with("replace"));
     }
     check_target(op.target)?;
-    // The shard does that alone, faster.
-    if op.old_directory == op.new_directory {
+    if op.replaced_directory != 0 {
+        check_directory(op.target, "target")?;
+        check_rmdir(&pb::Rmdir {
+            parent: op.new_directory,
+            name: op.new_name.clone(),
+            target: op.replaced_directory,
+        })?;
+        if op.replaced_directory == op.target {
+            return Err(CrossdirError::Malformed.with("a directory does not replace itself"));
+        }
+    } else if op.old_directory == op.new_directory {
+        // The shard does that alone, faster.
         return Err(CrossdirError::Malformed.with("both names are in one directory"));
     }
     if op.target == op.new_directory {
@@ -385,6 +400,27 @@ mod tests {
         run(undelete(ROOT, file(1), dir(1), 1)).unwrap();
         run(purge(ROOT, file(1), 1)).unwrap();
         run(purge(dir(2), dir(1), 1)).unwrap();
+    }
+
+    /// A driver of 0.2.0 would not unlock the replaced directory.
+    #[test]
+    fn a_directory_replaces_only_another_one_and_only_when_all_replicas_know_how() {
+        let begin = |target, replaced_directory, level| {
+            let op = Op::Move(pb::Move { replaced_directory, ..moved(dir(1), target, dir(1)) });
+            let begun = prepare(&MemoryTable::default(), &op, SessionId(1), 1, level, None);
+            begun.err().and_then(|error| CrossdirError::from_code(error.code))
+        };
+        assert_eq!(begin(dir(2), dir(3), LEVEL_PAST), Some(CrossdirError::UnsupportedVersion));
+        for (target, replaced, refusal) in [
+            (dir(2), dir(3), None),
+            (dir(2), dir(2), Some(CrossdirError::Malformed)),
+            (dir(2), dir(1), Some(CrossdirError::Malformed)),
+            (dir(2), ROOT, Some(CrossdirError::IsRoot)),
+            (dir(2), file(3), Some(CrossdirError::NotDirectory)),
+            (file(2), dir(3), Some(CrossdirError::NotDirectory)),
+        ] {
+            assert_eq!(begin(target, replaced, LEVEL_PLACEHOLDERS), refusal);
+        }
     }
 
     #[test]

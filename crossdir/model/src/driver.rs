@@ -4,7 +4,8 @@ use crate::Protocol;
 use crate::Weakness::{
     AnswerBeforeRecorded, ClaimOneOfTwo, ClaimWhenRecorded, ClearUnchecked, ClearedKeepTheirPlace,
     DropClaims, ForgetWhatWasOver, IgnoreReplaced, LateView, OneLook, OvertakeWaiting, RefuseUnchecked,
-    RefusedKeepNoLocks, StepBeforeRecorded, UndeleteShares, ViewBeforeTakeOver,
+    RefusedKeepNoLocks, ReplaceUnlocked, SetSameOwner, StepBeforeRecorded, UndeleteShares,
+    ViewBeforeTakeOver,
 };
 use crate::scenario::{Directory, Op, ROOT, TRANSACTIONS_MAX, Transaction};
 use crate::state::{Driver, Job, Lost, Phase, Proposal, Reply, Set, Stage, State, Step, bit, has};
@@ -185,15 +186,28 @@ impl Protocol {
         }
         let is_move = self.is_move(transaction);
         let is_exchange = matches!(self.scenario.ops[transaction], Op::Exchange { .. });
+        let replaces = self.scenario.replaced(transaction).is_some();
+        let stays = matches!(self.scenario.ops[transaction], Op::Move { old, new, .. }
+            if self.scenario.parent(old) == self.scenario.parent(new));
         match (step, done) {
-            (Step::LockEdge, true) => state.send(transaction, Step::LinkEdge),
-            (Step::LinkEdge, true) => state.send(transaction, Step::SetOwner),
+            (Step::LockEdge, true) if replaces && !self.is(ReplaceUnlocked) => {
+                state.send(transaction, Step::LockDirectory)
+            }
+            (Step::LinkEdge, false) if replaces => state.send(transaction, Step::UnlockDirectory),
+            (Step::UnlinkEdge, true) if replaces => state.send(transaction, Step::RemoveDirectory),
+            (Step::RemoveDirectory, true) if replaces => self.ended(state, transaction, Reply::Done),
+            (Step::LockEdge | Step::LockDirectory, true) => state.send(transaction, Step::LinkEdge),
+            (Step::LinkEdge, true) if !stays || self.is(SetSameOwner) => {
+                state.send(transaction, Step::SetOwner)
+            }
             (Step::SetOwner, true) if is_exchange => state.send(transaction, Step::SetOtherOwner),
-            (Step::SetOwner | Step::SetOtherOwner, true) => {
+            (Step::LinkEdge | Step::SetOwner | Step::SetOtherOwner, true) => {
                 state.answer(transaction, Reply::Done);
                 state.send(transaction, Step::UnlinkEdge);
             }
-            (Step::LinkEdge, false) => state.send(transaction, Step::UnlockEdge),
+            (Step::LinkEdge | Step::LockDirectory, false) | (Step::UnlockDirectory, true) => {
+                state.send(transaction, Step::UnlockEdge)
+            }
             (Step::RemoveDirectory, true) => state.send(transaction, Step::UnlinkEdge),
             (Step::UnlinkEdge, true) => self.ended(state, transaction, Reply::Done),
             (Step::UnlinkEdge, false) if !is_move => state.send(transaction, Step::RestoreDirectory),

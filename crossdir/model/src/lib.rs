@@ -32,6 +32,9 @@
 //!    proposed, and the shards forget it when the end is applied. Until then a shard remembers the outcome of each step
 //!    (XD-1).
 //!
+//! A move over an empty directory also locks that one exclusive. It sends LockDirectory for it before LinkEdge, and
+//! RemoveDirectory at the end, or UnlockDirectory if LinkEdge is refused. `p` may be `q`; then there is no SetOwner.
+//!
 //! An exchange of `t` in `q` and `u` in `p` follows these rules as two moves at once. It makes one claim with two
 //! targets, and reads the ancestors of `p` and then those of `q` that it has not read yet. Its LinkEdge makes `u`'s
 //! name lead to `t`. After two SetOwners, its UnlinkEdge makes the locked name of `t` lead to `u`.
@@ -151,6 +154,10 @@ pub enum Weakness {
     RemoveWithLocked,
     /// A shard removes a directory that another one owns.
     RemoveNotOwned,
+    /// A move replaces a directory that it has not locked on its shard.
+    ReplaceUnlocked,
+    /// A move within one directory sets the owner, too.
+    SetSameOwner,
     /// Moves do not wait behind older waiting moves. This rule is for fairness among many moves, which a few cannot
     /// show.
     OvertakeWaiting,

@@ -30,6 +30,8 @@ pub enum Op {
         target: Directory,
         old: EdgeId,
         new: EdgeId,
+        /// The death of the empty directory that it replaces.
+        over: Option<DeathId>,
     },
     Rmdir {
         target: Directory,
@@ -115,7 +117,39 @@ impl Scenario {
     ) -> Scenario {
         assert!(old != new && target != new && target != ROOT);
         let (old, new) = (self.edge(old, old_name), self.edge(new, new_name));
-        self.push(Op::Move { target, old, new })
+        self.push(Op::Move { target, old, new, over: None })
+    }
+
+    /// Moves `target` over `replaced`. Both are expected where they are at first.
+    #[must_use]
+    pub fn moved_over(mut self, target: Directory, replaced: Directory) -> Scenario {
+        let [old, new] = [target, replaced].map(|one| self.edge(self.parents[usize::from(one)], one));
+        let over = Some(self.death(new, replaced));
+        self.push(Op::Move { target, old, new, over })
+    }
+
+    /// All scenarios with a move over another directory, before and after every other transaction, on every tree. Beside
+    /// an undelete or purge of the replaced directory, shards may remove both.
+    pub fn every_replacement(directories: u8, crashes: u8) -> Vec<Scenario> {
+        let mut scenarios = Vec::new();
+        for tree in trees(directories) {
+            let empty = Scenario::new(&tree, crashes);
+            for first in empty.clone().each_replacement() {
+                scenarios.extend(first.clone().each_op(true));
+                scenarios.extend(first.clone().each_replacement());
+                let ((edge, replaced), target) = (first.deaths[0], first.targets(0)[0]);
+                scenarios.extend(first.may_go_from(edge, replaced).may_go_from(edge, target).each_end_of(0));
+            }
+            scenarios.extend(empty.each_op(true).into_iter().flat_map(Scenario::each_replacement));
+        }
+        scenarios
+    }
+
+    fn each_replacement(self) -> Vec<Scenario> {
+        let directories = self.parents.len() as Directory;
+        let all = (1..directories).flat_map(|one| (1..directories).map(move |other| (one, other)));
+        let possible = all.filter(|&(one, other)| one != other && one != self.parents[usize::from(other)]);
+        possible.map(|(one, other)| self.clone().moved_over(one, other)).collect()
     }
 
     /// A move under the same name.
@@ -356,6 +390,12 @@ impl Scenario {
         }
     }
 
+    /// The directory that a move replaces.
+    pub fn replaced(&self, transaction: Transaction) -> Option<Directory> {
+        let Op::Move { over: Some(death), .. } = self.ops[transaction] else { return None };
+        Some(self.deaths[usize::from(death)].1)
+    }
+
     /// Whether the base locks of the two transactions exclude each other. `undelete_shares`:
     /// [`UndeleteShares`](crate::Weakness::UndeleteShares).
     pub fn conflict(&self, a: Transaction, b: Transaction, undelete_shares: bool) -> bool {
@@ -376,7 +416,13 @@ impl Scenario {
         };
         let of_edge = |&edge| [(Resource::Edge(edge), true), (Resource::Directory(self.parent(edge)), false)];
         let of_target = |target| (Resource::Directory(target), is_exclusive);
-        edges.iter().flat_map(of_edge).chain(self.targets(transaction).into_iter().map(of_target)).collect()
+        let replaced = self.replaced(transaction).map(|replaced| (Resource::Directory(replaced), true));
+        edges
+            .iter()
+            .flat_map(of_edge)
+            .chain(self.targets(transaction).into_iter().map(of_target))
+            .chain(replaced)
+            .collect()
     }
 }
 
@@ -412,8 +458,9 @@ impl fmt::Display for Scenario {
                 format!("{parent}/{name}")
             };
             match *op {
-                Op::Move { target, old, new } => {
-                    write!(f, "; {transaction}: move {target} {} to {}", name(old), name(new))?;
+                Op::Move { target, old, new, over } => {
+                    let to = if over.is_some() { "over" } else { "to" };
+                    write!(f, "; {transaction}: move {target} {} {to} {}", name(old), name(new))?;
                 }
                 Op::Rmdir { edge, .. } => write!(f, "; {transaction}: rmdir {}", name(edge))?,
                 Op::Exchange { edge, other_edge, .. } => {

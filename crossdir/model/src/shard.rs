@@ -2,7 +2,7 @@
 
 use crate::Protocol;
 use crate::dead::Death;
-use crate::scenario::{EdgeId, Op, Transaction};
+use crate::scenario::{Directory, EdgeId, Op, Scenario, Transaction};
 use crate::state::{Edge, State, Step, bit, has};
 
 /// Runs a step. Returns whether it was done or refused, or `None` if another transaction has locked the edge, so that
@@ -33,13 +33,16 @@ fn apply(state: &mut State, protocol: &Protocol, transaction: Transaction, step:
             }
             state.edges[usize::from(old)].locked_by = Some(transaction as u8);
         }
-        (Op::Move { target, new, .. }, Step::LinkEdge) => {
+        (Op::Move { target, new, over, .. }, Step::LinkEdge) => {
             let edge = state.edges[usize::from(new)];
             if locked(edge) {
                 return None;
             }
-            if !exists(state, new) || edge.target.is_some() {
+            if !exists(state, new) || edge.target != scenario.replaced(transaction) {
                 return Some(false);
+            }
+            if let Some(death) = over {
+                state.deaths[usize::from(death)] = Death::Owned(None);
             }
             state.edges[usize::from(new)].target = Some(target);
             state.make(transaction);
@@ -94,10 +97,7 @@ fn apply(state: &mut State, protocol: &Protocol, transaction: Transaction, step:
             }
         }
         (Op::Rmdir { target, edge, .. }, Step::RemoveDirectory) => {
-            let parent = scenario.parent(edge);
-            let mut edges = scenario.edges.iter().zip(&state.edges);
-            let empty = !edges.any(|(name, edge)| name.parent == target && edge.target.is_some());
-            if state.owner[usize::from(target)] != Some(parent) || !state.can_change(target) || !empty {
+            if !is_removable(state, scenario, (edge, target)) {
                 return Some(false);
             }
             state.owner[usize::from(target)] = None;
@@ -108,9 +108,44 @@ fn apply(state: &mut State, protocol: &Protocol, transaction: Transaction, step:
         (Op::Undelete { target, .. } | Op::Purge { target, .. }, Step::UnlockDirectory) => {
             state.locked[usize::from(target)].take_if(|by| usize::from(*by) == transaction);
         }
+        (Op::Move { over: Some(death), .. }, step) => {
+            return Some(run_on_replaced(
+                state,
+                scenario,
+                transaction,
+                scenario.deaths[usize::from(death)],
+                step,
+            ));
+        }
         (Op::Undelete { .. }, step) => return Some(protocol.run_undelete(state, transaction, step)),
         (Op::Purge { .. }, step) => return Some(protocol.run_purge(state, transaction, step)),
         (op, step) => unreachable!("{op:?} has no {step:?}"),
     }
     Some(true)
+}
+
+/// Whether a directory is empty, not locked, and owned by the parent of `edge`.
+fn is_removable(state: &State, scenario: &Scenario, (edge, target): (EdgeId, Directory)) -> bool {
+    let mut edges = scenario.edges.iter().zip(&state.edges);
+    let empty = !edges.any(|(name, edge)| name.parent == target && edge.target.is_some());
+    state.owner[usize::from(target)] == Some(scenario.parent(edge)) && state.can_change(target) && empty
+}
+
+/// Runs a step of a move on the directory that it replaces.
+fn run_on_replaced(
+    state: &mut State,
+    scenario: &Scenario,
+    transaction: Transaction,
+    (edge, replaced): (EdgeId, Directory),
+    step: Step,
+) -> bool {
+    let at = usize::from(replaced);
+    match step {
+        Step::LockDirectory if !is_removable(state, scenario, (edge, replaced)) => return false,
+        Step::LockDirectory => state.locked[at] = Some(transaction as u8),
+        Step::UnlockDirectory => state.locked[at] = None,
+        Step::RemoveDirectory => (state.owner[at], state.locked[at]) = (None, None),
+        _ => unreachable!("a move has no {step:?}"),
+    }
+    true
 }

@@ -21,7 +21,7 @@ pub struct State {
     /// The owner of each directory, or `None` if it is removed.
     pub owner: [Option<Directory>; DIRECTORIES_MAX],
     pub edges: [Edge; EDGES_MAX],
-    /// For each directory, the transaction that has locked it to revive or purge it.
+    /// For each directory, the transaction that has locked it to revive, replace or purge it.
     pub locked: [Option<u8>; DIRECTORIES_MAX],
     pub deaths: [Death; DEATHS_MAX],
     /// Directories that are purged.

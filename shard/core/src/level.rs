@@ -78,6 +78,11 @@ enum Addition {
 fn take_level_3(op: &mut Op) -> Addition {
     match op {
         Op::PutSmall(op) => op.placeholder = false,
+        Op::LinkEdge(op) => {
+            return Addition::Parts(
+                (take(&mut op.replaced_directory) != 0).then_some("replacing a directory"),
+            );
+        }
         Op::CountSpans(_) => return Addition::All("counting spans"),
         Op::CertifyEarly(_) => return Addition::All("certifying early"),
         _ => {}

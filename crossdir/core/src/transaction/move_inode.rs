@@ -23,7 +23,7 @@
 //! | 1. Stat, from the new parent up to the root: the moved directory is not among its ancestors | theirs | |
 //! | 1. if it is: Stat the new parent again. If it is gone, there was no loop | new parent's | |
 //! | 2. LockEdge old/name → target | old parent's | 4. |
-//! | 3. LinkEdge new/name → target (never replaces anything); this decides | new parent's | |
+//! | 3. LinkEdge new/name → target (the name is free); this decides | new parent's | |
 //! | 4. if 3 was refused: UnlockEdge old/name | old parent's | |
 //! | 4. else: SetOwner target → new parent | target's | |
 //! | 5. UnlinkEdge old/name (not owned) | old parent's | |
@@ -44,6 +44,18 @@
 //! answered after that is recorded.
 //!
 //! The move happens at the time of step 3, and is answered before step 5, like that of a file.
+//!
+//! # A directory over an empty one
+//!
+//! The steps of an rmdir go around step 3, which replaces exactly that directory. It is locked exclusive.
+//!
+//! | step | shard | undo |
+//! |---|---|---|
+//! | before 3: LockDirectory (it is empty, and stays so); if refused, 4. | replaced one's | UnlockDirectory, before 4. |
+//! | after 5: RemoveDirectory | replaced one's | |
+//!
+//! Both names may be in one directory. Then SetOwner is left out: the owner is right from step 3 on, so a shard may
+//! have removed the moved directory already.
 
 use std::collections::BTreeSet;
 
@@ -51,9 +63,10 @@ use eggs_proto::limits::DEPTH_MAX;
 use eggs_proto::{CrossdirError, InodeId, ShardId, Time, TransactionId, pb};
 use pb::write_op::Op;
 
+use super::rmdir::{lock_directory, remove_directory, unlock_directory};
 use super::{
-    Moved, Next, Outcome, Request, Steps, impossible, link_edge, lock_edge, other_name, refusal, refused,
-    reply, unlock_edge,
+    Moved, Next, Outcome, Request, Steps, impossible, lock_edge, other_name, refusal, refused, reply,
+    unlock_edge,
 };
 use crate::locks::{LockSet, Mode, Resource};
 use crate::moves::Claim;
@@ -72,11 +85,14 @@ enum State {
     /// The directories that were read, and the answer if the new parent is still there.
     LookingAgain(Vec<InodeId>, pb::CrossdirReply),
     Locking,
+    LockingReplaced,
     Linking,
     /// When the new name appeared.
     SettingOwner(Time),
     /// The answer, and when the new name appeared.
     Unlinking(pb::CrossdirReply, Time),
+    RemovingReplaced(pb::CrossdirReply, Time),
+    UnlockingReplaced(pb::CrossdirReply),
     Unlocking(pb::CrossdirReply),
 }
 
@@ -97,19 +113,33 @@ impl Move {
         InodeId(self.op.target)
     }
 
+    /// The empty directory that has the new name.
+    fn replaced(&self) -> Option<InodeId> {
+        Some(InodeId(self.op.replaced_directory)).filter(|replaced| !replaced.is_null())
+    }
+
     fn lock(&self) -> Request {
         lock_edge(self.transaction, self.old_directory(), &self.op.old_name, self.op.target)
     }
 
-    fn unlock(&self) -> Request {
-        unlock_edge(self.transaction, self.old_directory(), &self.op.old_name)
+    fn unlock(&mut self, refusal: pb::CrossdirReply) -> Next {
+        self.state = State::Unlocking(refusal);
+        Next::Step(unlock_edge(self.transaction, self.old_directory(), &self.op.old_name))
     }
 
-    fn link(&self) -> Request {
-        let name = (self.new_directory(), &self.op.new_name);
-        let came_from = other_name(self.op.old_directory, &self.op.old_name);
+    fn link(&mut self) -> Next {
         let replace = if self.target().is_directory() { pb::Replace::Refuse } else { self.op.replace() };
-        link_edge(self.transaction, name, self.target(), replace, came_from)
+        let step = pb::LinkEdge {
+            transaction: self.transaction.0,
+            directory: self.op.new_directory,
+            name: self.op.new_name.clone(),
+            target: self.op.target,
+            replace: replace.into(),
+            came_from: other_name(self.op.old_directory, &self.op.old_name),
+            replaced_directory: self.op.replaced_directory,
+        };
+        self.state = State::Linking;
+        Next::Step(Request::Write(self.new_directory().shard(), Op::LinkEdge(step)))
     }
 
     /// Ends the old name, at the time the new one appeared.
@@ -182,9 +212,12 @@ impl Steps for Move {
     }
 
     fn locks(&self) -> LockSet {
-        let locks = LockSet::default()
+        let mut locks = LockSet::default()
             .with_name(self.old_directory(), &self.op.old_name)
             .with_name(self.new_directory(), &self.op.new_name);
+        if let Some(replaced) = self.replaced() {
+            locks = locks.with(Resource::Directory(replaced), Mode::Exclusive);
+        }
         match self.target().is_directory() {
             true => locks.with(Resource::Directory(self.target()), Mode::Shared),
             false => locks,
@@ -192,8 +225,8 @@ impl Steps for Move {
     }
 
     fn shards(&self) -> BTreeSet<ShardId> {
-        let edges = [self.old_directory().shard(), self.new_directory().shard()];
-        edges.into_iter().chain(self.target().is_directory().then(|| self.target().shard())).collect()
+        let parents = [self.old_directory(), self.new_directory()].into_iter();
+        parents.chain(self.owned()).chain(self.replaced()).map(InodeId::shard).collect()
     }
 
     fn first(&mut self) -> Request {
@@ -215,6 +248,7 @@ impl Steps for Move {
     }
 
     fn next(&mut self, outcome: Outcome) -> Next {
+        let replaced = self.replaced();
         match (&mut self.state, outcome) {
             (State::Checking(read, at), Outcome::Attributes(attributes)) => {
                 let (read, at) = (std::mem::take(read), *at);
@@ -237,30 +271,45 @@ impl Steps for Move {
             }
             (State::Locking, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
             (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                self.state = State::Linking;
-                Next::Step(self.link())
+                let Some(replaced) = replaced else { return self.link() };
+                self.state = State::LockingReplaced;
+                Next::Step(lock_directory(self.transaction, replaced, self.new_directory()))
+            }
+            (State::LockingReplaced, Outcome::Done { .. }) => self.link(),
+            (State::LockingReplaced, Outcome::Refused(error, message)) => {
+                self.unlock(refused(error, message))
             }
             (State::Linking, Outcome::Linked { link, .. }) => {
-                if !self.target().is_directory() {
+                if !self.target().is_directory() || self.old_directory() == self.new_directory() {
                     return self.answer_then_unlink(moved(link.replaced), Time(link.created_at));
                 }
                 self.state = State::SettingOwner(Time(link.created_at));
                 Next::Step(self.set_owner())
             }
             (State::Linking, Outcome::Refused(error, message)) => {
-                self.state = State::Unlocking(refused(error, message));
-                Next::Step(self.unlock())
+                let Some(replaced) = replaced else { return self.unlock(refused(error, message)) };
+                self.state = State::UnlockingReplaced(refused(error, message));
+                Next::Step(unlock_directory(self.transaction, replaced))
+            }
+            (State::UnlockingReplaced(refusal), Outcome::Done { .. }) => {
+                let refusal = refusal.clone();
+                self.unlock(refusal)
             }
             (&mut State::SettingOwner(moved_at), outcome) => {
                 let answer = match outcome {
-                    Outcome::Done { .. } | Outcome::Linked { .. } => moved(0),
+                    Outcome::Done { .. } | Outcome::Linked { .. } => moved(self.op.replaced_directory),
                     // Continue, so that one edge is left and not two. fsck finds the wrong owner.
                     other => impossible(self.transaction, self.step(), &other),
                 };
                 self.answer_then_unlink(answer, moved_at)
             }
+            (State::Unlinking(answer, moved_at), Outcome::Done { .. } | Outcome::Linked { .. }) => {
+                let Some(replaced) = replaced else { return Next::Finish(answer.clone()) };
+                self.state = State::RemovingReplaced(answer.clone(), *moved_at);
+                Next::Step(remove_directory(self.transaction, replaced))
+            }
             (
-                State::Unlinking(answer, _) | State::Unlocking(answer),
+                State::RemovingReplaced(answer, _) | State::Unlocking(answer),
                 Outcome::Done { .. } | Outcome::Linked { .. },
             ) => Next::Finish(answer.clone()),
             (_, outcome) => Next::Finish(impossible(self.transaction, self.step(), &outcome)),
@@ -269,10 +318,14 @@ impl Steps for Move {
 
     fn moved(&self) -> Moved {
         match self.state {
-            State::Checking(..) | State::LookingAgain(..) | State::Locking => Moved::NotYet,
-            State::Unlocking(_) => Moved::Never,
+            State::Checking(..) | State::LookingAgain(..) | State::Locking | State::LockingReplaced => {
+                Moved::NotYet
+            }
+            State::UnlockingReplaced(_) | State::Unlocking(_) => Moved::Never,
             State::Linking => Moved::Perhaps,
-            State::SettingOwner(at) | State::Unlinking(_, at) => Moved::At(at),
+            State::SettingOwner(at) | State::Unlinking(_, at) | State::RemovingReplaced(_, at) => {
+                Moved::At(at)
+            }
         }
     }
 
@@ -280,9 +333,12 @@ impl Steps for Move {
         match self.state {
             State::Checking(..) | State::LookingAgain(..) => "checking for loops",
             State::Locking => "locking the old name",
+            State::LockingReplaced => "locking the replaced directory",
             State::Linking => "linking the new name",
             State::SettingOwner(_) => "setting the owner",
             State::Unlinking(..) => "unlinking the old name",
+            State::RemovingReplaced(..) => "removing the replaced directory",
+            State::UnlockingReplaced(_) => "unlocking the replaced directory",
             State::Unlocking(_) => "unlocking the old name",
         }
     }

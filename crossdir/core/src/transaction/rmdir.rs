@@ -62,16 +62,27 @@ impl Rmdir {
         };
         Request::Write(self.parent().shard(), Op::UnlinkEdge(step))
     }
+}
 
-    fn unlock(&self) -> Request {
-        let step = pb::UnlockDirectory { transaction: self.transaction.0, directory: self.op.target };
-        Request::Write(self.target().shard(), Op::UnlockDirectory(step))
-    }
+/// The step that keeps a directory of `owner` empty.
+pub(super) fn lock_directory(transaction: TransactionId, directory: InodeId, owner: InodeId) -> Request {
+    let step = pb::LockDirectory {
+        transaction: transaction.0,
+        directory: directory.0,
+        owner: owner.0,
+        removed: false,
+    };
+    Request::Write(directory.shard(), Op::LockDirectory(step))
+}
 
-    fn remove(&self) -> Request {
-        let step = pb::RemoveDirectory { transaction: self.transaction.0, directory: self.op.target };
-        Request::Write(self.target().shard(), Op::RemoveDirectory(step))
-    }
+pub(super) fn unlock_directory(transaction: TransactionId, directory: InodeId) -> Request {
+    let step = pb::UnlockDirectory { transaction: transaction.0, directory: directory.0 };
+    Request::Write(directory.shard(), Op::UnlockDirectory(step))
+}
+
+pub(super) fn remove_directory(transaction: TransactionId, directory: InodeId) -> Request {
+    let step = pb::RemoveDirectory { transaction: transaction.0, directory: directory.0 };
+    Request::Write(directory.shard(), Op::RemoveDirectory(step))
 }
 
 impl Steps for Rmdir {
@@ -90,13 +101,7 @@ impl Steps for Rmdir {
     }
 
     fn first(&mut self) -> Request {
-        let step = pb::LockDirectory {
-            transaction: self.transaction.0,
-            directory: self.op.target,
-            owner: self.op.parent,
-            removed: false,
-        };
-        Request::Write(self.target().shard(), Op::LockDirectory(step))
+        lock_directory(self.transaction, self.target(), self.parent())
     }
 
     fn next(&mut self, outcome: Outcome) -> Next {
@@ -110,11 +115,11 @@ impl Steps for Rmdir {
                 let removed = pb::RmdirReply { died_at: time.0 };
                 let answer = reply(pb::crossdir_reply::Result::Rmdir(removed));
                 self.state = State::Removing(answer.clone());
-                Next::AnswerThen(answer, self.remove())
+                Next::AnswerThen(answer, remove_directory(self.transaction, self.target()))
             }
             (State::Unlinking, Outcome::Refused(error, message)) => {
                 self.state = State::Unlocking(refused(error, message));
-                Next::Step(self.unlock())
+                Next::Step(unlock_directory(self.transaction, self.target()))
             }
             (
                 State::Unlocking(answer) | State::Removing(answer),

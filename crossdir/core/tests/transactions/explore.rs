@@ -167,6 +167,22 @@ fn a_shard_alone_beside_every_transaction() {
     assert!(explored.states > 1_000, "{explored:?}");
 }
 
+/// A move over an empty directory beside the transactions that conflict with it.
+#[test]
+fn a_replaced_directory_beside_other_transactions() {
+    let (tree, operations) = together::plant();
+    let bounds = if full() { CRASH } else { UNDISTURBED };
+    let sets = ["/c over /a/e", "/a/e over /a/b"].into_iter().flat_map(|name| {
+        let over = together::named(&operations, name, false);
+        let others = operations.iter().filter(|other| !other.alone && other.meets(over));
+        others.map(move |other| (vec![over, other], bounds))
+    });
+    let explored = explore(&tree, sets);
+    for code in [0, CrossdirError::NotEmpty.code(), CrossdirError::Changed.code()] {
+        assert!(explored.codes.contains_key(&code), "the operations are too tame: {explored:?}");
+    }
+}
+
 /// XD-8: if the first move were decided again after the others, it would find a loop, or no loop any more but a half
 /// removed directory.
 #[test]

@@ -396,6 +396,19 @@ pub fn rename(
     })
 }
 
+/// Moves a directory over the empty one `replaced_directory`.
+pub fn rename_over(
+    old: (u64, &[u8]),
+    target: u64,
+    new: (u64, &[u8]),
+    replaced_directory: u64,
+) -> pb::crossdir_request::Op {
+    let pb::crossdir_request::Op::Move(op) = rename(old, target, new, pb::Replace::Refuse) else {
+        unreachable!()
+    };
+    pb::crossdir_request::Op::Move(pb::Move { replaced_directory, ..op })
+}
+
 pub fn mkdir_path(parent: u64, names: &[&[u8]]) -> pb::crossdir_request::Op {
     let names = names.iter().map(|name| Bytes::copy_from_slice(name)).collect();
     let op = pb::MkdirPath { parent, names, ..pb::MkdirPath::default() };

@@ -58,6 +58,16 @@ fn every_undelete_and_purge_beside_another_transaction() {
     all_is_well("undelete and purge", Scenario::every_undelete_and_purge(3, 1), &[]);
 }
 
+#[test]
+fn every_replacement_beside_another_transaction() {
+    all_is_well("replacements", Scenario::every_replacement(3, 0), &[]);
+    all_is_well(
+        "replacements on 3 directories, two drivers",
+        two_at_once(Scenario::every_replacement(2, 1)),
+        &[],
+    );
+}
+
 /// The shards remove directories by themselves meanwhile.
 #[test]
 fn every_two_transactions_beside_removals_by_shards() {
@@ -122,6 +132,7 @@ fn two_at_once(scenarios: Vec<Scenario>) -> Vec<Scenario> {
 fn more_crashes_more_directories_three_of_any_kind() {
     all_is_well("chosen, 2 crashes", chosen(2), &[]);
     all_is_well("pairs, 2 crashes", Scenario::every_pair(3, 2), &[]);
+    all_is_well("replacements, 2 crashes", Scenario::every_replacement(3, 2), &[]);
     all_is_well("pairs on 5 directories", Scenario::every_pair(4, 1), &[]);
     all_is_well("three moves", Scenario::every_three_moves(3, 1), &[]);
     all_is_well("exchanges on 5 directories, 2 crashes", Scenario::every_exchange(4, 2), &[]);

@@ -5,8 +5,8 @@ use Weakness::{
     AnswerBeforeRecorded, AnyDriverClears, AnyDriverFinishes, AnyDriverFinishesSteps, ClaimOneOfTwo,
     ClaimWhenRecorded, ClearTheFinished, ClearUnchecked, ClearedKeepTheirPlace, DeathStaysOwned, DropClaims,
     ForgetWhatWasOver, IgnoreReplaced, LateView, OneLook, OvertakeWaiting, PurgeUnlocked, RefuseUnchecked,
-    RefusedKeepNoLocks, RemoveLocked, RemoveNotOwned, RemoveWithLocked, StepBeforeRecorded, UndeleteShares,
-    ViewBeforeTakeOver,
+    RefusedKeepNoLocks, RemoveLocked, RemoveNotOwned, RemoveWithLocked, ReplaceUnlocked, SetSameOwner,
+    StepBeforeRecorded, UndeleteShares, ViewBeforeTakeOver,
 };
 use eggs_crossdir_model::{Protocol, Scenario, Weakness, search};
 
@@ -97,6 +97,15 @@ fn what_a_shard_removes_by_itself_does_not_disturb_a_move() {
     goes_wrong(moved().may_go(1, 2), &[RemoveNotOwned], "a step was refused that cannot be");
     let out_of_it = Scenario::new(&[0, 1], 0).moved(2, 1, 0).may_go(1, 0);
     goes_wrong(out_of_it, &[RemoveWithLocked], "a name in directory 1, which is removed");
+}
+
+#[test]
+fn a_replaced_directory_is_locked_and_an_owner_that_stays_is_not_set() {
+    goes_wrong(Scenario::new(&[0, 0, 2], 0).moved_over(1, 2), &[ReplaceUnlocked], "directory 2 has 0 names");
+    // In this one, a shard may remove the moved directory from its new name.
+    let mut all = Scenario::every_replacement(2, 0).into_iter();
+    let removed = all.find(|scenario| !scenario.removals.is_empty()).unwrap();
+    goes_wrong(removed, &[SetSameOwner], "a step was refused that cannot be");
 }
 
 #[test]

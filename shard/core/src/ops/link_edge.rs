@@ -4,19 +4,37 @@ use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop};
+use crate::publish::expect;
 use crate::schema;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LinkEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let transaction = TransactionId(op.transaction);
     let target = target(context, op.target, transaction)?;
-    let old = context.replaceable(directory, &op.name, target, op.replace, transaction)?;
+    let old = match op.replaced_directory {
+        0 => context.replaceable(directory, &op.name, target, op.replace, transaction)?,
+        _ => Some(replaced_directory(context, directory, op)?),
+    };
     if old.as_ref().is_some_and(|old| old.target == target.0) {
         return Err(ShardError::Exists.with("the name already leads to this inode").into());
     }
     let reply = context.link(directory, &op.name, target, old.as_ref(), op.came_from.clone())?;
     context.touch(directory, row)?;
     Ok(reply)
+}
+
+/// The edge of the empty directory that a moved one replaces.
+fn replaced_directory<T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    directory: InodeId,
+    op: &pb::LinkEdge,
+) -> Result<pb::EdgeRow, Stop> {
+    if !InodeId(op.target).is_directory() || !InodeId(op.replaced_directory).is_directory() {
+        return Err(ShardError::NotDirectory.into());
+    }
+    let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
+    expect(op.replaced_directory, Some(&edge), &op.name)?;
+    Ok(edge)
 }
 
 /// The target; one of this shard must exist (SH-3). A directory may be locked by the transaction, which revived it.

@@ -11,7 +11,7 @@ use pb::{crossdir_reply, write_op, write_result};
 /// the shard.
 pub fn write(op: &Op, alone: bool) -> Option<(ShardId, pb::WriteOp)> {
     let (directory, op) = match op {
-        Op::Move(op) if op.old_directory == op.new_directory => {
+        Op::Move(op) if op.old_directory == op.new_directory && op.replaced_directory == 0 => {
             let rename = pb::Rename {
                 directory: op.old_directory,
                 old_name: op.old_name.clone(),
@@ -51,15 +51,7 @@ fn on_one_shard(op: &Op) -> (u64, write_op::Op) {
         Op::Rmdir(pb::Rmdir { parent, name, target }) => {
             (parent, write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name, target }))
         }
-        Op::Move(pb::Move {
-            old_directory,
-            old_name,
-            target,
-            new_directory,
-            new_name,
-            replace,
-            replaced_directory: 0,
-        }) => {
+        Op::Move(pb::Move { old_directory, old_name, target, new_directory, new_name, replace, .. }) => {
             let op = pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace };
             (old_directory, write_op::Op::LocalMove(op))
         }

@@ -126,6 +126,7 @@ fn names(op: &Op) -> Vec<(u64, &[u8])> {
 fn targets(op: &Op) -> Vec<u64> {
     match op {
         Op::Rmdir(op) => vec![op.target],
+        Op::Move(op) if op.replaced_directory != 0 => vec![op.target, op.replaced_directory],
         Op::Move(op) => vec![op.target],
         Op::Exchange(op) => vec![op.target, op.other_target],
         Op::UndeleteInode(op) => vec![op.target],

@@ -6,7 +6,9 @@ use pb::crossdir_request::Op;
 
 use super::scenario::{Operation, Places, Tree, make, run, write};
 use super::state::State;
-use crate::world::{exchange, mkdir, mkdir_path, purge, put_small, rename, rmdir, tables, undelete, unlink};
+use crate::world::{
+    exchange, mkdir, mkdir_path, purge, put_small, rename, rename_over, rmdir, tables, undelete, unlink,
+};
 
 const ROOT: u64 = InodeId::ROOT.0;
 /// The shard of `/a` and of all below it.
@@ -58,6 +60,8 @@ pub fn plant() -> (Tree, Vec<Operation>) {
         ("/a/e to /c/e", rename((a, b"e"), e, (c, b"e"), Refuse)),
         ("/c to /a/e/c", rename((ROOT, b"c"), c, (e, b"c"), Refuse)),
         ("/a/b/g to /c/g", rename((b, b"g"), g, (c, b"g"), Refuse)),
+        ("/c over /a/e", rename_over((ROOT, b"c"), c, (a, b"e"), e)),
+        ("/a/e over /a/b", rename_over((a, b"e"), e, (a, b"b"), b)),
         ("/a/e with /c", exchange((a, b"e"), e, (ROOT, b"c"), c)),
         ("undelete /a/d", undelete((a, b"d", died_at), d, (a, b"d"))),
         ("undelete /a/d as /a/e/d", undelete((a, b"d", died_at), d, (e, b"d"))),
@@ -66,8 +70,12 @@ pub fn plant() -> (Tree, Vec<Operation>) {
         ("purge /a/e/k", purge((e, b"k", k_died_at), k)),
     ];
     // What others do to that which comes back or goes for good.
-    let alone =
-        [("mkdir /a/d/x", mkdir(d, b"x")), ("/a/k to /a/b/k", rename((a, b"k"), k, (b, b"k"), Refuse))];
+    let alone = [
+        ("mkdir /a/d/x", mkdir(d, b"x")),
+        ("rmdir /a/e as /a/b", rmdir(a, b"b", e)),
+        ("/a/e to /a/n", rename((a, b"e"), e, (a, b"n"), Refuse)),
+        ("/a/k to /a/b/k", rename((a, b"k"), k, (b, b"k"), Refuse)),
+    ];
     let operation = |alone| move |(name, op): (&'static str, Op)| Operation { name, op, shard: HERE, alone };
     let with_choice = choices.iter().cloned().map(operation(false));
     let operations = with_choice.chain(coordinator.into_iter().map(operation(false)));
@@ -76,7 +84,8 @@ pub fn plant() -> (Tree, Vec<Operation>) {
 }
 
 /// Sets of three that conflict; the first of each is asked of the coordinator, the others of the shard.
-pub const TRIPLES: [[&str; 3]; 7] = [
+pub const TRIPLES: [[&str; 3]; 8] = [
+    ["/a/e over /a/b", "/a/b/g to /a/g", "rmdir /a/e as /a/b"],
     ["/a/b/g to /c/g", "rmdir /a/b", "mkdir /a/x"],
     ["/a/e to /a/b/e", "rmdir /a/b/e", "rmdir /a/e"],
     ["undelete /a/d as /a/e/d", "rmdir /a/e", "rmdir /a/d"],

@@ -145,20 +145,7 @@ impl Model {
                 self.owners.insert(made, op.parent);
                 self.edges.insert((op.parent, op.name.to_vec()), made);
             }
-            Op::Rmdir(op) => {
-                self.alive(op.target)?;
-                if self.owners[&op.target] != op.parent {
-                    return Err(CrossdirError::Changed);
-                }
-                if self.edges.keys().any(|(directory, _)| *directory == op.target) {
-                    return Err(CrossdirError::NotEmpty);
-                }
-                self.expect(op.parent, &op.name, op.target)?;
-                self.owners.remove(&op.target);
-                self.removed.insert(op.target);
-                self.edges.remove(&(op.parent, op.name.to_vec()));
-                self.add_dead_edge(op.parent, &op.name, op.target, true, Some(made));
-            }
+            Op::Rmdir(op) => self.rmdir(op.parent, &op.name, op.target, Some(made))?,
             Op::Move(op) => self.rename(op)?,
             Op::MkdirPath(op) => {
                 self.alive(op.parent)?;
@@ -187,6 +174,22 @@ impl Model {
             self.expect(op.parent, &op.name, op.target)?;
         }
         self.apply(op, made)
+    }
+
+    fn rmdir(&mut self, parent: u64, name: &[u8], target: u64, at: Option<u64>) -> Result<(), CrossdirError> {
+        self.alive(target)?;
+        if self.owners[&target] != parent {
+            return Err(CrossdirError::Changed);
+        }
+        if self.edges.keys().any(|(directory, _)| *directory == target) {
+            return Err(CrossdirError::NotEmpty);
+        }
+        self.expect(parent, name, target)?;
+        self.owners.remove(&target);
+        self.removed.insert(target);
+        self.edges.remove(&(parent, name.to_vec()));
+        self.add_dead_edge(parent, name, target, true, at);
+        Ok(())
     }
 
     fn exchange(&mut self, op: &pb::ExchangeAcross) -> Result<(), CrossdirError> {
@@ -220,7 +223,7 @@ impl Model {
 
     fn rename(&mut self, op: &pb::Move) -> Result<(), CrossdirError> {
         // Within one directory, a shard is asked by name only.
-        let target = match op.old_directory == op.new_directory {
+        let target = match op.old_directory == op.new_directory && op.replaced_directory == 0 {
             true => {
                 self.alive(op.old_directory)?;
                 self.edge(op.old_directory, &op.old_name).ok_or(CrossdirError::NotFound)?
@@ -244,6 +247,9 @@ impl Model {
         self.alive(op.old_directory)?;
         self.expect(op.old_directory, &op.old_name, target)?;
         self.alive(op.new_directory)?;
+        if op.replaced_directory != 0 {
+            self.rmdir(op.new_directory, &op.new_name, op.replaced_directory, None)?;
+        }
         match self.edge(op.new_directory, &op.new_name) {
             Some(_) if is_directory || op.replace() == pb::Replace::Refuse => {
                 return Err(CrossdirError::Exists);

@@ -1,0 +1,74 @@
+//! A directory that takes the place of an empty one.
+
+use eggs_proto::{InodeId, ShardError, pb};
+use futures_util::future::BoxFuture;
+
+use crate::Directory;
+use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::types::Replace;
+
+/// How often both names are looked up again because others have changed them.
+const TRIES_MAX: usize = 8;
+
+impl Directory {
+    /// Moves what has a name here to a name in `directory`, as rename(2) does: a file replaces a file, and a directory replaces an
+    /// empty directory, at one instant. Returns what was replaced, which can be undeleted.
+    ///
+    /// # Errors
+    /// `NotEmpty`: the directory that has the new name has entries. `Exists`: a directory has the new name, and a host runs 0.2.0 or
+    /// earlier.
+    pub async fn rename_over(
+        &self,
+        from: impl AsRef<[u8]>,
+        directory: &Directory,
+        to: impl AsRef<[u8]>,
+    ) -> Result<Option<InodeId>> {
+        for _ in 0..TRIES_MAX {
+            match self.try_rename_over(from.as_ref(), directory, to.as_ref()).await {
+                Err(error) if error.refusal() == Some(Refusal::Changed) => {}
+                moved => return moved,
+            }
+        }
+        Err(ClientError::of(ShardError::Changed, directory.what(to.as_ref())))
+    }
+
+    fn try_rename_over<'a>(
+        &'a self,
+        from: &'a [u8],
+        directory: &'a Directory,
+        to: &'a [u8],
+    ) -> BoxFuture<'a, Result<Option<InodeId>>> {
+        Box::pin(async move {
+            let ((old_name, _), (new_name, what)) = (self.checked(from)?, directory.checked(to)?);
+            let refused = |error| Err(ClientError::of(error, &what));
+            let target = self.lookup(from).await?.inode;
+            let there = if_found(directory.lookup(to).await)?.map(|there| there.inode);
+            let Some(replaced) = there.filter(|&there| target.is_directory() && there != target) else {
+                return match self.rename_to(from, directory, to, Replace::File).await {
+                    Err(error) if error.is_exists() => refused(ShardError::Changed),
+                    moved => moved,
+                };
+            };
+            if !replaced.is_directory() {
+                return refused(ShardError::NotDirectory);
+            }
+            if !self.client.shared.map().has_level_placeholders {
+                return refused(ShardError::Exists);
+            }
+            let op = pb::Move {
+                old_directory: self.inode.0,
+                old_name,
+                target: target.0,
+                new_directory: directory.inode.0,
+                new_name,
+                replace: Replace::Refuse.to_wire(),
+                replaced_directory: replaced.0,
+            };
+            match self.client.shared.transact(op, &what).await {
+                // The next look says which of the two is gone.
+                Err(error) if error.is_not_found() => refused(ShardError::Changed),
+                moved => moved.map(|_| Some(replaced)),
+            }
+        })
+    }
+}
