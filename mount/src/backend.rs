@@ -143,6 +143,16 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
+    async fn list_ahead(&self, directory: InodeId, next: &[InodeId]) -> Result<Answer, Failure> {
+        let options = ListOptions { attributes: true, page: FIRST_PAGE, ..ListOptions::default() };
+        let mut listing = self.directory(directory)?.list(options).ahead(next);
+        let page =
+            |entries: Vec<Entry>, ended| Page { entries: entries.into_iter().map(listed).collect(), ended };
+        let first = page(listing.next_page().await?.unwrap_or_default(), listing.has_ended());
+        let ahead = listing.into_listed_ahead().into_iter();
+        Ok(Answer::Pages(first, ahead.map(|(inode, entries)| (inode, page(entries, true))).collect()))
+    }
+
     async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, Failure> {
         let (after, page) = (after.clone(), NEARBY);
         let options = ListOptions { after, attributes: true, page, ..ListOptions::default() };
@@ -207,7 +217,14 @@ impl Cluster {
             Renaming::Replace => Replace::File,
             Renaming::Refuse => Replace::Refuse,
         };
-        Ok(old.move_to(&from.name, known, &new, &to.name, replace).await?.at)
+        match old.move_to(&from.name, known, &new, &to.name, replace).await {
+            // Only a directory is refused like this.
+            Err(error) if error.is_exists() && how == Renaming::Replace => {
+                old.rename_over(&from.name, &new, &to.name).await?;
+                Ok(None)
+            }
+            moved => Ok(moved?.at),
+        }
     }
 }
 
@@ -311,6 +328,8 @@ impl Mount {
                 Answer::Page(cluster.list(*view, *directory, after, *plus).await?)
             }
             Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
+            Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,
+            Call::Named { place } => Answer::Found(cluster.lookup(View::Now, place).await?),
             Call::Make { place, what, mode, owner } => {
                 let is_written = matches!(request, Request::Create { how, .. } if how.changes());
                 let Made { inode, at } = cluster.make(place, what, (*mode, *owner), is_written).await?;

@@ -37,6 +37,9 @@ pub struct Listing {
     /// first of them.
     unknown: (u64, Bytes),
     removals: Option<Arc<Removals>>,
+    /// What the next request asks for beside its page, and what the last one has brought.
+    ahead: Option<pb::ListAhead>,
+    listed_ahead: Vec<pb::ListedAhead>,
 }
 
 /// An entry with the other names of its inode, when it was moved.
@@ -70,6 +73,8 @@ impl Listing {
             only_settled: false,
             unknown: (0, Bytes::new()),
             removals: None,
+            ahead: None,
+            listed_ahead: Vec::new(),
         }
     }
 
@@ -102,6 +107,26 @@ impl Listing {
     #[must_use]
     pub(crate) fn after_death(self, died_at: Time) -> Listing {
         Listing { after_died_at: died_at.0, ..self }
+    }
+
+    /// For a walk of the present tree: the first page brings small directories below this one, and then those of `next`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ahead(self, next: &[InodeId]) -> Listing {
+        Listing { ahead: Some(pb::ListAhead { next: next.iter().map(|next| next.0).collect() }), ..self }
+    }
+
+    /// The directories that [`Listing::ahead`] has brought, with all their entries. Those that need more requests are left out.
+    #[doc(hidden)]
+    pub fn into_listed_ahead(self) -> Vec<(InodeId, Vec<Entry>)> {
+        let complete = |entry| {
+            let Listed { entry, locked_by, .. } = listed(entry).ok()?;
+            (locked_by == 0 && entry.metadata.is_some()).then_some(entry)
+        };
+        let whole = |pb::ListedAhead { directory, entries }| {
+            Some((InodeId(directory), entries.into_iter().map(complete).collect::<Option<_>>()?))
+        };
+        self.listed_ahead.into_iter().filter_map(whole).collect()
     }
 
     pub fn directory(&self) -> InodeId {
@@ -207,7 +232,7 @@ impl Listing {
                 want_attributes: options.attributes,
                 prefix: options.prefix.clone(),
                 goes_on: true,
-                ahead: None,
+                ahead: self.ahead.take(),
             };
             let ask = || async {
                 let reply = self.client.shared.shard_read(self.directory.shard(), op.clone()).await?;
@@ -219,6 +244,7 @@ impl Listing {
                 reply = ask().await?;
             }
             self.go_on(&reply)?;
+            self.listed_ahead = std::mem::take(&mut reply.ahead);
             if let Some(first) = reply.unknown.first() {
                 let (count, known) = &mut self.unknown;
                 if *count == 0 {

@@ -21,12 +21,15 @@ mod listing;
 mod lookup;
 mod lookup_open;
 mod make;
+mod moved;
 mod nearby;
+mod newest;
 mod nodes;
 mod open;
 mod past;
 mod reachable;
 mod recent;
+mod walk;
 mod writing;
 mod xattrs;
 
@@ -43,6 +46,7 @@ use crate::request::{
 pub use following::OpenVersion;
 use listing::Listing;
 use lookup_open::LookUp;
+use moved::Repeated;
 use nearby::Nearby;
 use nodes::Nodes;
 use open::Refused;
@@ -50,6 +54,7 @@ use past::Instants;
 use reachable::Reachable;
 pub use reachable::TRUSTED_FOR;
 use recent::RecentNames;
+use walk::Walk;
 
 /// The past does not change.
 const PAST_BELIEVED: Duration = Duration::from_secs(24 * 3600);
@@ -81,6 +86,13 @@ pub struct Names {
     changes: u64,
     changed_names: RecentNames,
     nearby: Nearby,
+    walk: Walk,
+    /// Nodes that another host has moved, and until when the kernel may believe their former names ([`moved`]).
+    moved: BTreeMap<NodeId, Duration>,
+    /// By thread: system calls that have met one of them.
+    repeated: BTreeMap<u32, Repeated>,
+    /// The name whose change of attributes the kernel tries once more ([`newest`]).
+    refused_change: Option<NameInDir>,
     reachable: Reachable,
     instants: Instants,
     /// By thread: opens that the kernel tries once more ([`open`]).
@@ -130,6 +142,10 @@ impl Names {
             changes: 0,
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
+            walk: Walk::default(),
+            moved: BTreeMap::new(),
+            repeated: BTreeMap::new(),
+            refused_change: None,
             reachable: Reachable::default(),
             instants: Instants::default(),
             refused: BTreeMap::new(),
@@ -144,6 +160,7 @@ impl Names {
         self.now = now;
         match event {
             Event::Asked { id, request } => {
+                self.end_repeated_by(&request);
                 let next = match self.check_before(&request) {
                     Some(call) => Ok(Next::Ask(call)),
                     None => self.begin(&request),
@@ -154,6 +171,8 @@ impl Names {
                 let next = match question.call {
                     Call::Mounted | Call::CheckPath { .. } => self.have_checked(&question, answer),
                     Call::MakeEggs { .. } => self.have_made_eggs(&question, answer),
+                    Call::Named { ref place } => self.change_named(place, &question, answer),
+                    Call::ListAhead { directory, .. } => self.have_listed_ahead(directory, &question, answer),
                     _ => self.check_after(&question, answer),
                 };
                 self.go_on(id, question.request, next);
@@ -192,7 +211,9 @@ impl Names {
         match request {
             Request::Lookup { parent, name, thread } => self.lookup(*parent, name, *thread),
             Request::Attributes { node } => self.attributes(*node),
-            Request::SetAttributes { node, changes } => self.set_attributes(*node, *changes),
+            Request::SetAttributes { node, .. }
+            | Request::SetXattr { node, .. }
+            | Request::RemoveXattr { node, .. } => self.change(*node, request),
             Request::ReadLink { node } => self.read_link(*node),
             Request::Make { parent, name, what, mode, owner } => {
                 self.make(*parent, name, what.clone(), *mode, *owner)
@@ -200,8 +221,6 @@ impl Names {
             Request::Remove { parent, name, is_directory } => self.remove(*parent, name, *is_directory),
             Request::Rename { from, to, how } => self.rename(from, to, *how),
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request),
-            Request::SetXattr { node, name, value, when } => self.set_xattr(*node, name, value, *when),
-            Request::RemoveXattr { node, name } => self.remove_xattr(*node, name),
             Request::Open { node, how } => self.open(*node, *how),
             Request::Create { parent, name, mode, owner, .. } => {
                 self.make(*parent, name, New::File, *mode, *owner)

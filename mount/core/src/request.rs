@@ -245,6 +245,10 @@ pub enum Call {
     List { view: View, directory: InodeId, after: Bytes, first: u64, plus: bool },
     /// Names after `after`, with the attributes that the directory's own shard has. `asked_at` is now. Answers `Page`.
     Nearby { directory: InodeId, after: Bytes, asked_at: Duration },
+    /// The first page of a directory, with attributes, for a walk that goes on below it and then with `next`. Answers `Pages`.
+    ListAhead { directory: InodeId, next: Vec<InodeId> },
+    /// What has the name of a file whose attributes are to be changed. Answers `Found`.
+    Named { place: NameInDir },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
     MakeEggs { place: NameInDir, mode: u32, owner: Owner },
     /// Answers `Made`.
@@ -273,6 +277,8 @@ pub enum Answer {
     Gone(Time),
     Target(Bytes),
     Page(Page),
+    /// With whole directories that a walk enters next.
+    Pages(Page, Vec<(InodeId, Page)>),
     /// The new inode. `is_exact`: all its times are `at`. Otherwise it was made about then.
     Made {
         inode: InodeId,

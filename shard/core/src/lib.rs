@@ -76,6 +76,7 @@ mod edges;
 mod garbage;
 pub mod level;
 pub mod list;
+mod list_ahead;
 mod loans;
 pub mod look;
 pub mod machine;

@@ -14,6 +14,7 @@ use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 
 use crate::context::{Stop, local_directory};
+use crate::list_ahead::list_ahead;
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
 use crate::removal;
 use crate::schema::{self, Key, Step};
@@ -64,6 +65,9 @@ pub(crate) fn list<T: Table + ?Sized>(
         page.reply.may_lack_moves = may_have_locked_names(view)?;
     } else if now {
         page.living(directory)?;
+        if let Some(ahead) = op.ahead.as_ref().filter(|_| !page.reply.more) {
+            page.reply.ahead = list_ahead(shard, view, &page.reply, ahead)?;
+        }
     } else {
         let is_known = removal::is_known(view, directory, &row, Time(op.at))?;
         if !is_known && !op.goes_on {

@@ -109,14 +109,6 @@ impl Call {
         }
         Ok(String::new())
     }
-
-    /// A directory cannot replace another one in a mount, even if that is empty.
-    fn is_known_to_differ(&self, root: &Path) -> bool {
-        let Call::Rename(from, to, flags) = self else { return false };
-        let is_directory =
-            |path: &PathBuf| fs::symlink_metadata(root.join(path)).is_ok_and(|found| found.is_dir());
-        flags.is_empty() && is_directory(from) && is_directory(to)
-    }
 }
 
 fn contents(size: usize) -> Vec<u8> {
@@ -155,10 +147,8 @@ fn compare(steps: &[Step], mounts: &[MountedDirectory; 2], memory: &Path) -> Res
         if expected == found { Ok(()) } else { Err(format!("{what}: {found:?} instead of {expected:?}")) }
     };
     for (mount, call) in steps {
-        if !call.is_known_to_differ(expected.path()) {
-            let ends = (call.make(expected.path()), call.make(&roots[*mount]));
-            same(&format!("{call:?} in mount {mount}"), ends.0, ends.1)?;
-        }
+        let ends = (call.make(expected.path()), call.make(&roots[*mount]));
+        same(&format!("{call:?} in mount {mount}"), ends.0, ends.1)?;
     }
     for path in paths() {
         for (mount, root) in roots.iter().enumerate() {

@@ -91,7 +91,7 @@ impl Names {
         self.changes += 1;
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         if node.inode() != *inode {
-            // It was saved meanwhile, with the attributes of before.
+            // It was saved meanwhile, with the attributes of before. Or programs have the former version open, and look at that.
             return Ok(Next::Ask(Call::SetAttributes { inode: node.inode(), changes: *changes }));
         }
         // Whoever writes the file has told already.

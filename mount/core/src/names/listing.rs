@@ -26,7 +26,7 @@ use crate::request::{
 const REMEMBERED_EACH: u64 = 256;
 /// `.` and `..`, and the number of the first entry after them.
 const DOTS: [&[u8]; 2] = [b".", b".."];
-const FIRST: u64 = DOTS.len() as u64;
+pub(super) const FIRST: u64 = DOTS.len() as u64;
 /// What an entry takes in a reply beside its name, without and with attributes. All is rounded up to whole words.
 const ENTRY_BYTES: usize = 24;
 const ENTRY_PLUS_BYTES: usize = 152;
@@ -42,6 +42,8 @@ pub(super) struct Listing {
     directory: InodeId,
     opened_at: Duration,
     page: Page,
+    /// How long before the listing began its page was asked for ([`super::walk`]).
+    pub age: Duration,
     /// The number of the page's first entry.
     first: u64,
     /// Whether the page has attributes.
@@ -63,6 +65,7 @@ impl Listing {
             directory,
             opened_at,
             page: Page::default(),
+            age: Duration::ZERO,
             first: FIRST,
             plus: true,
             known_until: Duration::ZERO,
@@ -152,6 +155,11 @@ impl Names {
             return self.list_from(handle, number, wanted);
         }
         let (after, first) = listing.before(number);
+        if (view, wanted.offset, wanted.plus) == (View::Now, 0, true)
+            && let Some(step) = self.enter(directory, handle, wanted)
+        {
+            return step;
+        }
         Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
     }
 
@@ -208,8 +216,11 @@ impl Names {
         };
         let known_until = self.now + self.believed(*view);
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
+        if *view == View::Now {
+            self.walk.have_listed(&page);
+        }
         listing.load(*first, page, *plus);
-        (listing.known_until, listing.asked) = (known_until, question.asked);
+        (listing.known_until, listing.asked) = (known_until.saturating_sub(listing.age), question.asked);
         self.list_from(handle, wanted.offset.max(*first), wanted)
     }
 
@@ -251,6 +262,10 @@ impl Names {
         }
         if let Some(listing) = self.listings.get_mut(&handle) {
             listing.page = page;
+            for entry in names.iter_mut().filter_map(|named| named.entry.as_mut()) {
+                entry.believed = entry.believed.saturating_sub(listing.age);
+                entry.shown.believed = entry.shown.believed.saturating_sub(listing.age);
+            }
         }
         names
     }

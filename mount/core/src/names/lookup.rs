@@ -49,14 +49,12 @@ impl Names {
                     self.nearby.have_found(place.directory, self.now);
                 }
                 let open = open.filter(|_| matches!(answer, Ok(Answer::Opened(_))));
-                self.have_looked_up((*view, place), (*thread, open), question.asked, answer)
+                self.have_looked_up((*view, place), (*thread, open), question, answer)
             }
             Call::Nearby { directory, asked_at, .. } => {
                 let (view, place) = (View::Now, NameInDir { directory: *directory, name: name.clone() });
                 match self.have_nearby(&place, (*asked_at, question.asked), answer) {
-                    Some(answer) => {
-                        self.have_looked_up((view, &place), (*thread, None), question.asked, answer)
-                    }
+                    Some(answer) => self.have_looked_up((view, &place), (*thread, None), question, answer),
                     None => Ok(Next::Ask(Call::Lookup { view, place, open: None })),
                 }
             }
@@ -72,14 +70,28 @@ impl Names {
         &mut self,
         (view, place): (View, &NameInDir),
         (thread, open): (u32, Option<HandleId>),
-        asked: u64,
+        &Question { asked, asked_at, .. }: &Question,
         answer: Outcome,
     ) -> Decision {
+        self.walk.forget(place.directory);
+        if answer.is_err() {
+            self.end_repeated(thread);
+        }
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {
                 let (version, is_file) = (found.attributes.inode, found.attributes.is_file());
+                let is_now = view == View::Now && self.is_as_asked(view, place, asked);
+                let displaces = is_now && self.note_moved(place, &found.attributes, asked_at);
                 let mut entry = self.seen((view, place.clone()), found, asked, self.now);
+                if self.refuses_moved(thread, place, &entry, displaces) {
+                    self.outputs.extend(open.map(Output::Close));
+                    self.nodes.forget(entry.shown.node, 1);
+                    return Err(Errno::STALE);
+                }
                 match open {
+                    _ if is_file && self.follows_refusal(thread, place) => {
+                        (entry.believed, entry.shown.believed) = (Duration::ZERO, Duration::ZERO);
+                    }
                     Some(_) => entry.believed = Duration::ZERO,
                     None => self.believe(&entry),
                 }

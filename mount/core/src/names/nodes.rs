@@ -72,7 +72,7 @@ impl Node {
         std::mem::replace(&mut self.place, place)
     }
 
-    fn is_same_file(&self, other: &Attributes) -> bool {
+    pub fn is_same_file(&self, other: &Attributes) -> bool {
         other.is_file() && self.attributes.is_file() && self.attributes.identity == other.identity
     }
 

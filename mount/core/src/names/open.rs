@@ -26,7 +26,6 @@ const REFUSED_MAX: usize = 1024;
 /// The last open of a thread was refused.
 #[derive(Debug)]
 pub(super) struct Refused {
-    view: View,
     place: NameInDir,
     at: Duration,
 }
@@ -181,10 +180,9 @@ impl Names {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let (view, inode) = (node.view, node.inode());
         let Some(asked) = asked else { return Err(Errno::STALE) };
-        let before = self.refused.remove(&how.thread);
-        let is_second = before.is_some_and(|before| {
-            (before.view, &before.place) == (view, asked) && self.now < before.at + TRIES_AGAIN_FOR
-        });
+        let is_second =
+            self.is_opened_again(how.thread, asked) || self.opens_after_refusal(how.thread, id, asked);
+        self.refused.remove(&how.thread);
         let place = match node.place.clone() {
             Some(_) if is_second => None,
             Some(place) if place == *asked => {
@@ -193,7 +191,7 @@ impl Names {
                     self.refused.retain(|_, refused| self.now < refused.at + TRIES_AGAIN_FOR);
                 }
                 if self.refused.len() < REFUSED_MAX {
-                    self.refused.insert(how.thread, Refused { view, place, at: self.now });
+                    self.refused.insert(how.thread, Refused { place, at: self.now });
                 }
                 return Err(Errno::STALE);
             }
@@ -205,6 +203,13 @@ impl Names {
         };
         let handle = self.next_handle();
         Ok(Next::Ask(Call::Open { view, place, inode, handle }))
+    }
+
+    /// Whether the kernel repeats an open of this name that was refused.
+    pub(super) fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
+        self.refused
+            .get(&thread)
+            .is_some_and(|before| before.place == *place && self.now < before.at + TRIES_AGAIN_FOR)
     }
 
     /// The files that programs have open. A file may come more than once.

@@ -3,8 +3,10 @@
 mod files;
 mod listings;
 mod nearby;
+mod others;
 mod reachable;
 mod schedules;
 mod special;
+mod walks;
 mod world;
 mod writers;

@@ -99,7 +99,7 @@ impl Cluster {
                     _ => Answer::Found(found),
                 }
             }
-            Call::Open { place: Some(place), .. } => {
+            Call::Open { place: Some(place), .. } | Call::Named { place } => {
                 Answer::Found(found(&self.inodes, inode_of(&self.names, place)?)?)
             }
             Call::Stat { inode, .. } | Call::Open { place: None, inode, .. } => {
@@ -122,6 +122,10 @@ impl Cluster {
             Call::ReadLink { .. } => Answer::Target("target".into()),
             Call::List { directory, after, plus, .. } => Answer::Page(self.list(*directory, after, *plus)),
             Call::Nearby { directory, after, .. } => Answer::Page(self.list(*directory, after, false)),
+            Call::ListAhead { directory, next } => {
+                let page = |directory| self.list(directory, &Bytes::new(), true);
+                Answer::Pages(page(*directory), next.iter().map(|&next| (next, page(next))).collect())
+            }
             Call::Make { place, what, mode, owner } => {
                 if self.names.contains_key(place) {
                     return Err(Errno::EXIST);
@@ -332,7 +336,13 @@ impl World {
     }
 
     pub fn try_lookup(&mut self, parent: NodeId, name: &str) -> Result<Entry, Errno> {
-        match self.ask(Request::Lookup { parent, name: name.to_owned().into(), thread: 0 })? {
+        let request = Request::Lookup { parent, name: name.to_owned().into(), thread: 0 };
+        let reply = match self.ask(request.clone()) {
+            // The kernel tries once more.
+            Err(Errno::STALE) => self.ask(request),
+            reply => reply,
+        };
+        match reply? {
             Reply::Entry(entry) => Ok(entry),
             Reply::Missing(_) => Err(Errno::NOENT),
             reply => panic!("{reply:?}"),

@@ -1,0 +1,85 @@
+//! Which version of a file gets a change of attributes.
+//!
+//! The kernel names a node, and another host may have saved the file since that was looked up. So a change first asks what the name leads
+//! to, as an open does. A newer version gets the change. If the name has another file or none, ESTALE makes the kernel look the path up
+//! again. That is impossible while the file is open, because the request may be that of fchmod(2).
+
+use super::{Decision, Names, Next, Outcome};
+use crate::attributes::View;
+use crate::errno::Errno;
+use crate::numbers::NodeId;
+use crate::request::{Answer, Call, NameInDir, Question, Request};
+
+impl Names {
+    /// Begins a change of attributes. The task of a file that is open for writing finds the version by itself.
+    pub(super) fn change(&mut self, id: NodeId, request: &Request) -> Decision {
+        let next = self.change_of(id, request)?;
+        let node = self.nodes.get(id).filter(|node| node.attributes.is_file() && node.written.is_none());
+        Ok(match (node.and_then(|node| node.place.clone()), next) {
+            (Some(place), Next::Ask(_)) => Next::Ask(Call::Named { place }),
+            (_, next) => next,
+        })
+    }
+
+    fn change_of(&mut self, id: NodeId, request: &Request) -> Decision {
+        match request {
+            Request::SetAttributes { changes, .. } => self.set_attributes(id, *changes),
+            Request::SetXattr { name, value, when, .. } => self.set_xattr(id, name, value, *when),
+            Request::RemoveXattr { name, .. } => self.remove_xattr(id, name),
+            _ => Err(Errno::IO),
+        }
+    }
+
+    /// The cluster has said what has the name of the file that is to be changed.
+    pub(super) fn change_named(
+        &mut self,
+        place: &NameInDir,
+        question: &Question,
+        answer: Outcome,
+    ) -> Decision {
+        let found = match answer {
+            Ok(Answer::Found(found)) => Some(found),
+            Err(Errno::NOENT) => None,
+            answer => return Err(answer.err().unwrap_or(Errno::IO)),
+        };
+        let (id, _) = question.request.about().1.ok_or(Errno::IO)?;
+        let node = self.nodes.get(id).ok_or(Errno::STALE)?;
+        let is_second = self.refused_change.take_if(|refused| refused == place).is_some();
+        let is_known_better =
+            node.changed > question.asked || !self.changed_names.is_as_asked(place, question.asked);
+        if is_known_better || found.as_ref().is_some_and(|found| found.attributes.inode == node.inode()) {
+            return self.change_of(id, &question.request);
+        }
+        self.nearby.forget(place.directory);
+        match found {
+            // The kernel has checked the rights against the owner that it knows.
+            Some(found)
+                if node.is_same_file(&found.attributes) && found.attributes.uid == node.attributes.uid =>
+            {
+                let newest = found.attributes.inode;
+                if node.handles == 0 {
+                    let entry = self.seen((View::Now, place.clone()), found, question.asked, self.now);
+                    self.nodes.forget(entry.shown.node, 1);
+                    self.nodes.get_mut(id).ok_or(Errno::STALE)?.has_news = true;
+                }
+                let mut next = self.change_of(id, &question.request)?;
+                if let Next::Ask(
+                    Call::SetAttributes { inode, .. }
+                    | Call::SetXattr { inode, .. }
+                    | Call::RemoveXattr { inode, .. },
+                ) = &mut next
+                {
+                    *inode = newest;
+                }
+                Ok(next)
+            }
+            _ if node.handles > 0 || is_second => self.change_of(id, &question.request),
+            found => {
+                // The second try must succeed, also if it comes through /proc/PID/fd or the name changes again.
+                self.refused_change = found.map(|_| place.clone());
+                self.nodes.put(id, None);
+                Err(Errno::STALE)
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Directories that are listed before a program enters them.
+//!
+//! `find` and `du` list one small directory after another, and would wait for the cluster each time. So once a few directories in a row
+//! were found in the listings before, a request also brings those that come next. Each of them answers one listing, for a moment, and
+//! only until something is changed through this mount. A listing that is not part of the walk ends it, and asks the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::InodeId;
+
+use super::{Decision, Names, Next, Outcome};
+use crate::attributes::View;
+use crate::request::{Answer, Call, HandleId, Page, Question, Request, Wanted};
+
+/// How long a page answers, and the longest pause of a walk.
+const ANSWERS_FOR: Duration = Duration::from_millis(200);
+/// Directories that a request names as the next ones.
+const NEXT_MAX: usize = 32;
+/// Directories that were found and not entered yet. The oldest are forgotten.
+const FOUND_MAX: usize = 16_384;
+/// A listing earns one point. A page that is listed ahead costs this many, and earns twice as many if it is used. So a walk that does not
+/// go where it was expected (`find -maxdepth`) lists a quarter more directories at most, and unused pages are few.
+const PAGE_POINTS: isize = 4;
+const POINTS_MAX: isize = 64 * PAGE_POINTS;
+
+#[derive(Debug, Default)]
+pub(super) struct Walk {
+    /// Subdirectories that were not entered yet, the next one last.
+    found: Vec<InodeId>,
+    /// Whole directories, with when they were asked for.
+    pages: BTreeMap<InodeId, (Page, Duration)>,
+    points: isize,
+    /// When the last directory was entered, and the changes that had been made through this mount.
+    entered_at: Duration,
+    changes: u64,
+    /// The directory with which pages were requested that have not arrived yet.
+    asked: Option<InodeId>,
+}
+
+impl Walk {
+    pub fn have_listed(&mut self, page: &Page) {
+        self.found
+            .extend(page.entries.iter().rev().map(|entry| entry.inode).filter(|inode| inode.is_directory()));
+        self.found.drain(..self.found.len().saturating_sub(FOUND_MAX));
+    }
+
+    /// A program knows something newer of a directory than a page may say.
+    pub fn forget(&mut self, directory: InodeId) {
+        self.pages.remove(&directory);
+    }
+
+    /// What was listed so far is too old.
+    pub fn interrupt(&mut self) {
+        self.pages.clear();
+        (self.points, self.asked) = (self.points.min(0), None);
+    }
+}
+
+impl Names {
+    /// Begins a listing of the present. `None`: it asks for its directory alone.
+    pub(super) fn enter(&mut self, directory: InodeId, handle: HandleId, wanted: Wanted) -> Option<Decision> {
+        let (walk, now, answers_for) = (&mut self.walk, self.now, self.settings.believed.min(ANSWERS_FOR));
+        let at = walk.found.iter().rposition(|found| *found == directory);
+        if at.is_none() || walk.changes != self.changes || now >= walk.entered_at + answers_for {
+            walk.interrupt();
+        }
+        (walk.entered_at, walk.changes) = (now, self.changes);
+        let Some(at) = at else {
+            walk.found.clear();
+            return None;
+        };
+        walk.found.remove(at);
+        walk.pages.retain(|_, (_, asked_at)| now < *asked_at + answers_for);
+        let page = walk.pages.remove(&directory);
+        walk.points = POINTS_MAX.min(walk.points + if page.is_some() { 2 * PAGE_POINTS } else { 1 });
+        if let Some((page, asked_at)) = page {
+            self.listings.get_mut(&handle)?.age = now.saturating_sub(asked_at);
+            let (request, call) = (Request::List { handle, wanted }, first_page(directory));
+            let question = Question { request, call, asked: self.changes, asked_at, held: None };
+            return Some(self.check_after(&question, Ok(Answer::Page(page))));
+        }
+        if walk.points < PAGE_POINTS || walk.asked.is_some() {
+            return None;
+        }
+        walk.asked = Some(directory);
+        let next = walk.found[..at].iter().rev().take(NEXT_MAX).copied();
+        let next = next.filter(|next| next.shard() == directory.shard() && !walk.pages.contains_key(next));
+        Some(Ok(Next::Ask(Call::ListAhead { directory, next: next.collect() })))
+    }
+
+    /// Keeps the pages of other directories. The listing goes on as if it had asked for its own alone.
+    pub(super) fn have_listed_ahead(
+        &mut self,
+        directory: InodeId,
+        question: &Question,
+        answer: Outcome,
+    ) -> Decision {
+        let is_awaited = self.walk.asked.take_if(|asked| *asked == directory).is_some();
+        let answer = answer.map(|answer| {
+            let Answer::Pages(page, ahead) = answer else { return answer };
+            self.walk.points -= ahead.len().cast_signed() * PAGE_POINTS;
+            if is_awaited && question.asked == self.changes {
+                self.walk
+                    .pages
+                    .extend(ahead.into_iter().map(|(inode, page)| (inode, (page, question.asked_at))));
+            }
+            Answer::Page(page)
+        });
+        self.check_after(&Question { call: first_page(directory), ..question.clone() }, answer)
+    }
+}
+
+fn first_page(directory: InodeId) -> Call {
+    Call::List { view: View::Now, directory, after: Bytes::new(), first: super::listing::FIRST, plus: true }
+}

@@ -1,0 +1,104 @@
+//! Requests about names that another host has changed while the kernel still believes them.
+
+use eggs_mount_core::{Errno, NodeId, Reply, Request};
+use eggs_proto::{InodeId, InodeType};
+
+use super::world::{BELIEVED, World, place};
+
+const ROOT: NodeId = NodeId::ROOT;
+
+fn known(world: &mut World, name: &str) -> (InodeId, NodeId) {
+    (world.cluster.put(InodeId::ROOT, name, InodeType::File), world.lookup(ROOT, name))
+}
+
+fn rename_elsewhere(world: &mut World, from: &str, to: &str) {
+    let inode = world.cluster.names.remove(&place(InodeId::ROOT, from)).unwrap();
+    world.cluster.names.insert(place(InodeId::ROOT, to), inode);
+}
+
+fn is_refused(world: &mut World, name: &'static str, thread: u32) -> bool {
+    world.ask(Request::Lookup { parent: ROOT, name: name.into(), thread }) == Err(Errno::STALE)
+}
+
+fn mode(world: &World, inode: InodeId) -> u32 {
+    world.cluster.inodes[&inode].attributes.mode
+}
+
+#[test]
+fn each_rename_that_comes_second_looks_at_its_old_name_again() {
+    let mut world = World::new();
+    for (job, taken) in [("a", "a.taken"), ("b", "b.taken")] {
+        known(&mut world, job);
+        rename_elsewhere(&mut world, job, taken);
+        for thread in [1, 2] {
+            assert!(is_refused(&mut world, taken, thread));
+            let again = world.ask(Request::Lookup { parent: ROOT, name: job.into(), thread });
+            assert!(matches!(again, Ok(Reply::Missing(_))));
+        }
+    }
+    world.forget_all();
+    assert_eq!(world.names.count(), 1, "refused look-ups do not count");
+}
+
+#[test]
+fn a_system_call_is_refused_only_once() {
+    let mut world = World::new();
+    let nodes = ["a", "b", "c", "d"].map(|name| {
+        let (_, node) = known(&mut world, name);
+        rename_elsewhere(&mut world, name, &format!("{name}2"));
+        node
+    });
+    assert_eq!(["a2", "a2", "b2"].map(|name| is_refused(&mut world, name, 1)), [true, false, false]);
+    world.ask(Request::Attributes { node: nodes[0] }).unwrap();
+    assert!(is_refused(&mut world, "c2", 1), "this is the next call");
+    world.now += 3 * BELIEVED;
+    assert!(!is_refused(&mut world, "d2", 2), "the former name is not believed any more");
+}
+
+#[test]
+fn the_check_of_a_known_name_does_not_use_the_refusal_up() {
+    let mut world = World::new();
+    known(&mut world, "job");
+    known(&mut world, "current");
+    rename_elsewhere(&mut world, "job", "current");
+    assert_eq!([(); 3].map(|()| is_refused(&mut world, "current", 1)), [false, true, false]);
+}
+
+#[test]
+fn the_newest_version_gets_a_change_of_attributes() {
+    let mut world = World::new();
+    let (first, node) = known(&mut world, "f");
+    let second = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    world.chmod(node, 0o600).unwrap();
+    assert_eq!([first, second].map(|inode| mode(&world, inode)), [0o755, 0o600]);
+
+    // A program that has the former version open sees the change, too.
+    assert_eq!(world.lookup(ROOT, "f"), node);
+    world.open(node).unwrap();
+    let third = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    world.chmod(node, 0o400).unwrap();
+    assert_eq!([second, third].map(|inode| mode(&world, inode)), [0o400, 0o400]);
+}
+
+#[test]
+fn a_file_that_has_lost_its_name_is_changed_only_through_a_descriptor() {
+    let mut world = World::new();
+    let (inode, node) = known(&mut world, "f");
+    rename_elsewhere(&mut world, "f", "g");
+    let (_, open) = known(&mut world, "open");
+    world.open(open).unwrap();
+    rename_elsewhere(&mut world, "open", "moved");
+    world.chmod(open, 0o600).unwrap();
+    assert_eq!((world.chmod(node, 0o600), mode(&world, inode)), (Err(Errno::STALE), 0o755));
+    // Only a path through /proc/PID/fd leads to the same node again.
+    world.chmod(node, 0o600).unwrap();
+}
+
+#[test]
+fn the_kernel_checks_the_rights_again_if_the_newest_version_has_another_owner() {
+    let mut world = World::new();
+    let (_, node) = known(&mut world, "f");
+    let newest = world.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    world.cluster.inodes.get_mut(&newest).unwrap().attributes.uid = 7;
+    assert_eq!((world.chmod(node, 0o4777), mode(&world, newest)), (Err(Errno::STALE), 0o755));
+}

@@ -1,0 +1,52 @@
+//! The directories that a walk of a tree enters next, listed with the one that it has asked for.
+
+use eggs_machine::Table;
+use eggs_proto::{InodeId, Message, ShardId, pb};
+
+use crate::context::Stop;
+use crate::list::list;
+use crate::read::PAGE_BYTES;
+
+/// Directories that are looked at, and their entries together: a few milliseconds.
+const DIRECTORIES_MAX: usize = 32;
+const ENTRIES_MAX: usize = 1024;
+/// A directory with more entries is worth a request of its own.
+const EACH_MAX: u32 = 256;
+
+/// `page` is the answer to the request without `ahead`. With the result it still fits a message.
+pub(crate) fn list_ahead<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    page: &pb::ListReply,
+    ahead: &pb::ListAhead,
+) -> Result<Vec<pb::ListedAhead>, Stop> {
+    // The next one is the last.
+    let mut left: Vec<u64> = ahead.next.iter().take(DIRECTORIES_MAX).rev().copied().collect();
+    left.extend(subdirectories(shard, page).rev());
+    let (mut listed, mut entries, mut bytes) = (Vec::new(), 0, size(page));
+    for _ in 0..DIRECTORIES_MAX {
+        let Some(directory) = left.pop().filter(|_| entries < ENTRIES_MAX) else { break };
+        let op = pb::List { directory, limit: EACH_MAX, want_attributes: true, ..Default::default() };
+        let page = match list(shard, view, &op) {
+            Err(Stop::Refused(_)) => continue,
+            page => page?,
+        };
+        entries += page.entries.len();
+        bytes += size(&page);
+        if page.more || bytes > PAGE_BYTES {
+            break;
+        }
+        left.extend(subdirectories(shard, &page).rev());
+        listed.push(pb::ListedAhead { directory, entries: page.entries });
+    }
+    Ok(listed)
+}
+
+fn subdirectories(shard: ShardId, page: &pb::ListReply) -> impl DoubleEndedIterator<Item = u64> {
+    let is_here = move |&target: &u64| InodeId(target).is_directory() && InodeId(target).shard() == shard;
+    page.entries.iter().map(|entry| entry.target).filter(is_here)
+}
+
+fn size(page: &pb::ListReply) -> usize {
+    page.entries.iter().map(Message::encoded_len).sum()
+}
