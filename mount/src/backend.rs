@@ -6,11 +6,12 @@ mod past;
 pub(crate) mod space;
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
-    Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace,
+    Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace, file_time,
 };
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::names::TRUSTED_FOR;
@@ -322,6 +323,11 @@ impl Mount {
                 let found = found(reader.metadata().clone());
                 self.files.open(*handle, reader);
                 Answer::Found(found)
+            }
+            Call::Number => Answer::Number(self.writable.number().await?, file_time(SystemTime::now())),
+            Call::GiveName { node, place } => {
+                let file = self.writable.get(*node).ok_or(Errno::NOENT)?;
+                file.give_name(place.clone()).await.map(|()| done())?
             }
             Call::ReadLink { inode } => Answer::Target(cluster.client.read_link_inode(*inode).await?),
             Call::List { view, directory, after, plus, .. } => {

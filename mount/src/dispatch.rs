@@ -158,6 +158,7 @@ impl Mount {
             Call::Write { .. }
             | Call::Truncate { .. }
             | Call::Follow { .. }
+            | Call::GiveName { .. }
             | Call::Remove { .. }
             | Call::Rename { .. }
             | Call::SetAttributes { .. }

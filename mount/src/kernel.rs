@@ -294,9 +294,9 @@ impl Filesystem for Kernel {
         self.ask(Request::Rename { from, to, how }, responder);
     }
 
-    /// A file has one name.
-    fn link(&self, header: &fuser::Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
-        Slot::Entry(reply).of("link", header).send(Err(Errno::PERM));
+    fn link(&self, header: &fuser::Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let request = Request::Link { node: node(ino), parent: node(parent), name: bytes(name) };
+        self.ask(request, Slot::Entry(reply).of("link", header));
     }
 
     fn open(
@@ -558,18 +558,19 @@ impl Filesystem for Kernel {
         reply.error(refused("copy_file_range", Errno::NOSYS));
     }
 
-    /// The kernel says that it is not supported, then.
     fn tmpfile(
         &self,
-        _: &fuser::Request,
-        _: INodeNo,
+        header: &fuser::Request,
+        parent: INodeNo,
+        mode: u32,
         _: u32,
-        _: u32,
-        _: i32,
+        flags: i32,
         _: bool,
-        _: fuser::Owner,
+        of: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        reply.error(refused("tmpfile", Errno::NOSYS));
+        let (parent, owner, how) = (node(parent), owner(of), opening(header, flags));
+        let request = Request::CreateUnnamed { parent, mode: mode & PERMISSIONS, owner, how };
+        self.ask(request, Slot::Create(reply).of("tmpfile", header));
     }
 }

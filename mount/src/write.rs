@@ -15,11 +15,12 @@ mod task;
 mod upload;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use eggs_client::AttributeChanges;
-use eggs_mount_core::attributes::without_setid;
+use eggs_mount_core::attributes::{UNPUBLISHED, without_setid};
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{NameInDir, Opening, Renaming, Writable};
 use eggs_mount_core::{Errno, Event, HandleId, NodeId};
@@ -38,15 +39,32 @@ pub(crate) struct WritableFiles {
     /// With the handle that each began with ([`Writable::first`]).
     files: Mutex<BTreeMap<NodeId, (HandleId, WritableFile)>>,
     is_cut_off: AtomicBool,
+    /// Identities that this mount has taken and not used.
+    numbers: Mutex<Range<u64>>,
 }
 
 impl WritableFiles {
     pub fn new(shared: Arc<Shared>) -> WritableFiles {
-        WritableFiles { shared, files: Mutex::default(), is_cut_off: AtomicBool::new(false) }
+        WritableFiles {
+            shared,
+            files: Mutex::default(),
+            is_cut_off: AtomicBool::new(false),
+            numbers: Mutex::default(),
+        }
     }
 
     pub fn get(&self, node: NodeId) -> Option<WritableFile> {
         self.files.lock().get(&node).map(|(_, file)| file.clone())
+    }
+
+    /// An identity for a file that the cluster does not know yet.
+    pub async fn number(&self) -> Result<u64, Failure> {
+        if let Some(number) = self.numbers.lock().next() {
+            return Ok(number);
+        }
+        let taken = self.shared.client.take_numbers().await?;
+        *self.numbers.lock() = taken.start + 1..taken.end;
+        Ok(taken.start)
     }
 
     pub fn nodes(&self) -> Vec<NodeId> {
@@ -113,7 +131,8 @@ impl Mount {
         let writes = how.changes();
         let (appends, empties, creates) = (how.append, how.empty, is_new && writes);
         let opener = Opener { thread: how.thread, writes, appends, empties, creates };
-        file.open(handle, opener, asked.place.is_some()).await?;
+        let by_name = asked.place.is_some() && asked.found.attributes.inode != UNPUBLISHED;
+        file.open(handle, opener, by_name).await?;
         if how.empty && !is_new {
             file.resize(handle, 0).await?;
         }

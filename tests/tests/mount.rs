@@ -6,6 +6,7 @@ mod kills;
 mod large;
 mod metrics;
 mod model;
+mod naming;
 mod others;
 mod outages;
 mod past;

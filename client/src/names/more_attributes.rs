@@ -3,10 +3,13 @@
 //! It gets them together with its name. Hosts of earlier versions ignore them: while there are any in the cluster, they are set as
 //! soon as it has its name.
 
-use eggs_proto::{InodeId, Time, pb};
+use std::ops::Range;
+
+use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN};
+use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::Client;
-use crate::error::Result;
+use crate::error::{ClientError, Result};
 use crate::types::{AttributeChanges, MoreAttributes};
 
 /// More attributes, by when a file or directory gets them.
@@ -17,6 +20,21 @@ pub(crate) struct More {
 }
 
 impl Client {
+    /// Numbers that nobody else gets, for [`MoreAttributes::identity`] of files that a program handles before they are published.
+    #[doc(hidden)]
+    pub async fn take_numbers(&self) -> Result<Range<u64>> {
+        let op = pb::write_op::Op::TakeNumbers(pb::TakeNumbers {});
+        match self.shared.shard_write(ShardId(0), vec![op]).await?.pop().and_then(|taken| taken.result) {
+            Some(pb::write_result::Result::Numbers(pb::NumbersReply { first })) if first < NUMBER_END => {
+                Ok(first..first + NUMBERS_TAKEN)
+            }
+            Some(pb::write_result::Result::Error(error)) => {
+                Err(ClientError::from_shard(&error, "numbers for new files"))
+            }
+            _ => Err(ClientError::other_reply("write")),
+        }
+    }
+
     /// `exists`: the file was begun before, perhaps without them.
     pub(crate) fn more(&self, given: MoreAttributes, exists: bool) -> More {
         if given == MoreAttributes::default() {

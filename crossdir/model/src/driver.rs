@@ -191,14 +191,14 @@ impl Protocol {
             if self.scenario.parent(old) == self.scenario.parent(new));
         match (step, done) {
             (Step::LockEdge, true) if replaces && !self.is(ReplaceUnlocked) => {
-                state.send(transaction, Step::LockDirectory)
+                state.send(transaction, Step::LockDirectory);
             }
             (Step::LinkEdge, false) if replaces => state.send(transaction, Step::UnlockDirectory),
             (Step::UnlinkEdge, true) if replaces => state.send(transaction, Step::RemoveDirectory),
             (Step::RemoveDirectory, true) if replaces => self.ended(state, transaction, Reply::Done),
             (Step::LockEdge | Step::LockDirectory, true) => state.send(transaction, Step::LinkEdge),
             (Step::LinkEdge, true) if !stays || self.is(SetSameOwner) => {
-                state.send(transaction, Step::SetOwner)
+                state.send(transaction, Step::SetOwner);
             }
             (Step::SetOwner, true) if is_exchange => state.send(transaction, Step::SetOtherOwner),
             (Step::LinkEdge | Step::SetOwner | Step::SetOtherOwner, true) => {
@@ -206,7 +206,7 @@ impl Protocol {
                 state.send(transaction, Step::UnlinkEdge);
             }
             (Step::LinkEdge | Step::LockDirectory, false) | (Step::UnlockDirectory, true) => {
-                state.send(transaction, Step::UnlockEdge)
+                state.send(transaction, Step::UnlockEdge);
             }
             (Step::RemoveDirectory, true) => state.send(transaction, Step::UnlinkEdge),
             (Step::UnlinkEdge, true) => self.ended(state, transaction, Reply::Done),

@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use eggs_proto::{Device, InodeId, InodeType, Time};
 
+/// Stands for the version of a file that has none yet. It is the id of a regular file, but no shard gives out the counter 0.
+pub const UNPUBLISHED: InodeId = InodeId(1 << 61);
+
 /// Which tree is looked at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum View {

@@ -29,6 +29,7 @@ mod open;
 mod past;
 mod reachable;
 mod recent;
+mod unnamed;
 mod walk;
 mod writing;
 mod xattrs;
@@ -173,6 +174,9 @@ impl Names {
                     Call::MakeEggs { .. } => self.have_made_eggs(&question, answer),
                     Call::Named { ref place } => self.change_named(place, &question, answer),
                     Call::ListAhead { directory, .. } => self.have_listed_ahead(directory, &question, answer),
+                    Call::GiveName { node, ref place } => {
+                        self.have_given_name(node, place, &question, answer)
+                    }
                     _ => self.check_after(&question, answer),
                 };
                 self.go_on(id, question.request, next);
@@ -225,6 +229,11 @@ impl Names {
             Request::Create { parent, name, mode, owner, .. } => {
                 self.make(*parent, name, New::File, *mode, *owner)
             }
+            Request::CreateUnnamed { parent, .. } => self.to_change(*parent).map(|_| Next::Ask(Call::Number)),
+            Request::Link { node, parent, name } if self.is_unnamed(*node) => {
+                Ok(Next::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
+            }
+            Request::Link { .. } => Err(Errno::PERM),
             Request::Truncate { node, .. } => self.truncate(*node),
             Request::OpenDirectory { node } => self.open_directory(*node),
             Request::List { handle, wanted } => self.list(*handle, *wanted),
@@ -258,6 +267,8 @@ impl Names {
             }
             Request::Open { node, how } => self.have_opened(*node, *how, question, answer),
             Request::Create { parent, how, .. } => self.have_created(*parent, *how, question, answer),
+            Request::CreateUnnamed { .. } => self.have_created_unnamed(question, answer),
+            Request::Link { .. } => Err(Errno::IO),
             Request::Truncate { node, .. } => self.have_truncated(*node, question, answer),
             Request::List { handle, wanted } => self.have_listed(*handle, *wanted, question, answer),
             // These are answered at once.

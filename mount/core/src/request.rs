@@ -117,6 +117,8 @@ pub enum Request {
     RemoveXattr { node: NodeId, name: Bytes },
     Open { node: NodeId, how: Opening },
     Create { parent: NodeId, name: Bytes, mode: u32, owner: Owner, how: Opening },
+    CreateUnnamed { parent: NodeId, mode: u32, owner: Owner, how: Opening },
+    Link { node: NodeId, parent: NodeId, name: Bytes },
     Truncate { node: NodeId, size: u64, changes: Changes, thread: u32 },
     OpenDirectory { node: NodeId },
     List { handle: HandleId, wanted: Wanted },
@@ -142,6 +144,8 @@ impl Request {
             Request::SetXattr { node, .. } | Request::RemoveXattr { node, .. } => {
                 ("change of extended attributes", Some((*node, None)))
             }
+            Request::CreateUnnamed { parent, .. } => ("creation", Some((*parent, None))),
+            Request::Link { parent, name, .. } => ("link", Some((*parent, Some(name)))),
             Request::Open { node, .. } => ("open", Some((*node, None))),
             Request::Truncate { node, .. } => ("truncation", Some((*node, None))),
             Request::OpenDirectory { node } => ("opendir", Some((*node, None))),
@@ -154,7 +158,7 @@ impl Request {
     pub fn writes(&self) -> bool {
         match self {
             Request::Open { how, .. } => how.changes(),
-            Request::Create { .. } | Request::Truncate { .. } => true,
+            Request::Create { .. } | Request::CreateUnnamed { .. } | Request::Truncate { .. } => true,
             _ => false,
         }
     }
@@ -239,6 +243,10 @@ pub enum Call {
     /// Another mount has published the version `to` over the version `from` of a file that is open for writing here. It moves on if
     /// nothing was changed here. Answers `Done`. Place and handle are those of the [`Call::Open`] that has found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
+    /// An identity for a file that the cluster does not know yet. Answers `Number`.
+    Number,
+    /// Publishes a file that was made without a name under one that is free. Answers `Done`.
+    GiveName { node: NodeId, place: NameInDir },
     /// Answers `Target`.
     ReadLink { inode: InodeId },
     /// Names after `after`, of which the first is number `first`. Answers `Page`.
@@ -275,6 +283,8 @@ pub enum Answer {
     Snapshots(BTreeMap<Bytes, Past>),
     /// With the time of the cluster.
     Gone(Time),
+    /// With the time of this host.
+    Number(u64, Time),
     Target(Bytes),
     Page(Page),
     /// With whole directories that a walk enters next.

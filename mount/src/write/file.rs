@@ -61,6 +61,8 @@ pub(super) enum Command {
     Close { handle: HandleId, thread: u32, answer: ReplyTo<()> },
     /// [`WritableFile::sync`]
     Sync { answer: ReplyTo<()> },
+    /// [`WritableFile::give_name`]
+    GiveName { place: NameInDir, answer: ReplyTo<()> },
     /// [`WritableFile::release`]
     Release { handle: HandleId, answer: ReplyTo<()> },
     /// While a release waits, nothing has moved for the whole grace time.
@@ -189,6 +191,11 @@ impl WritableFile {
     /// Answered when all that was written before is published (MT-2).
     pub async fn sync(&self) -> Result<(), Errno> {
         self.ask(|answer| Command::Sync { answer }).await
+    }
+
+    /// Publishes a file that was made without a name. If that fails, it still has none.
+    pub async fn give_name(&self, place: NameInDir) -> Result<(), Errno> {
+        self.ask(|answer| Command::GiveName { place, answer }).await
     }
 
     /// The last descriptor of a handle is gone. Answered when what it has left is published, or was given up. No program waits for that,

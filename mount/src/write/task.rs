@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use eggs_client::{FileReader, MoreAttributes, NewAttributes, file_time};
-use eggs_mount_core::attributes::{Attributes, Xattrs};
+use eggs_mount_core::attributes::{Attributes, UNPUBLISHED, Xattrs};
 use eggs_mount_core::file::draft::StageId;
 use eggs_mount_core::file::handles::{Closer, Look};
 use eggs_mount_core::file::publish::{Publication, Unready, Version};
@@ -121,7 +121,10 @@ impl Task {
         let (shared, attributes) = (&mount.writable.shared, file.found.attributes);
         let version = Version { inode: attributes.inode, size: attributes.size };
         Task {
-            core: FileCore::new(Some(version), shared.rules),
+            core: match version.inode {
+                UNPUBLISHED => FileCore::unnamed(shared.rules),
+                _ => FileCore::new(Some(version), shared.rules),
+            },
             node: file.node,
             first: file.first,
             place,
@@ -201,6 +204,7 @@ impl Task {
             | Command::Resize { answer, .. }
             | Command::Zero { answer, .. }
             | Command::Close { answer, .. }
+            | Command::GiveName { answer, .. }
             | Command::Sync { answer }
                 if self.is_cut_off =>
             {
@@ -228,6 +232,13 @@ impl Task {
             Command::Sync { answer } => {
                 let request = self.expect(answer);
                 self.step(Event::Synced { request }).await;
+            }
+            // An earlier try has timed out, and goes on.
+            Command::GiveName { answer, .. } if self.core.is_named() => reply(answer, Err(Errno::BUSY)),
+            Command::GiveName { place, answer } => {
+                self.place = place;
+                let request = self.expect(answer);
+                self.step(Event::Named { request }).await;
             }
             Command::Release { handle, answer } => {
                 self.blocked.forget(handle);

@@ -10,6 +10,7 @@ use eggs_client::{
     AttributeChanges, ClientError, Death, FileWriter, MoreAttributes, NewAttributes, Refusal, Replace,
 };
 use eggs_mount_core::Errno;
+use eggs_mount_core::attributes::UNPUBLISHED;
 use eggs_mount_core::file::plan::{Contents, Plan, PlanStep, WINDOW_BYTES};
 use eggs_mount_core::file::publish::{Publication, Version};
 use eggs_mount_core::file::{Event, Newest};
@@ -109,7 +110,8 @@ impl Upload {
             None => self.shared.room(plan.size(), &self.moved).await?,
         };
         let directory = self.shared.directory(self.place.directory).await?;
-        let new = directory.make(&self.place.name).replace(Replace::File).size_hint(plan.size());
+        let replace = if self.sources.base.inode == UNPUBLISHED { Replace::Refuse } else { Replace::File };
+        let new = directory.make(&self.place.name).replace(replace).size_hint(plan.size());
         let writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         let mut stream = Stream { writer, given: self.given.clone(), is_while_written, _room: room };
@@ -164,9 +166,8 @@ impl Upload {
     }
 
     pub async fn publish(mut self, publication: Publication, mut stream: Option<Stream>) -> UploadOutcome {
-        // Every file here has a version.
         let Some(expected) = publication.expected else {
-            return UploadOutcome::with(Event::Refused(Errno::IO));
+            return self.publish_first(&publication.contents).await;
         };
         loop {
             let error = match self.finish(&publication.contents, stream.take()).await {
@@ -191,6 +192,33 @@ impl Upload {
             if !self.tries_again(&publication.contents, &error).await {
                 tracing::warn!(file = %self.name(), %error, "not published");
                 return UploadOutcome::with(Event::Refused(error.errno()));
+            }
+        }
+    }
+
+    /// Gives a file that was made without a name its first one, if that is free. Such a file has no stream.
+    async fn publish_first(mut self, contents: &Contents) -> UploadOutcome {
+        loop {
+            let finished =
+                async { Ok::<_, Failure>(self.finish(contents, None).await?.writer.finish().await?) };
+            let failure = match finished.await {
+                Ok(published) => {
+                    let event = Event::Published(Version { inode: published.inode, size: published.size });
+                    return UploadOutcome {
+                        published_at: Some(published.created_at),
+                        ..UploadOutcome::with(event)
+                    };
+                }
+                Err(failure) => failure,
+            };
+            // The answer to the try before may have been lost.
+            if failure.errno() == Errno::EXIST
+                && let Event::Changed(Some(Newest { version, is_same_file: true })) = self.newest().await
+            {
+                return UploadOutcome::with(Event::Published(version));
+            }
+            if !self.tries_again(contents, &failure).await {
+                return UploadOutcome::with(Event::Refused(failure.errno()));
             }
         }
     }

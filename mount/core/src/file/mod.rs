@@ -98,6 +98,8 @@ pub enum Event {
     HandedOver { request: RequestId },
     /// The changes so far were made under a lock that has lapsed. They are given up when the publication under way has ended.
     LockLost,
+    /// A file of [`FileCore::unnamed`] gets a name by its first publication. If that is refused, it has none again.
+    Named { request: RequestId },
     /// The last descriptor of a handle is gone, which is reported once. The answer comes when what it left is published, or was given
     /// up.
     Released { request: RequestId, handle: HandleId },
@@ -177,6 +179,8 @@ pub struct FileCore {
     name: Name,
     /// The program that made the file has not closed it, and nothing was published yet: the name leads to a placeholder.
     is_new: bool,
+    /// The file was made without a name.
+    was_unnamed: bool,
     /// The draft should be published, although nobody waits for it.
     is_due: bool,
     /// [`Event::LockLost`] waits for the publication under way.
@@ -202,11 +206,17 @@ impl FileCore {
             pauses: 0,
             name: Name::Kept,
             is_new: false,
+            was_unnamed: false,
             is_due: false,
             is_giving_up: false,
             refused: None,
             streams: Streams::OfNewContents,
         }
+    }
+
+    /// A file that has neither name nor version (`O_TMPFILE`). Nothing is published before [`Event::Named`].
+    pub fn unnamed(rules: Rules) -> FileCore {
+        FileCore { name: Name::Removed, was_unnamed: true, ..FileCore::new(None, rules) }
     }
 
     /// When [`FileCore::place`] may ask for a new stream.
@@ -343,6 +353,11 @@ impl FileCore {
             Event::Synced { request } => self.wait(request, true, outputs),
             Event::HandedOver { request } => self.hand_over(request, outputs),
             Event::LockLost => self.is_giving_up = true,
+            Event::Named { request } => {
+                self.name = Name::Kept;
+                self.layers.touch();
+                self.wait(request, true, outputs);
+            }
             Event::Released { request, handle } => self.release(request, handle, outputs),
             Event::GaveUp { request } => self.waiters.give_up(request),
             Event::Delayed => {
@@ -590,6 +605,10 @@ impl FileCore {
         self.handles.reopened();
         self.refused = Some(errno);
         self.waiters.answer(number, Err(errno), outputs);
+        if self.was_unnamed && self.version().is_none() {
+            self.refused = None;
+            return self.lose_name(Name::Removed, outputs);
+        }
         if !self.handles.have_writers() && !self.is_giving_up {
             self.lose(errno, outputs);
             self.waiters.answer(u64::MAX, Err(errno), outputs);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::{Device, InodeType, Time};
+use eggs_proto::{Device, InodeId, InodeType, Time};
 
 use super::nodes::Node;
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
@@ -25,15 +25,26 @@ impl Names {
         owner: Owner,
     ) -> Decision {
         let place = self.place_to_change(parent, name)?;
+        let (owner, mode) = self.inherit(parent, &what, mode, owner)?;
+        Ok(Next::Ask(Call::Make { place, what, mode, owner }))
+    }
+
+    /// The owner and mode of what is made in a directory.
+    pub(super) fn inherit(
+        &self,
+        parent: NodeId,
+        what: &New,
+        mode: u32,
+        owner: Owner,
+    ) -> Result<(Owner, u32), Errno> {
         let directory = self.nodes.get(parent).ok_or(Errno::STALE)?.attributes;
-        let (owner, mode) = match directory.mode & SETGID {
+        Ok(match directory.mode & SETGID {
             0 => (owner, mode),
             _ => {
-                let mode = if what == New::Directory { mode | SETGID } else { mode };
+                let mode = if *what == New::Directory { mode | SETGID } else { mode };
                 (Owner { gid: directory.gid, ..owner }, mode)
             }
-        };
-        Ok(Next::Ask(Call::Make { place, what, mode, owner }))
+        })
     }
 
     /// The entry of what was made. It counts as a look-up.
@@ -51,27 +62,7 @@ impl Names {
         let is_known = is_exact && self.nodes.of_inode(View::Now, inode).is_none();
         // Then one write has made it and named it in the directory, so the directory has changed at the same instant.
         self.has_changed(parent, place, Some(at).filter(|_| is_exact));
-        let (kind, size, device) = match what {
-            New::Directory => (InodeType::Directory, 0, Device::default()),
-            New::File => (InodeType::File, 0, Device::default()),
-            New::Link(target) => (InodeType::Symlink, target.len() as u64, Device::default()),
-            New::SpecialFile(_, device) => (InodeType::File, 0, *device),
-        };
-        let attributes = Attributes {
-            inode,
-            identity: inode.0,
-            kind,
-            size,
-            mode: *mode,
-            uid: owner.uid,
-            gid: owner.gid,
-            mtime: at,
-            atime: at,
-            changed_at: at,
-            born_at: at,
-            device,
-        };
-        let found = InodeInfo { attributes, xattrs: Vec::new() };
+        let found = new_inode(inode, what, (*owner, *mode), at);
         let mut entry = self.entry((View::Now, place.clone()), found, self.changes);
         if !is_known {
             // The next stat asks the cluster.
@@ -133,7 +124,7 @@ impl Names {
 
     /// A name was made, removed or renamed in a directory, exactly `at` this instant if that is known. The kernel asks for the
     /// directory's attributes after each such change. The cluster need not be asked if only their times are new.
-    fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
+    pub(super) fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());
         let Some(node) = self.nodes.get_mut(directory) else { return };
@@ -147,4 +138,29 @@ impl Names {
             None => node.known_until = Duration::ZERO,
         }
     }
+}
+
+/// What the cluster will say of an inode that was made `at` this instant.
+pub(super) fn new_inode(inode: InodeId, what: &New, (owner, mode): (Owner, u32), at: Time) -> InodeInfo {
+    let (kind, size, device) = match what {
+        New::Directory => (InodeType::Directory, 0, Device::default()),
+        New::File => (InodeType::File, 0, Device::default()),
+        New::Link(target) => (InodeType::Symlink, target.len() as u64, Device::default()),
+        New::SpecialFile(_, device) => (InodeType::File, 0, *device),
+    };
+    let attributes = Attributes {
+        inode,
+        identity: inode.0,
+        kind,
+        size,
+        mode,
+        uid: owner.uid,
+        gid: owner.gid,
+        mtime: at,
+        atime: at,
+        changed_at: at,
+        born_at: at,
+        device,
+    };
+    InodeInfo { attributes, xattrs: Vec::new() }
 }

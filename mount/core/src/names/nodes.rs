@@ -53,6 +53,10 @@ impl Node {
         self.attributes.inode
     }
 
+    pub fn info(&self) -> InodeInfo {
+        InodeInfo { attributes: self.attributes, xattrs: self.xattrs.clone() }
+    }
+
     /// Whether programs of this host write a version of the same file.
     pub fn is_written_as(&self, other: &Attributes) -> bool {
         self.written.is_some() && self.is_same_file(other)
@@ -134,8 +138,7 @@ impl Nodes {
 
     /// The root as the cluster last described it. It is never forgotten.
     pub fn root(&self) -> InodeInfo {
-        let root = &self.nodes[&NodeId::ROOT];
-        InodeInfo { attributes: root.attributes, xattrs: root.xattrs.clone() }
+        self.nodes[&NodeId::ROOT].info()
     }
 
     pub fn root_inode(&self) -> InodeId {
@@ -246,6 +249,14 @@ impl Nodes {
         Seen { id, attributes, is_new, former }
     }
 
+    /// The node of a file that has neither name nor version, with one look-up.
+    pub fn unnamed(&mut self, found: InodeInfo) -> NodeId {
+        let id = self.number(View::Now, &found.attributes);
+        self.insert(id, View::Now, found, Duration::ZERO);
+        self.nodes.entry(id).and_modify(|node| node.lookups = 1);
+        id
+    }
+
     /// Lets a node stand for the version that now has its place, if it can: nobody has the one before open.
     fn moves_on(&mut self, id: NodeId, to: &Attributes) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
@@ -290,7 +301,7 @@ impl Nodes {
     /// A node whose file is open for writing, for those who write it.
     pub fn writable(&self, id: NodeId) -> Option<Writable> {
         let node = self.nodes.get(&id)?;
-        let found = InodeInfo { attributes: node.attributes, xattrs: node.xattrs.clone() };
+        let found = node.info();
         Some(Writable { node: id, first: node.written?, place: node.place.clone(), found })
     }
 

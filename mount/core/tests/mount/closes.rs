@@ -243,3 +243,19 @@ fn a_program_that_is_killed_in_its_open_destroys_nothing() {
     assert!(!publishes(&release(emptied(Some(9), RULES))));
     assert!(release(emptied(None, Rules { whole_files: true, ..RULES })).contains(&Output::Remove));
 }
+
+#[test]
+fn a_file_without_a_name_is_published_only_when_it_gets_one_that_is_free() {
+    let mut core = FileCore::unnamed(RULES);
+    let opener = Opener { thread: 7, writes: true, creates: true, ..Opener::default() };
+    quietly(&mut core, Event::Opened { handle: FILE, opener });
+    let to = core.place(0, 5, WriteKind::AtOffset).unwrap();
+    quietly(&mut core, Event::Wrote { handle: FILE, to });
+    let (request, taken) = (RequestId(3), Errno::EXIST);
+    for (end, result) in [(Event::Refused(taken), Err(taken)), (Event::Published(version(1, 5)), Ok(()))] {
+        assert_eq!(core.step(Event::Synced { request }), [Output::Reply { request, result: Ok(()) }]);
+        assert!(publishes(&core.step(Event::Named { request })));
+        assert!(core.step(end).contains(&Output::Reply { request, result }));
+        assert_eq!((core.is_named(), core.size()), (result.is_ok(), 5));
+    }
+}

@@ -1,7 +1,7 @@
 //! Changes of the attributes. They go to the cluster at once, but those of a new file come with its first version.
 
 use bytes::Bytes;
-use eggs_client::AttributeChanges;
+use eggs_client::{AttributeChanges, ClientError};
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::Xattrs;
 use eggs_proto::limits::XATTR_BYTES_MAX;
@@ -28,8 +28,14 @@ impl Task {
             true => Err(Errno::FBIG),
             false => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
         };
+        if later.is_ok()
+            && let Err(error) = self.set_on_newer(&changes).await
+            && !error.is_not_found()
+        {
+            return reply(answer, Err(errno(&error)));
+        }
         let (client, version) = (&self.shared.client, self.sources.base.inode);
-        let set = match self.core.is_unfinished() {
+        let set = match self.core.is_unfinished() || self.core.version().is_none() {
             true => later,
             false => match client.set_attributes_if(version, changes.clone(), with, without).await {
                 // It was a placeholder, which is gone with its name.
@@ -55,6 +61,20 @@ impl Task {
         self.xattrs = xattrs;
         self.show();
         reply(answer, Ok(()));
+    }
+
+    /// Changes the version that another host has saved since the file was opened, unless one from here will replace it.
+    async fn set_on_newer(&mut self, changes: &AttributeChanges) -> Result<(), ClientError> {
+        if self.core.is_changed() || !self.core.is_named() {
+            return Ok(());
+        }
+        let client = &self.shared.client;
+        let newest = client.names_in(self.place.directory, "")?.lookup(&self.place.name).await?.metadata;
+        let is_same_file = (newest.identity, newest.uid) == (self.attributes.identity, self.attributes.uid);
+        if is_same_file && newest.inode != self.version() {
+            client.set_attributes_inode(newest.inode, changes.clone()).await?;
+        }
+        Ok(())
     }
 
     fn changed_xattrs(&self, changes: &AttributeChanges) -> Xattrs {

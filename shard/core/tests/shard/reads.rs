@@ -224,3 +224,19 @@ fn a_second_walk_is_answered_as_if_it_were_alone_or_not_at_all() {
     let third = pb::Walk { second: Some(Box::new(walk(&["f"]))), ..walk(&["d"]) };
     assert_eq!(both(&ways[0], third).second.unwrap().second, None);
 }
+
+#[test]
+fn directories_are_listed_ahead_depth_first_and_only_whole() {
+    let mut shard = Shard::raised();
+    let [a, b, large] = [(1, "a"), (2, "b"), (3, "large")].map(|(n, name)| shard.mkdir(n, ROOT, name));
+    let below = shard.mkdir(4, a, "below");
+    let deeper = shard.mkdir(5, below, "deeper");
+    shard.batch((0..257).map(|n| put_small(large, &n.to_string(), b"", pb::Replace::Refuse)).collect());
+    let ahead = |directory, next| {
+        let list = pb::List { directory, ahead: Some(pb::ListAhead { next }), ..Default::default() };
+        let Reply::List(reply) = shard.read(Read::List(list)) else { panic!("no listing") };
+        reply.ahead.iter().map(|listed| (listed.directory, listed.entries.len())).collect::<Vec<_>>()
+    };
+    assert_eq!(ahead(a, vec![0, u64::MAX, b + 99, b, large]), [(below, 1), (deeper, 0), (b, 0)]);
+    assert_eq!(ahead(b, vec![b; 1000]).len(), 32);
+}

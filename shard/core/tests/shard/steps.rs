@@ -504,3 +504,39 @@ fn directories_are_made_in_each_other_and_discarded_whole() {
     shard.ok(forget(&[6, 7], 8));
     shard.verify();
 }
+
+#[test]
+fn a_link_replaces_exactly_the_directory_that_it_names_from_level_3_on() {
+    let mut shard = Shard::at_level(2);
+    let (old, file) = (shard.mkdir(1, ROOT, "old"), shard.put(ROOT, "file", b""));
+    let target = InodeId::new(InodeType::Directory, ShardId(9), 1).0;
+    let over = |transaction, name: &'static str, replaced_directory| {
+        Op::LinkEdge(pb::LinkEdge {
+            transaction,
+            directory: ROOT,
+            name: name.into(),
+            target,
+            replaced_directory,
+            ..Default::default()
+        })
+    };
+    shard.ok(Op::LockDirectory(pb::LockDirectory {
+        transaction: 2,
+        directory: old,
+        owner: ROOT,
+        removed: false,
+    }));
+    // This refusal is not remembered: the coordinator repeats the step.
+    assert_eq!(shard.refused(over(2, "old", old)), ShardError::UnsupportedVersion);
+    shard.raise();
+    for (op, refusal) in [
+        (over(3, "file", old), ShardError::Changed),
+        (over(4, "free", old), ShardError::NotFound),
+        (over(5, "file", file), ShardError::NotDirectory),
+    ] {
+        assert_eq!(shard.one(op).1, Err(refusal));
+    }
+    assert_eq!(link(shard.ok(over(2, "old", old))).replaced, old);
+    let dead = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() });
+    assert_eq!((dead[0].target, dead[0].owned), (old, true));
+}

@@ -119,6 +119,10 @@ impl Cluster {
                 let (place, what) = (place.clone(), New::Directory);
                 self.answer(&Call::Make { place, what, mode: *mode, owner: *owner })?
             }
+            Call::Number => {
+                self.made += 1;
+                Answer::Number((1 << 24) + self.made, Time(self.made))
+            }
             Call::ReadLink { .. } => Answer::Target("target".into()),
             Call::List { directory, after, plus, .. } => Answer::Page(self.list(*directory, after, *plus)),
             Call::Nearby { directory, after, .. } => Answer::Page(self.list(*directory, after, false)),
@@ -194,7 +198,7 @@ impl Cluster {
                 done
             }
             // What becomes of these is up to the test.
-            Call::Write { .. } | Call::Truncate { .. } | Call::Follow { .. } => done,
+            Call::Write { .. } | Call::Truncate { .. } | Call::GiveName { .. } | Call::Follow { .. } => done,
         })
     }
 }
