@@ -92,7 +92,7 @@ pub enum Refusal {
     Other,
 }
 
-// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full` and `is_shut_out` compare the reason with the constant
+// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full`, `is_lease_lost` and `is_shut_out` compare the reason with the constant
 // from which this file has made it. No other code looks at the words of an error.
 impl ClientError {
     /// Why the cluster refused. `None` for all other errors.
@@ -120,6 +120,12 @@ impl ClientError {
     pub fn is_full(&self) -> bool {
         let full = ShardError::NoSpace.to_string();
         matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(&full))
+    }
+
+    /// Whether a lock or key was no longer held.
+    pub fn is_lease_lost(&self) -> bool {
+        let ended = ShardError::LeaseEnded.to_string();
+        matches!(self, ClientError::Refused { kind: Refusal::Expired, reason, .. } if *reason == ended)
     }
 
     /// Whether the cluster did not answer in time. A change may or may not have happened.
@@ -217,6 +223,8 @@ impl ClientError {
             E::InvalidName => Refusal::InvalidName,
             E::NameTooLong => Refusal::NameTooLong,
             E::TooLarge => Refusal::TooLarge,
+            E::LeaseEnded | E::Fenced => Refusal::Expired,
+            E::TooMany => return ClientError::refused(Refusal::TooLarge, shortened(&error.message), path),
             E::Changed => Refusal::Changed,
             E::Locked | E::Busy => Refusal::Busy,
             E::NoAttribute => Refusal::NoAttribute,

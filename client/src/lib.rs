@@ -12,6 +12,9 @@ mod types;
 mod contents;
 mod past;
 
+mod keys;
+mod locks;
+
 mod admin;
 mod compat;
 // The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other programs need nothing of it, and it
@@ -44,8 +47,13 @@ pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
+pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
 pub use link::hops::Hop;
+pub use link::lease::Fence;
+#[doc(hidden)]
+pub use link::lease::Lease;
 pub use link::login::Login;
+pub use locks::{Guard, NewLock};
 pub use metrics::{Metrics, RequestMetrics};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
@@ -71,6 +79,7 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 /// | change | [`set_attributes`](Self::set_attributes), [`set_policy`](Self::set_policy) |
 /// | delete | [`unlink`](Self::unlink), [`rmdir`](Self::rmdir), [`purge`](Self::purge) |
 /// | use the past | [`at`](Self::at), [`versions`](Self::versions), [`undelete`](Self::undelete), [`snapshots`](Self::snapshots) |
+/// | coordinate | [`lock`](Self::lock), [`key`](Self::key) |
 /// | administer | [`cluster_map`](Self::cluster_map), [`space`](Self::space), [`users`](Self::users), [`fsck`](Self::fsck) |
 #[derive(Debug, Clone)]
 pub struct Client {

@@ -49,6 +49,8 @@ pub(crate) mod purpose {
     pub const CHANGE_DIRECTORIES: &str = "changing directories";
     pub const PURGE: &str = "purging";
     pub const SHARE: &str = "setting the policy share";
+    pub const LOCK: &str = "locking files";
+    pub const CHANGE_KEYS: &str = "changing keys";
     pub const KEEP_PAST: &str = "changing how long the past is kept";
     pub const CHANGE_CLUSTER: &str = "changing the cluster";
     pub const MAINTAIN: &str = "the cluster's own work";

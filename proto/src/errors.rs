@@ -122,6 +122,12 @@ service_error! {
         Collected = 61, Never, "what was there earlier is not kept any more";
         /// A piece names a file that is purged, or not published yet.
         NoLender = 70, Never, "the file to borrow from does not exist";
+        /// It has expired or was given back, or its key was replaced.
+        LeaseEnded = 80, Never, "the lease has ended";
+        /// A publication came after its `not_after`.
+        Fenced = 81, Never, "the lock may have another holder by now";
+        /// A bound of [`crate::lease`].
+        TooMany = 82, Never, "limit reached";
     }
 }
 

@@ -11,6 +11,7 @@ mod codec;
 pub mod errors;
 pub mod flags;
 pub mod ids;
+pub mod lease;
 pub mod level;
 pub mod limits;
 pub mod mac;

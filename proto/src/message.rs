@@ -64,6 +64,7 @@ messages! {
     // Rows of all groups, of shards, of the coordinator and of the registry.
     AppliedRow Membership SessionRow
     BlockCountRow DeadEdgeRow DirectoryRow Done EdenRow EdgeRow FileRow KeptRow PastAttributesRow ShardMetaRow Span TransactionRow
+    LeaseRow LocksRow KeyRow ChangedRow
     DiskDomains SpanCountRow
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow

@@ -32,6 +32,10 @@ macro_rules! shard_requests {
                 ListLoans         "list_loans"          Long   READER    loans::list(shard, view, op);
                 GetLoanStates     "get_loan_states"     Long   READER    loans::states(shard, view, op);
                 ListMarked        "list_marked"         Long   DAEMON    pieces::list_marked(view, op);
+                // The service keeps it while the answer has nothing new.
+                AwaitChange       "await_change"        Long   READER    leases::changes(shard, view, op);
+                TestLock          "test_lock"           Brief  READER    locks::test(shard, view, op);
+                ListKeys          "list_keys"           Long   READER    keys::list(shard, view, op);
                 ListFiles         "list_files"          Long   DAEMON    stored::list_files(view, op);
                 ListServiceFiles  "list_service_files"  Long   DAEMON    stored::list_service_files(view, op);
                 ListUnderSpread   "list_under_spread"   Long   DAEMON    shapes::list(view, op);
@@ -85,6 +89,13 @@ macro_rules! shard_writes {
                 LocalExchange  WRITER       CHANGE_DIRECTORIES  works    local_exchange::apply(&op);
                 TakeNumbers    WRITER       WRITE               refused  take_numbers::apply(&op);
                 HoldFiles      READER       WRITE               works    hold_files::apply(&op);
+                // A program may need a lock to make room.
+                TakeLease      WRITER       LOCK                works    leases::take(op);
+                RenewLease     WRITER       LOCK                works    leases::renew(&op);
+                EndLease       WRITER       LOCK                works    leases::end(&op);
+                SetLock        WRITER       LOCK                works    locks::set(&op);
+                PutKey         WRITER       CHANGE_KEYS         refused  keys::put(op);
+                RemoveKey      WRITER       CHANGE_KEYS         works    keys::remove(&op);
                 ExpireEden     WRITER       WRITE               refused  expire_eden::apply(&op);
             }
             {
@@ -101,6 +112,7 @@ macro_rules! shard_writes {
                 ForgetTransactions  forget_transactions::apply(&op);
                 // Of the shard's own leader. No caller may ask for it.
                 SetLevel            set_level::apply(&op);
+                ExpireLease         leases::expire(&op);
                 CountSpans          count_spans::apply(&op);
                 // It is written into the log of a store that is stopped. No caller may ask for it.
                 SkipNumbers         skip_numbers::apply(&op);

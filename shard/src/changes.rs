@@ -46,6 +46,10 @@ fn object(op: &write_op::Op) -> Object {
         Op::LocalRmdir(op) => audit::entry(op.parent, &op.name),
         Op::LocalMove(op) => audit::entry(op.old_directory, &op.old_name),
         Op::LocalExchange(op) => audit::entry(op.directory, &op.name),
+        Op::PutKey(op) => audit::entry(op.directory, &op.name),
+        Op::RemoveKey(op) => audit::entry(op.directory, &op.name),
+        Op::TakeLease(_) | Op::RenewLease(_) | Op::EndLease(_) => Object::Other("a lease"),
+        Op::SetLock(op) => Object::Inode("file", op.lock.unwrap_or_default().identity),
         Op::TakeNumbers(_) => Object::Other("numbers for new files"),
         // Users have no reason to ask for the others.
         op => Object::Other(op.name()),

@@ -13,10 +13,11 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::look::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, prepare};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, leases, prepare};
 use tokio::sync::watch;
 
 use crate::changes;
+use crate::leases::Leases;
 
 /// The most looks at the past for one request. One may have to wait for the instant, one has shards settled, and the next
 /// one is answered, unless the replica here goes away.
@@ -34,6 +35,7 @@ pub(crate) struct Handler {
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
     /// The block services in the latest map of shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
+    pub(crate) leases: Arc<Leases>,
 }
 
 impl Handler {
@@ -59,6 +61,7 @@ impl Handler {
         match op {
             Op::Write(write) => self.write(shard, &header, authorized, write).await,
             Op::Status(_) => self.status(shard).await,
+            Op::AwaitChange(op) => Box::pin(self.await_change(shard, op)).await,
             read => match eggs_shard_core::read_kind(&read) {
                 ReadKind::Present(present) => self.read(shard, read, present).await,
                 ReadKind::Past => self.look_back(shard, read).await,
@@ -119,6 +122,15 @@ impl Handler {
             None => Err(self.shell.not_leader(shard.into()).await),
             Some(answer) => answer.map(|answer| self.signed(answer)).map_err(|error| internal(shard, &error)),
         }
+    }
+
+    /// While it waits, it takes no place in the queues of consensus, and the group may sleep.
+    async fn await_change(&self, shard: ShardId, op: pb::AwaitChange) -> Result<Answer, pb::Error> {
+        let waiter = self.leases.listen(shard, leases::subject(&op));
+        let answer = self.read(shard, Op::AwaitChange(op.clone()), Present::Long).await?;
+        let Some((waiter, longest)) = waiter.zip(leases::keeps(&op, &answer)) else { return Ok(answer) };
+        waiter.wait(longest).await;
+        self.read(shard, Op::AwaitChange(op), Present::Long).await
     }
 
     fn signed(&self, mut answer: Answer) -> Answer {

@@ -7,6 +7,7 @@
 mod changes;
 mod grpc;
 mod handler;
+mod leases;
 mod service;
 
 pub use eggs_replica::{Config, StartError, StoreService};

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use crate::grpc;
 use crate::handler::{Handler, SHELL};
+use crate::leases::Leases;
 
 /// How often the deadlines of files in writing are checked. They are an hour long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +42,10 @@ impl StoreService for Service {
     fn open(config: Config) -> Result<Service, StartError> {
         let secret = config.secret.clone();
         let machine = |group: GroupId| group.shard().map(|shard| ShardMachine { shard });
-        let store = Store::open(config.with_kind(pb::StoreKind::StoreShard), machine, |_| {})?;
+        let leases = Arc::new(Leases::new());
+        let told = Arc::clone(&leases);
+        let on_event = move |event| told.on_event(event);
+        let store = Store::open(config.with_kind(pb::StoreKind::StoreShard), machine, on_event)?;
         let (cluster, receiver) =
             watch::channel(Arc::new(Cluster::from_map(&pb::ClusterMapReply::default())));
         let handler = Handler {
@@ -49,6 +53,7 @@ impl StoreService for Service {
             secret,
             cluster_id: Arc::clone(store.cluster()),
             cluster: receiver,
+            leases,
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }
@@ -61,7 +66,7 @@ impl StoreService for Service {
         grpc::router(self.handler.clone())
     }
 
-    /// Its work is to follow the cluster map, expire files without a writer, raise levels and count spans.
+    /// Its work is to follow the cluster map, expire leases and files without a writer, raise levels and count spans.
     fn run<'a>(
         &'a self,
         advertised: &'a str,
@@ -70,13 +75,16 @@ impl StoreService for Service {
         Box::pin(async move {
             let Some(joined) = self.store.join(true, &stop).await? else { return Ok(()) };
             let reported = || -> BoxFuture<'_, Reported> { Box::pin(self.reported()) };
-            tokio::select! {
+            let result = tokio::select! {
                 result = self.store.serve(&joined, advertised, &reported, stop) => result,
+                () = self.handler.leases.expire(&self.handler.shell) => Ok(()),
                 () = self.follow(joined.map.clone()) => Ok(()),
                 () = self.expire() => Ok(()),
                 () = self.raise_levels() => Ok(()),
                 () = self.count_spans() => Ok(()),
-            }
+            };
+            self.handler.leases.stop();
+            result
         })
     }
 

@@ -196,6 +196,8 @@ bugs! {
     AskBoth = "ask-both", seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
     EarlyCommands = "early-commands", seed 1;
+    /// Followers time leases too, and a new leader goes on with these timers.
+    OldTimers = "old-timers", seed 1 of Leases;
 }
 
 impl Bug {
@@ -233,7 +235,7 @@ pub(crate) struct BuggyShard {
 }
 
 impl Machine for BuggyShard {
-    type Effect = std::convert::Infallible;
+    type Effect = eggs_shard_core::leases::Effect;
 
     fn genesis<T: Table + ?Sized>(&self, tx: &mut Tx<'_, T>) -> Result<(), TableError> {
         self.machine.genesis(tx)

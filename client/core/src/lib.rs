@@ -36,6 +36,8 @@
 //!   the other only after the shard's log has refused the operation: never after silence, nor after a refusal that
 //!   is not in the log.
 //! - **CL-17** `publish` removes nothing of the old tree until `PUBLISH_PAUSE` after it has marked its top.
+//! - **LE-5** A holder relies on its lease for 4/5 of the lifetime from when it sent the last renewal that was answered. It does not give
+//!   the lease back while a publication under it may still happen.
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
 //!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
 
@@ -48,6 +50,7 @@ pub mod encode;
 pub mod keepalive;
 pub mod latency;
 pub mod layout;
+pub mod lease;
 pub mod read;
 pub mod retention;
 pub mod silence;

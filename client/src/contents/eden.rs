@@ -18,6 +18,7 @@ use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::link::connection::Shared;
+use crate::link::lease::Fence;
 use crate::names::by_path::{self, done_at, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::types::Unfinished;
@@ -135,6 +136,7 @@ pub(crate) struct EdenFile {
     certify: Option<pb::CertifySpan>,
     /// The file may have its name: a request for it was not answered.
     may_be_linked: bool,
+    pub fence: Option<Fence>,
     /// The file and its cookie, once it exists on the cluster.
     begun: Option<(InodeId, u64, Unpublished)>,
 }
@@ -166,6 +168,7 @@ impl EdenFile {
             in_flight: None,
             certify: None,
             may_be_linked: false,
+            fence: None,
             begun: None,
         }
     }
@@ -367,7 +370,7 @@ impl EdenFile {
         let op = self.linking(name, replace, expected).await?;
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
         let may_be_linked = std::mem::replace(&mut self.may_be_linked, true);
-        let result = self.client.shared.write_one(self.directory, op).await?;
+        let result = self.client.shared.write_fenced(self.directory, op, self.fence.as_ref()).await?;
         let linked = match link_reply(result, &self.what) {
             Ok((reply, _)) if InodeId(reply.inode) == file => Some(reply),
             Ok(_) => return Err(ClientError::other_reply("link")),

@@ -14,6 +14,7 @@ use crate::contents::local_file::blocking;
 use crate::contents::reader::FileReader;
 use crate::contents::writer::FileWriter;
 use crate::error::{ClientError, Result};
+use crate::link::lease::Fence;
 use crate::names::by_path::{DIRECTORY_MODE, FILE_MODE, check_name};
 use crate::names::directory::LINK_MODE;
 use crate::names::file_time::file_time;
@@ -34,6 +35,7 @@ pub struct NewEntry<'a> {
     more: MoreAttributes,
     replace: Replace,
     size_hint: Option<u64>,
+    fence: Option<Fence>,
     progress: Box<dyn FnMut(u64) + Send + 'a>,
 }
 
@@ -73,7 +75,16 @@ impl Target<'_> {
 impl<'a> NewEntry<'a> {
     fn new(target: Target<'a>) -> Self {
         let (attributes, more, replace) = Default::default();
-        NewEntry { target, mode: None, attributes, more, replace, size_hint: None, progress: Box::new(drop) }
+        NewEntry {
+            target,
+            mode: None,
+            attributes,
+            more,
+            replace,
+            size_hint: None,
+            fence: None,
+            progress: Box::new(drop),
+        }
     }
 
     /// What to do if the name exists. Default: refuse. A new directory never replaces anything.
@@ -115,6 +126,12 @@ impl<'a> NewEntry<'a> {
         NewEntry { more, ..self }
     }
 
+    /// A regular file gets its name only while that lock is held. Otherwise the error is [`ClientError::is_lease_lost`]. Directories, links
+    /// and special files are not fenced.
+    pub fn fence(self, fence: Fence) -> Self {
+        NewEntry { fence: Some(fence), ..self }
+    }
+
     /// The expected size of a file in bytes. It only saves memory.
     pub fn size_hint(self, bytes: u64) -> Self {
         NewEntry { size_hint: Some(bytes), ..self }
@@ -137,7 +154,8 @@ impl<'a> NewEntry<'a> {
     }
 
     fn writer_in(&mut self, parent: &Directory, name: &[u8]) -> Result<FileWriter> {
-        let writer = FileWriter::new(parent, name, &self.create_options(FILE_MODE))?;
+        let mut writer = FileWriter::new(parent, name, &self.create_options(FILE_MODE))?;
+        writer.set_fence(self.fence.take());
         Ok(writer.with(std::mem::take(&mut self.more)))
     }
 }
@@ -155,7 +173,7 @@ impl<'a> NewEntry<'a> {
             if contents.len() <= parent.rules.inline_bytes_max() as usize {
                 check_name(&name, &parent.what(&name))?;
                 let (options, more) = (self.create_options(FILE_MODE), parent.client.more(self.more, false));
-                return parent.put_inline(name, contents, &options, more).await;
+                return parent.put_inline(name, contents, &options, more, self.fence.as_ref()).await;
             }
             self.size_hint = Some(contents.len() as u64);
             let mut writer = self.writer_in(&parent, &name)?;

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::contents::eden::{EdenFile, Prepared, Spare};
 use crate::contents::local_file::{Found, blocking, read_span};
 use crate::error::{ClientError, Result};
+use crate::link::lease::Fence;
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace};
@@ -79,6 +80,11 @@ impl FileWriter {
     pub fn with(mut self, more: MoreAttributes) -> FileWriter {
         self.eden.give(more);
         self
+    }
+
+    /// As [`NewEntry::fence`](crate::NewEntry::fence), at any time before the file gets its name.
+    pub fn set_fence(&mut self, fence: Option<Fence>) {
+        self.eden.fence = fence;
     }
 
     /// Puts what was written in the place of a published file's contents, which must be the same; the bytes.
@@ -210,7 +216,10 @@ impl FileWriter {
             let inline = self.directory.rules.inline_bytes_max() as usize;
             if !self.eden.has_begun() && self.buffer.len() <= inline {
                 let (contents, more) = (std::mem::take(&mut self.buffer).freeze(), self.eden.more);
-                return self.directory.put_inline(self.name, contents, &self.options, more).await;
+                return self
+                    .directory
+                    .put_inline(self.name, contents, &self.options, more, self.eden.fence.as_ref())
+                    .await;
             }
             if !self.buffer.is_empty() {
                 self.flush().await?;
@@ -341,10 +350,11 @@ impl Directory {
         contents: Bytes,
         options: &CreateOptions,
         more: More,
+        fence: Option<&Fence>,
     ) -> Result<Published> {
         let (what, sum) = (self.what(&name), Crc::of(&contents));
         let op = pb::PutSmall { more: more.with_name, ..self.put_small(name, contents, options) };
-        let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
+        let result = self.client.shared.write_fenced(self.inode, write_op::Op::PutSmall(op), fence).await?;
         let published = published(result, sum, &what)?;
         let given = self.client.give_afterwards(published.inode, more.afterwards).await;
         given.map(|()| published).map_err(|error| error.on(what))

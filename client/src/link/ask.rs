@@ -23,11 +23,17 @@ use crate::metrics::Kind;
 pub(crate) struct Patience {
     started: Instant,
     timeout: Duration,
+    /// The leader may keep the request for this long, so that much silence is normal.
+    kept: Duration,
 }
 
 impl Patience {
     pub fn new(timeout: Duration) -> Patience {
-        Patience { started: Instant::now(), timeout }
+        Patience { started: Instant::now(), timeout, kept: Duration::ZERO }
+    }
+
+    pub fn kept_for(self, kept: Duration) -> Patience {
+        Patience { timeout: self.timeout.saturating_add(kept), kept, ..self }
     }
 
     pub fn elapsed(&self) -> Duration {
@@ -155,7 +161,8 @@ impl Shared {
                 self.renew_soon(self.map_time());
             }
         };
-        let (strategy, left) = (Strategy::Hedged(self.options.another_after), patience.left());
+        let another_after = self.options.another_after.saturating_add(patience.kept);
+        let (strategy, left) = (Strategy::Hedged(another_after), patience.left());
         let question = Question { target, manner: strategy, until: self.asker.now().saturating_add(left) };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,

@@ -186,6 +186,11 @@ impl Shared {
             };
             let kind =
                 if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
+            if let shard_request::Op::AwaitChange(waiting) = &op {
+                // Its duration is no latency, so it is not measured.
+                let patience = patience.kept_for(waiting.kept_for());
+                return self.ask(kind, Target::of(shard, &op), patience, attempt).await;
+            }
             let span = debug_span!("shard_request", %shard, op = op.name());
             self.counters.measure(kind, span, self.ask(kind, Target::of(shard, &op), patience, attempt)).await
         })

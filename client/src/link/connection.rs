@@ -40,6 +40,8 @@ const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 const PEERS_MAX: usize = 4096;
 /// Damaged blocks remembered as reported.
 const REPORTED_MAX: usize = 4096;
+/// Reads that leaders keep for this client: a quarter of the requests that one connection carries, so renewals always get through.
+const AWAITS_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -60,6 +62,7 @@ pub(crate) struct Shared {
     /// The last routes that shuckle has sent. The task that renews them holds the lock.
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
+    pub awaits: tokio::sync::Semaphore,
     turn: AtomicUsize,
     reported: Mutex<BTreeSet<(u64, u64)>>,
     /// Block services that a read has waited for in vain, and that have not answered since, and when that was.
@@ -99,6 +102,7 @@ impl Shared {
             asker: Asker::new(leaders),
             routes: tokio::sync::Mutex::default(),
             lanes: Mutex::default(),
+            awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
             reported: Mutex::default(),
             given_up: Mutex::default(),

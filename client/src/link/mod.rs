@@ -6,6 +6,7 @@ pub(crate) mod ask;
 pub(crate) mod call;
 pub(crate) mod connection;
 pub(crate) mod hops;
+pub(crate) mod lease;
 pub(crate) mod login;
 pub(crate) mod map;
 pub(crate) mod passes;

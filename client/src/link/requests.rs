@@ -38,6 +38,9 @@ requests! {
     Stat(Stat) => Stat(StatReply), "stat";
     List(List) => List(ListReply), "list";
     OpenMany(OpenMany) => OpenMany(OpenManyReply), "open";
+    AwaitChange(AwaitChange) => AwaitChange(AwaitChangeReply), "changes";
+    TestLock(TestLock) => TestLock(TestLockReply), "lock";
+    ListKeys(ListKeys) => ListKeys(ListKeysReply), "keys";
     GetSpans(GetSpans) => GetSpans(GetSpansReply), "spans";
     GetPieces(GetPieces) => GetPieces(GetPiecesReply), "pieces";
     ListLoans(ListLoans) => ListLoans(ListLoansReply), "loans";

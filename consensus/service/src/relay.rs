@@ -41,11 +41,17 @@ const CHANNELS_MAX: usize = 1024;
 /// A request of a service with replicas.
 pub trait Call: relay::Request + Message {
     fn send(channel: Channel, request: Request<Self>) -> BoxFuture<'static, Result<Self::Reply, Status>>;
+    /// Whether the leader may keep it for seconds.
+    fn is_kept(&self) -> bool;
 }
 
 macro_rules! call {
-    ($request:ident, $client:ident) => {
+    ($request:ident, $client:ident, $is_kept:expr) => {
         impl Call for pb::$request {
+            fn is_kept(&self) -> bool {
+                $is_kept(self)
+            }
+
             fn send(
                 channel: Channel,
                 request: Request<Self>,
@@ -57,9 +63,13 @@ macro_rules! call {
     };
 }
 
-call!(ShardRequest, ShardServiceClient);
-call!(CrossdirRequest, CrossdirServiceClient);
-call!(RegistryRequest, RegistryServiceClient);
+call!(ShardRequest, ShardServiceClient, awaits_change);
+call!(CrossdirRequest, CrossdirServiceClient, |_| false);
+call!(RegistryRequest, RegistryServiceClient, |_| false);
+
+fn awaits_change(request: &pb::ShardRequest) -> bool {
+    request.op.as_ref().is_some_and(|op| !op.kept_for().is_zero())
+}
 
 /// The way from one store to the leaders of its groups.
 #[derive(Debug)]
@@ -137,8 +147,10 @@ impl Relay {
         mut pass: AsciiMetadataValue,
     ) -> Result<R::Reply, Status> {
         let bytes = u32::try_from(request.encoded_len().max(REQUEST_BYTES_MIN)).unwrap_or(u32::MAX);
-        let room = self.room.try_acquire_many(bytes);
-        let _room = room.map_err(|_| Status::resource_exhausted("too many requests wait for leaders"))?;
+        // Reads that wait for a change leave half of the room to others, such as the renewals of leases.
+        let may_wait = !request.is_kept() || self.room.available_permits() > WAITING_BYTES_MAX / 2;
+        let room = self.room.try_acquire_many(bytes).ok().filter(|_| may_wait);
+        let _room = room.ok_or_else(|| Status::resource_exhausted("too many requests wait for leaders"))?;
         let mut request = Request::new(request);
         pass.set_sensitive(true);
         request.metadata_mut().insert(AUTHORIZATION, pass);

@@ -656,7 +656,15 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
                 format!("error {} of the shard: {}", error.code, error.message),
             )),
         },
-        Some(Wire::Eden(_) | Wire::Lend(_) | Wire::Numbers(_) | Wire::Collect(_) | Wire::LocalMkdir(_))
+        Some(
+            Wire::Eden(_)
+            | Wire::Lend(_)
+            | Wire::Numbers(_)
+            | Wire::Lease(_)
+            | Wire::Lock(_)
+            | Wire::Collect(_)
+            | Wire::LocalMkdir(_),
+        )
         | None => Err("a reply of another kind".to_owned()),
     }
 }

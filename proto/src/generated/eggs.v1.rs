@@ -423,7 +423,7 @@ pub struct ShardRequest {
     pub shard: u32,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 12, 13, 14, 83, 15, 16, 17, 18, 25"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -456,6 +456,12 @@ pub mod shard_request {
         ListLoans(super::ListLoans),
         #[prost(message, tag = "82")]
         GetLoanStates(super::GetLoanStates),
+        #[prost(message, tag = "90")]
+        AwaitChange(super::AwaitChange),
+        #[prost(message, tag = "91")]
+        TestLock(super::TestLock),
+        #[prost(message, tag = "92")]
+        ListKeys(super::ListKeys),
         /// Of the janitor; they need the cluster secret.
         #[prost(message, tag = "12")]
         ListFiles(super::ListFiles),
@@ -485,7 +491,7 @@ pub struct ShardReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 12, 13, 14, 15, 16, 17, 18, 25"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -522,6 +528,12 @@ pub mod shard_reply {
         GetLoanStates(super::GetLoanStatesReply),
         #[prost(message, tag = "83")]
         ListMarked(super::ListMarkedReply),
+        #[prost(message, tag = "90")]
+        AwaitChange(super::AwaitChangeReply),
+        #[prost(message, tag = "91")]
+        TestLock(super::TestLockReply),
+        #[prost(message, tag = "92")]
+        ListKeys(super::ListKeysReply),
         #[prost(message, tag = "12")]
         ListFiles(super::ListFilesReply),
         #[prost(message, tag = "13")]
@@ -1363,6 +1375,211 @@ pub struct SetSharing {
     #[prost(bool, optional, tag = "2")]
     pub share: ::core::option::Option<bool>,
 }
+/// Answers lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeLease {
+    /// From `LEASE_MIN` to `LEASE_MAX`.
+    #[prost(uint32, tag = "1")]
+    pub lifetime_ms: u32,
+    /// For people: host and program.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The holder keeps ranges for a while that it does not use any more. So AwaitChange tells it who wants them.
+    #[prost(bool, tag = "3")]
+    pub lingers: bool,
+}
+/// Answers lease.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewLease {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseReply {
+    /// The instant at which it was taken.
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    /// It does not expire until the cluster's time has passed this instant. Publications carry it as `not_after`.
+    #[prost(fixed64, tag = "2")]
+    pub ends_at: u64,
+}
+/// The holder gives a lease back, with its locks or its key.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndLease {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+}
+/// Of the shard's own leader: a lifetime has passed since that renewal. Refused if there was another, and until `ends_at` has passed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpireLease {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    #[prost(uint64, tag = "2")]
+    pub renewals: u64,
+}
+/// Bytes of a file. flock(2) takes all of them, from 0 to 2^64 - 1.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockRange {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+    #[prost(bool, tag = "3")]
+    pub exclusive: bool,
+    /// In a request: any one of these bytes that is free.
+    #[prost(bool, tag = "4")]
+    pub any_byte: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileLock {
+    /// `Attributes.identity`, or the inode where that is 0. Read as an inode id, it names the shard.
+    #[prost(fixed64, tag = "1")]
+    pub identity: u64,
+    #[prost(enumeration = "LockKind", tag = "2")]
+    pub kind: i32,
+    #[prost(message, optional, tag = "3")]
+    pub range: ::core::option::Option<LockRange>,
+}
+/// Answers lock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetLock {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    /// Above that of the lease's last SetLock, else the answer is StaleSession: a request that was given up cannot undo a later one.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    #[prost(enumeration = "LockAction", tag = "3")]
+    pub action: i32,
+    #[prost(message, optional, tag = "4")]
+    pub lock: ::core::option::Option<FileLock>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockReply {
+    /// Not 0: it is granted. This is the fencing number, the instant of the grant.
+    #[prost(fixed64, tag = "1")]
+    pub number: u64,
+    /// The first byte that was granted.
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    /// Send the same again when AwaitChange names the file, and after `ASK_AGAIN` at the latest.
+    #[prost(bool, tag = "3")]
+    pub queued: bool,
+    /// If it is not granted: one that holds the range, or whose turn comes first.
+    #[prost(message, optional, tag = "4")]
+    pub blocker: ::core::option::Option<LockHolder>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockHolder {
+    #[prost(message, optional, tag = "1")]
+    pub range: ::core::option::Option<LockRange>,
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub lingers: bool,
+}
+/// Who holds a range that conflicts with this one, as F_GETLK.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestLock {
+    /// The locks of this lease do not count.
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    #[prost(message, optional, tag = "2")]
+    pub lock: ::core::option::Option<FileLock>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestLockReply {
+    #[prost(message, optional, tag = "1")]
+    pub blocker: ::core::option::Option<LockHolder>,
+}
+/// Answers done, or lease if it has a lifetime. The instant of the result is the key's number.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutKey {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+    /// The number that the key must have, else the answer is Changed. 0: there must be no key, else the answer is Exists.
+    #[prost(fixed64, optional, tag = "4")]
+    pub expected: ::core::option::Option<u64>,
+    /// Not 0: the key gets a lease of its own. It goes when that ends, and that ends when the key is replaced or removed.
+    #[prost(uint32, tag = "5")]
+    pub lifetime_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveKey {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    /// As in PutKey.
+    #[prost(fixed64, optional, tag = "3")]
+    pub expected: ::core::option::Option<u64>,
+}
+/// Keys of a directory, in the order of their names.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListKeys {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// Not empty: only this one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub after_name: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListKeysReply {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<NamedKey>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// For an AwaitChange of the same directory and name.
+    #[prost(fixed64, tag = "3")]
+    pub version: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
+    pub number: u64,
+    #[prost(uint32, tag = "4")]
+    pub lifetime_ms: u32,
+}
+/// A read that the leader keeps while its subject has the version `seen`. It may be answered earlier.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitChange {
+    /// Not 0: the subject is what this lease should hear of. If it has ended, the answer is LeaseEnded.
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    /// Otherwise it is a key, or with an empty name all keys of the directory.
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "4")]
+    pub seen: u64,
+    /// At most `AWAIT_MAX` counts.
+    #[prost(uint32, tag = "5")]
+    pub wait_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AwaitChangeReply {
+    #[prost(fixed64, tag = "1")]
+    pub version: u64,
+    /// Of the files about which there is news since `seen`. Queued requests of the lease that would be granted or refused now:
+    #[prost(message, repeated, tag = "2")]
+    pub called: ::prost::alloc::vec::Vec<FileLock>,
+    /// Queued requests of others for ranges that the lease holds. WAIT:
+    #[prost(message, repeated, tag = "3")]
+    pub wanted: ::prost::alloc::vec::Vec<FileLock>,
+    /// TRY, which the holder answers with UNLOCK or KEEP:
+    #[prost(message, repeated, tag = "4")]
+    pub tried: ::prost::alloc::vec::Vec<FileLock>,
+}
 /// Independent operations, applied in order, each with its own answer; one log entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Write {
@@ -1378,7 +1595,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 90, 91, 92, 93, 94, 95, 96, 70, 71"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1512,6 +1729,21 @@ pub mod write_op {
         LocalMove(super::LocalMove),
         #[prost(message, tag = "63")]
         LocalExchange(super::LocalExchange),
+        /// Leases, locks and keys.
+        #[prost(message, tag = "90")]
+        TakeLease(super::TakeLease),
+        #[prost(message, tag = "91")]
+        RenewLease(super::RenewLease),
+        #[prost(message, tag = "92")]
+        EndLease(super::EndLease),
+        #[prost(message, tag = "93")]
+        ExpireLease(super::ExpireLease),
+        #[prost(message, tag = "94")]
+        SetLock(super::SetLock),
+        #[prost(message, tag = "95")]
+        PutKey(super::PutKey),
+        #[prost(message, tag = "96")]
+        RemoveKey(super::RemoveKey),
         /// Of the shard's own leader, again.
         #[prost(message, tag = "70")]
         CountSpans(super::CountSpans),
@@ -1525,7 +1757,7 @@ pub struct WriteResult {
     /// The instant at which it happened.
     #[prost(fixed64, tag = "15")]
     pub time: u64,
-    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 80, 6, 7")]
+    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 80, 6, 7, 90, 91")]
     pub result: ::core::option::Option<write_result::Result>,
 }
 /// Nested message and enum types in `WriteResult`.
@@ -1548,6 +1780,10 @@ pub mod write_result {
         Collect(super::CollectReply),
         #[prost(message, tag = "7")]
         LocalMkdir(super::LocalMkdirReply),
+        #[prost(message, tag = "90")]
+        Lease(super::LeaseReply),
+        #[prost(message, tag = "91")]
+        Lock(super::LockReply),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1735,6 +1971,9 @@ pub struct LinkEden {
     /// Not 0: what the name must lead to now, else the answer is Changed.
     #[prost(fixed64, tag = "9")]
     pub expected: u64,
+    /// Not 0: after this instant the answer is Fenced. A writer that holds a lock sends the `ends_at` of its lease. From level 3 on.
+    #[prost(fixed64, tag = "90")]
+    pub not_after: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkReply {
@@ -1778,6 +2017,8 @@ pub struct PutSmall {
     /// As in LinkEden.
     #[prost(fixed64, tag = "7")]
     pub expected: u64,
+    #[prost(fixed64, tag = "90")]
+    pub not_after: u64,
     #[prost(message, optional, tag = "8")]
     pub more: ::core::option::Option<MoreAttributes>,
     /// Not 0: which special file it is (`eggs_proto::SpecialFile`). It has no bytes. A leader of 0.1.0 makes an empty file instead.
@@ -2506,6 +2747,73 @@ impl LoanState {
             "LOAN_STATE_PENDING" => Some(Self::Pending),
             "LOAN_STATE_NEEDED" => Some(Self::Needed),
             "LOAN_STATE_OVER" => Some(Self::Over),
+            _ => None,
+        }
+    }
+}
+/// Locks of different kinds never conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LockKind {
+    Flock = 0,
+    Fcntl = 1,
+}
+impl LockKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Flock => "LOCK_KIND_FLOCK",
+            Self::Fcntl => "LOCK_KIND_FCNTL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOCK_KIND_FLOCK" => Some(Self::Flock),
+            "LOCK_KIND_FCNTL" => Some(Self::Fcntl),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LockAction {
+    /// Takes the range, in place of what the lease holds within it. It is queued only while holders that linger are asked for it.
+    Try = 0,
+    /// The same, but it is queued until the range is free.
+    Wait = 1,
+    /// Takes the requests for exactly this range out of the queue.
+    Cancel = 2,
+    /// Gives back what the lease holds within the range.
+    Unlock = 3,
+    /// A holder that lingers does use this range in this way. Queued tries that conflict with it are refused.
+    Keep = 4,
+}
+impl LockAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Try => "LOCK_ACTION_TRY",
+            Self::Wait => "LOCK_ACTION_WAIT",
+            Self::Cancel => "LOCK_ACTION_CANCEL",
+            Self::Unlock => "LOCK_ACTION_UNLOCK",
+            Self::Keep => "LOCK_ACTION_KEEP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOCK_ACTION_TRY" => Some(Self::Try),
+            "LOCK_ACTION_WAIT" => Some(Self::Wait),
+            "LOCK_ACTION_CANCEL" => Some(Self::Cancel),
+            "LOCK_ACTION_UNLOCK" => Some(Self::Unlock),
+            "LOCK_ACTION_KEEP" => Some(Self::Keep),
             _ => None,
         }
     }
@@ -6875,6 +7183,13 @@ pub struct ShardMetaRow {
     /// As in CheckReply.
     #[prost(fixed64, tag = "80")]
     pub loans_unsure_since: u64,
+    /// For their bounds: I rows, LockClaims, Y rows.
+    #[prost(uint32, tag = "90")]
+    pub leases: u32,
+    #[prost(uint32, tag = "91")]
+    pub claims: u32,
+    #[prost(uint32, tag = "92")]
+    pub keys: u32,
     /// The N and U rows count the spans of the files up to this id, which is 2^64 - 1 once all are counted. Unset: they count
     /// nothing, and those that are left are to be deleted.
     #[prost(fixed64, optional, tag = "20")]
@@ -6882,6 +7197,83 @@ pub struct ShardMetaRow {
     /// Of the DiskDomains that the leader logged last.
     #[prost(fixed64, tag = "21")]
     pub domains_hash: u64,
+}
+/// Leases, locks and keys
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseRow {
+    #[prost(uint32, tag = "1")]
+    pub lifetime_ms: u32,
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub lingers: bool,
+    #[prost(uint64, tag = "4")]
+    pub renewals: u64,
+    #[prost(fixed64, tag = "5")]
+    pub ends_at: u64,
+    /// Of its last SetLock.
+    #[prost(uint64, tag = "6")]
+    pub sequence: u64,
+    /// When there was last something to hear of.
+    #[prost(fixed64, tag = "7")]
+    pub noticed_at: u64,
+    /// Its J rows.
+    #[prost(uint32, tag = "8")]
+    pub files: u32,
+    /// The key that it was taken for, if any.
+    #[prost(fixed64, tag = "9")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "10")]
+    pub name: ::prost::bytes::Bytes,
+}
+/// The locks of one kind on one file.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocksRow {
+    /// In the order of their first bytes.
+    #[prost(message, repeated, tag = "1")]
+    pub held: ::prost::alloc::vec::Vec<LockClaim>,
+    /// In the order in which they came.
+    #[prost(message, repeated, tag = "2")]
+    pub queue: ::prost::alloc::vec::Vec<LockClaim>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockClaim {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    #[prost(message, optional, tag = "2")]
+    pub range: ::core::option::Option<LockRange>,
+    /// As its lease.
+    #[prost(bool, tag = "3")]
+    pub lingers: bool,
+    /// The rest is of queued requests. When it was first sent, and when last:
+    #[prost(fixed64, tag = "4")]
+    pub since: u64,
+    #[prost(fixed64, tag = "5")]
+    pub asked_at: u64,
+    /// It is a TRY.
+    #[prost(bool, tag = "6")]
+    pub tries: bool,
+    /// A holder has answered KEEP.
+    #[prost(bool, tag = "7")]
+    pub denied: bool,
+    /// Its lease was told to send it again.
+    #[prost(bool, tag = "8")]
+    pub called: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "2")]
+    pub number: u64,
+    /// Not 0: it has a lease, whose id is its number.
+    #[prost(uint32, tag = "3")]
+    pub lifetime_ms: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangedRow {
+    #[prost(fixed64, tag = "1")]
+    pub changed_at: u64,
 }
 /// Coordinator
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,6 +3,7 @@
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
 
+mod leases;
 mod loans;
 mod shapes;
 
@@ -40,6 +41,7 @@ pub fn check<T: Table + ?Sized>(
     let mut checker = Checker::new(shard, view)?;
     if op.cursor.is_empty() {
         checker.counters();
+        checker.lease_counts()?;
     }
     let mut left = limit;
     let mut cursor = None;
@@ -162,6 +164,11 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
                 }
             }
             Some(Key::Transaction(transaction, step)) => self.transaction(transaction, step, value),
+            Some(Key::Lease(id)) => self.lease(id, value)?,
+            Some(Key::Locks(file)) => self.file_locks(file, value)?,
+            Some(Key::Claimed(lease, file)) => self.claimed(lease, file, value)?,
+            Some(Key::Named(directory, name)) => self.named(directory, name, value)?,
+            Some(Key::KeysVersion(directory)) => self.keys_version(directory, value)?,
             Some(Key::Meta) => {
                 self.decode::<pb::ShardMetaRow>("M", value);
             }

@@ -6,6 +6,7 @@ use eggs_proto::{
     BlockId, InodeId, InodeType, Message, ServiceError, ShardError, ShardId, Time, TransactionId, names, pb,
 };
 
+use crate::leases::Effect;
 use crate::{level, schema};
 
 /// Why an operation does not come to its end.
@@ -61,6 +62,7 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub purged: pb::CollectReply,
     /// How many loans this command has ended without being asked to.
     pub loans_ended: usize,
+    pub effects: Vec<Effect>,
 }
 
 impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
@@ -81,6 +83,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             has_buried: false,
             purged: pb::CollectReply::default(),
             loans_ended: 0,
+            effects: Vec::new(),
         })
     }
 
@@ -94,11 +97,11 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     }
 
     /// Ends a command.
-    pub fn finish(self) -> Result<(), TableError> {
+    pub fn finish(self) -> Result<Vec<Effect>, TableError> {
         if self.meta_has_changed {
             self.tx.put(schema::META_KEY, self.meta.encode_to_vec())?;
         }
-        Ok(())
+        Ok(self.effects)
     }
 
     /// Whether the group remembers what names, attributes and directories were.
@@ -118,6 +121,13 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
 
     pub fn put(&mut self, key: Vec<u8>, row: &impl Message) -> Result<(), TableError> {
         self.tx.put(key, row.encode_to_vec())
+    }
+
+    pub fn put_or_delete(&mut self, key: Vec<u8>, row: Option<&impl Message>) -> Result<(), TableError> {
+        match row {
+            Some(row) => self.put(key, row),
+            None => self.tx.delete(key),
+        }
     }
 
     /// For a row of an inode whose id was taken just now. Ids are never used twice.
@@ -179,6 +189,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     pub fn delete_directory(&mut self, id: InodeId) -> Result<(), TableError> {
         self.forget_attributes(id)?;
         self.forget_collection(id)?;
+        self.forget_keys(id)?;
         self.count_gone(id);
         self.tx.delete(schema::directory_key(id))
     }
@@ -254,6 +265,9 @@ const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     gone_directories: 0,
     gone_files: 0,
     loans_unsure_since: 0,
+    leases: 0,
+    claims: 0,
+    keys: 0,
     counted_until: None,
     domains_hash: 0,
 };

@@ -61,8 +61,12 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 3] =
-        [(LEVEL_PAST, take_level_2), (LEVEL_LOANS, take_loans), (LEVEL_PLACEHOLDERS, take_level_3)];
+    const STEPS: [(u32, Take); 4] = [
+        (LEVEL_PAST, take_level_2),
+        (LEVEL_LOANS, take_loans),
+        (LEVEL_PLACEHOLDERS, take_level_3),
+        (LEVEL_PLACEHOLDERS, take_leases),
+    ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
 
@@ -108,6 +112,23 @@ fn take_loans(op: &mut Op) -> Addition {
         _ => false,
     };
     Addition::Parts(shares.then_some(WHAT))
+}
+
+/// The part of level 3 that is about leases, locks and keys.
+fn take_leases(op: &mut Op) -> Addition {
+    Addition::Parts(match op {
+        Op::PutSmall(pb::PutSmall { not_after, .. }) | Op::LinkEden(pb::LinkEden { not_after, .. }) => {
+            (take(not_after) != 0).then_some("writing under a lock")
+        }
+        Op::TakeLease(_)
+        | Op::RenewLease(_)
+        | Op::EndLease(_)
+        | Op::ExpireLease(_)
+        | Op::SetLock(_)
+        | Op::PutKey(_)
+        | Op::RemoveKey(_) => return Addition::All("locks and keys"),
+        _ => None,
+    })
 }
 
 /// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
@@ -173,6 +194,13 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::Unmark(_)
         | Op::ForgetGarbage(_)
         | Op::SetLevel(_)
+        | Op::TakeLease(_)
+        | Op::RenewLease(_)
+        | Op::EndLease(_)
+        | Op::ExpireLease(_)
+        | Op::SetLock(_)
+        | Op::PutKey(_)
+        | Op::RemoveKey(_)
         | Op::SkipNumbers(_)
         | Op::CountSpans(_)
         | Op::CertifyEarly(_)

@@ -62,6 +62,14 @@
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
 //!   has no dead entries, and neither it nor the edge is locked.
 //!
+//! Of [`leases`]:
+//!
+//! - **LE-1** Unless it is given back or its key is changed, a lease ends only a whole lifetime after its last renewal was sent, and after
+//!   the leader that ends it began to lead.
+//! - **LE-2** Nothing is written under an ended lease: a fenced publication happens before its lock has another holder, or never.
+//! - **LE-3** Conflicting locks never exist together. The numbers of grants and of keys only rise.
+//! - **LE-4** Every lock, and every key with a lifetime, has a lease that lists it. The directory of a key exists. M counts them all.
+//!
 //! What the collector may remove is said by GC-1 to GC-9 in `janitor/core`. This crate checks what one shard can see of them
 //! (`removal`, `ops/collect`).
 
@@ -74,6 +82,7 @@ mod dead_edges;
 mod eden;
 mod edges;
 mod garbage;
+pub mod leases;
 pub mod level;
 pub mod list;
 mod list_ahead;
@@ -103,6 +112,7 @@ mod xattrs;
 pub use admit::{Admitted, admit};
 pub use check::check;
 pub use cluster::Cluster;
+use leases::{keys, locks};
 pub use look::{instant, look, look_back, read_kind};
 pub use machine::ShardMachine;
 pub use prepare::prepare;

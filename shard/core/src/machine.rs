@@ -7,6 +7,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop};
+use crate::leases::Effect;
 use crate::schema::{self, Step};
 use crate::{level, ops};
 
@@ -17,7 +18,7 @@ pub struct ShardMachine {
 }
 
 impl Machine for ShardMachine {
-    type Effect = std::convert::Infallible;
+    type Effect = Effect;
 
     /// The root directory, on its shard.
     fn genesis<T: Table + ?Sized>(&self, tx: &mut Tx<'_, T>) -> Result<(), TableError> {
@@ -36,15 +37,15 @@ impl Machine for ShardMachine {
         time: Time,
         command: &[u8],
     ) -> Result<Outcome<Self::Effect>, TableError> {
-        let results = match pb::ShardCommand::decode_slice(command) {
+        let (results, effects) = match pb::ShardCommand::decode_slice(command) {
             Ok(command) if command.ops.len() <= BATCH_OPS_MAX => self.apply_all(tx, time, command.ops)?,
             _ => {
                 let error = ShardError::Malformed.with("command");
-                vec![result(time, pb::write_result::Result::Error(error))]
+                (vec![result(time, pb::write_result::Result::Error(error))], Vec::new())
             }
         };
         let reply = pb::WriteReply { results };
-        Ok(Outcome { reply: Bytes::from(reply.encode_to_vec()), effects: Vec::new() })
+        Ok(Outcome { reply: Bytes::from(reply.encode_to_vec()), effects })
     }
 }
 
@@ -54,7 +55,7 @@ impl ShardMachine {
         tx: &mut Tx<'_, T>,
         time: Time,
         ops: Vec<pb::ChosenOp>,
-    ) -> Result<Vec<pb::WriteResult>, TableError> {
+    ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
         let mut context = Context::new(self.shard, time, tx)?;
         let mut results = Vec::with_capacity(ops.len());
         for (instant, op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
@@ -62,8 +63,7 @@ impl ShardMachine {
             context.purged = pb::CollectReply::default();
             results.push(apply_one(&mut context, op)?);
         }
-        context.finish()?;
-        Ok(results)
+        Ok((results, context.finish()?))
     }
 }
 

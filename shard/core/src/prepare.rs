@@ -11,6 +11,7 @@ use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, Sha
 use crate::cluster::Cluster;
 use crate::context::{Stop, local, read_meta};
 use crate::eden::{cut_note, of_writer};
+use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{Meant, meant};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
@@ -49,6 +50,11 @@ pub fn prepare<T: Table + ?Sized>(
     }
     if write.ops.iter().any(|op| matches!(op.op, Some(Op::SetLevel(_)))) {
         return Err(ShardError::Unauthorized.with("the level of a shard is set by its leader"));
+    }
+    let locking =
+        write.ops.iter().filter(|op| matches!(op.op, Some(Op::SetLock(_) | Op::EndLease(_)))).count();
+    if locking > LOCK_OPS_MAX {
+        return Err(ShardError::Malformed.with(format_args!("{locking} changes of locks at once")));
     }
     let made: usize = write.ops.iter().map(directories_made).sum();
     if made > BATCH_OPS_MAX {
@@ -138,7 +144,9 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
-            Some(Op::SkipNumbers(_) | Op::CountSpans(_)) => Err(ShardError::Unauthorized.bare().into()),
+            Some(Op::SkipNumbers(_) | Op::CountSpans(_) | Op::ExpireLease(_)) => {
+                Err(ShardError::Unauthorized.bare().into())
+            }
             _ => Ok(()),
         };
         match outcome {

@@ -24,6 +24,11 @@
 //! K dir                    KeptRow           instants of snapshots at which nothing that was removed is missing
 //! P dir                    (empty)           directories with a policy of their own
 //! T transaction step       TransactionRow    outcome of a coordinator's step
+//! I lease                  LeaseRow          its id is the instant at which it was taken
+//! O identity kind          LocksRow          the ranges of a file that leases hold or wait for
+//! J lease identity kind    ChangedRow        the O rows that name a lease, and when it was last told of each
+//! Y dir name               KeyRow            keys
+//! Z dir                    ChangedRow        the last change of its keys, while it has any
 //! M                        ShardMetaRow      counters
 //! ```
 
@@ -50,6 +55,11 @@ pub const VISIT: u8 = b'G';
 pub const KEPT: u8 = b'K';
 pub const POLICY: u8 = b'P';
 pub const TRANSACTION: u8 = b'T';
+pub const LEASE: u8 = b'I';
+pub const LOCKS: u8 = b'O';
+pub const CLAIMED: u8 = b'J';
+pub const NAMED: u8 = b'Y';
+pub const KEYS_VERSION: u8 = b'Z';
 pub const META: u8 = b'M';
 
 macro_rules! steps {
@@ -203,6 +213,40 @@ pub fn transaction_key(transaction: TransactionId, step: Step) -> Vec<u8> {
     [&[TRANSACTION][..], &transaction.0.to_be_bytes(), &[step as u8]].concat()
 }
 
+/// The locks of one kind on all versions of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LockedFile {
+    pub identity: u64,
+    pub kind: pb::LockKind,
+}
+
+impl LockedFile {
+    fn parse(bytes: &[u8]) -> Option<LockedFile> {
+        let (identity, &[kind]) = take_u64(bytes)? else { return None };
+        Some(LockedFile { identity, kind: i32::from(kind).try_into().ok()? })
+    }
+}
+
+pub fn lease_key(lease: u64) -> Vec<u8> {
+    id_key(LEASE, lease)
+}
+
+pub fn locks_key(file: LockedFile) -> Vec<u8> {
+    [&id_key(LOCKS, file.identity)[..], &[file.kind as u8]].concat()
+}
+
+pub fn claimed_key(lease: u64, file: LockedFile) -> Vec<u8> {
+    [&two_ids(CLAIMED, lease, file.identity)[..], &[file.kind as u8]].concat()
+}
+
+pub fn named_key(directory: InodeId, name: &[u8]) -> Vec<u8> {
+    [&id_key(NAMED, directory.0), name].concat()
+}
+
+pub fn keys_version_key(directory: InodeId) -> Vec<u8> {
+    id_key(KEYS_VERSION, directory.0)
+}
+
 pub const META_KEY: &[u8] = &[META];
 
 /// A key taken apart. `None` when it is none of ours (SH-1).
@@ -227,6 +271,11 @@ pub enum Key<'a> {
     Kept(InodeId),
     Policy(InodeId),
     Transaction(TransactionId, Step),
+    Lease(u64),
+    Locks(LockedFile),
+    Claimed(u64, LockedFile),
+    Named(InodeId, &'a [u8]),
+    KeysVersion(InodeId),
     Meta,
 }
 
@@ -237,6 +286,7 @@ impl<'a> Key<'a> {
             META => return rest.is_empty().then_some(Key::Meta),
             DOMAINS => return rest.is_empty().then_some(Key::Domains),
             COUNT => return Subject::parse(rest).map(Key::Count),
+            LOCKS => return LockedFile::parse(rest).map(Key::Locks),
             LISTED => {
                 let (subject, file) = rest.split_last_chunk::<8>()?;
                 return Some(Key::Listed(Subject::parse(subject)?, InodeId(u64::from_be_bytes(*file))));
@@ -264,6 +314,10 @@ impl<'a> Key<'a> {
             PAST_ATTRIBUTES => Some(Key::PastAttributes(InodeId(first), Time(then_u64()?))),
             BLOCKS => Some(Key::Blocks(BlockServiceId(first), InodeId(then_u64()?))),
             VISIT => Some(Key::Visit(Time(first), InodeId(then_u64()?))),
+            LEASE => only(Key::Lease(first)),
+            CLAIMED => Some(Key::Claimed(first, LockedFile::parse(rest)?)),
+            NAMED => (!rest.is_empty()).then_some(Key::Named(InodeId(first), rest)),
+            KEYS_VERSION => only(Key::KeysVersion(InodeId(first))),
             KEPT => only(Key::Kept(InodeId(first))),
             POLICY => only(Key::Policy(InodeId(first))),
             TRANSACTION => match rest {

@@ -176,10 +176,11 @@ impl Calls {
         self.port.now() + patience
     }
 
-    /// Sends a request to one replica after another.
+    /// Sends a request to one replica after another. It may be `kept` by the leader.
     async fn ask<T, F: Future<Output = Outcome<T>>>(
         &self,
         target: Target,
+        kept: Duration,
         until: u64,
         attempt: impl Fn(NodeId, bool) -> F,
     ) -> Result<T, GaveUp> {
@@ -204,7 +205,7 @@ impl Calls {
                 }
             }
         };
-        let strategy = Strategy::Hedged(ANOTHER_AFTER);
+        let strategy = Strategy::Hedged(ANOTHER_AFTER + kept);
         let question = Question { target, manner: strategy, until: Duration::from_nanos(until) };
         let mut asking = pin!(ask(&self.port, question, renew, attempt));
         let answer = poll_fn(|context| {
@@ -334,7 +335,7 @@ impl Calls {
             let request = self.parts(&pb::RegistryRequest { header, op: Some(op.clone()) });
             self.attempt(node, Rpc::Registry, request, CALL_TIMEOUT, replies::of_registry).await
         };
-        let answer = self.ask(Target::Leader(GroupId::SHUCKLE), until, attempt).await?;
+        let answer = self.ask(Target::Leader(GroupId::SHUCKLE), Duration::ZERO, until, attempt).await?;
         Ok(answer.unwrap_or_else(RegistryAnswer::Error))
     }
 
@@ -401,13 +402,15 @@ impl Calls {
         ids: Ids,
         until: u64,
     ) -> Answered<ShardAnswer, ShardError> {
+        let kept = op.kept_for();
+        let timeout = CALL_TIMEOUT + kept.as_nanos() as u64;
         loop {
             let attempt = async |node, pass_on| {
                 let header = self.header(ids, pass_on, self.secret);
                 let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op.clone()) };
-                self.attempt(node, Rpc::Shard, self.parts(&request), CALL_TIMEOUT, replies::of_shard).await
+                self.attempt(node, Rpc::Shard, self.parts(&request), timeout, replies::of_shard).await
             };
-            let answer = self.ask(Target::of(shard, &op), until, attempt).await?;
+            let answer = self.ask(Target::of(shard, &op), kept, until, attempt).await?;
             match answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)) {
                 Err(ShardError::NoSpace) => self.wait_for_room(self.shard_adds(&op), &op, until).await?,
                 answer => return Ok(answer),
@@ -634,7 +637,11 @@ impl Calls {
                 let request = self.parts(&pb::CrossdirRequest { header, op: Some(op.clone()), placing });
                 self.attempt(node, Rpc::Crossdir, request, TRANSACTION_TIMEOUT, replies::of_crossdir).await
             };
-            match self.ask(Target::Leader(GroupId::CROSSDIR), until, attempt).await?.map_err(known) {
+            match self
+                .ask(Target::Leader(GroupId::CROSSDIR), Duration::ZERO, until, attempt)
+                .await?
+                .map_err(known)
+            {
                 Err(CrossdirError::NoSpace) => self.wait_for_room(adds, op, until).await?,
                 answer => return Ok(answer),
             }

@@ -1,8 +1,9 @@
 //! A store of metadata shards, as `eggs-shard` is.
 
+mod leases;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -17,6 +18,7 @@ use eggs_proto::limits::LEVEL;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ServiceError, SessionId, ShardError, ShardId, Time, pb};
+use eggs_shard_core::leases::Effect;
 use eggs_shard_core::look::{Next, Present, ReadKind};
 use eggs_shard_core::schema::META_KEY;
 use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
@@ -43,6 +45,7 @@ pub(crate) struct ShardStore {
     parked: Vec<(Waiter, ShardId, Op)>,
     /// Groups whose clock is being moved by an empty command.
     settling: BTreeSet<GroupId>,
+    leases: leases::Leases,
     /// The version of its program: stores are upgraded while they serve, and may go back.
     release: Release,
     /// The level of that version, for the machines of its groups.
@@ -115,6 +118,7 @@ impl ShardStore {
             reads: Reads::default(),
             parked: Vec::new(),
             settling: BTreeSet::new(),
+            leases: leases::Leases::default(),
             release,
             program,
             closed_below,
@@ -195,10 +199,20 @@ impl ShardStore {
             Ok(admitted) => admitted,
             Err(error) => return Ok(Some(Answer::Error(error))),
         };
-        let op = match op {
-            Op::Write(write) => return self.write(kernel, shard, &header, authorized, write, waiter),
-            read => read,
-        };
+        match op {
+            Op::Write(write) => self.write(kernel, shard, &header, authorized, write, waiter),
+            read if self.keep(kernel, waiter, shard, &read) => Ok(None),
+            read => self.read(kernel, waiter, shard, read),
+        }
+    }
+
+    fn read(
+        &mut self,
+        kernel: &mut Kernel,
+        waiter: Waiter,
+        shard: ShardId,
+        op: Op,
+    ) -> Result<Option<Answer>, String> {
         let present = match eggs_shard_core::read_kind(&op) {
             ReadKind::Present(present) => present,
             ReadKind::Past => return self.look_back(kernel, waiter, shard, op),
@@ -281,7 +295,7 @@ impl ShardStore {
                 self.answer(kernel, waiter, answer);
             }
         }
-        Ok(())
+        self.tick_leases(kernel)
     }
 
     /// Moves the clock of a group to now with an empty command, unless one is on its way.
@@ -367,9 +381,12 @@ impl ShardStore {
     }
 
     /// What half a turn came to.
-    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Infallible>) -> Result<(), String> {
+    fn told(&mut self, kernel: &mut Kernel, turned: Turned<Effect>) -> Result<(), String> {
         for (waiter, answer) in turned.answers {
             self.settling.remove(&answer.group);
+            if let Applied::Ran(outcome) = &answer.applied {
+                self.on_effects(kernel, answer.group, &outcome.effects);
+            }
             let Some(waiter) = waiter else { continue };
             let result = match answer.applied {
                 Applied::Ran(outcome) => self.signed(outcome.reply),
@@ -385,6 +402,7 @@ impl ShardStore {
             self.answer(kernel, waiter, answer);
         }
         for (group, role) in turned.roles {
+            self.on_role(kernel, group, role)?;
             if !matches!(role, Role::Leader { .. }) {
                 self.settling.remove(&group);
             }
@@ -454,6 +472,7 @@ impl Process for ShardStore {
         self.parked.clear();
         self.reads = Reads::default();
         self.settling.clear();
+        self.leases = leases::Leases::default();
         let state = self.store.random_state_after(kernel);
         kernel.note(format_args!("{} state store: {state:?}", self.me.id));
         self.store.crash(kernel, &self.me, state);

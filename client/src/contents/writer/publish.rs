@@ -91,7 +91,12 @@ impl FileWriter {
         let (more, replace) = (self.eden.more.with_name.clone(), Replace::File.to_wire());
         let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected: expected.0, ..file });
         let may_be_put = std::mem::replace(&mut self.may_be_put, true);
-        let result = self.directory.client.shared.write_one(self.directory.inode, op).await?;
+        let result = self
+            .directory
+            .client
+            .shared
+            .write_fenced(self.directory.inode, op, self.eden.fence.as_ref())
+            .await?;
         let published = match published(result, sum, &self.what) {
             // The request before this one may have been accepted, and its answer was lost.
             Err(error) if may_be_put && error.refusal() == Some(Refusal::Changed) => {

@@ -203,6 +203,9 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
         | ShardError::NoLender
         | ShardError::BadSpan
         | ShardError::BadProof
+        | ShardError::LeaseEnded
+        | ShardError::Fenced
+        | ShardError::TooMany
         | ShardError::Collected => CrossdirError::Internal,
     }
 }

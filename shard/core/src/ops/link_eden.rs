@@ -13,6 +13,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     op: &pb::LinkEden,
     choices: &pb::ChosenOp,
 ) -> Answer {
+    context.check_fence(op.not_after)?;
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let (directory, directory_row) = context.directory(op.directory)?;
     let old = context.replaceable(directory, &op.name, file, op.replace, TransactionId(0))?;

@@ -9,6 +9,7 @@ use crate::publish::expect;
 use crate::{schema, span, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::PutSmall) -> Answer {
+    context.check_fence(op.not_after)?;
     let kind = check_contents(&op)?;
     let (directory, directory_row) = context.directory(op.directory)?;
     // Any file replaces the same things.

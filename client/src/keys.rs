@@ -1,0 +1,261 @@
+//! Keys: small values in a directory, with lifetimes, conditions and watches.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::lease::{LEASE, VALUE_BYTES_MAX};
+use eggs_proto::pb;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use futures_util::future::BoxFuture;
+
+use crate::error::{ClientError, Refusal, Result};
+use crate::link::lease::{Lease, lifetime_ms};
+use crate::locks::Guard;
+use crate::names::by_path::done_at;
+use crate::{Client, Directory};
+
+/// The name of a key, which may not exist ([`Client::key`]), with options for changing it.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Key {
+    directory: Directory,
+    name: Bytes,
+    expected: Option<u64>,
+    lifetime: Option<Duration>,
+}
+
+/// A key as it was read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyValue {
+    pub name: Bytes,
+    pub value: Bytes,
+    /// Every put gives the key a higher number, also after it was removed.
+    pub number: u64,
+    /// As it was put; not the time that is left.
+    pub lifetime: Option<Duration>,
+}
+
+/// What a [`KeyWatch`] has seen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeyChange {
+    Put(KeyValue),
+    /// The key of this name was removed, or has expired.
+    Removed(Bytes),
+}
+
+/// Follows one key or all keys of a directory. Keys have no past, so of changes in quick succession it may see only the last.
+#[derive(Debug)]
+pub struct KeyWatch {
+    directory: Directory,
+    /// Empty: all.
+    name: Bytes,
+    seen: Option<u64>,
+    numbers: BTreeMap<Bytes, u64>,
+}
+
+/// # Keys
+impl Client {
+    /// The key at a path, whose directory must exist. A key holds up to 4 KiB. It is not a file, and a file may have the same name.
+    ///
+    /// ```no_run
+    /// # async fn example(client: eggs_client::Client) -> eggs_client::Result<()> {
+    /// // The key is there while this process lives.
+    /// let present = client.key("/workers/ada").await?.if_absent().hold("10.0.0.7:80").await?;
+    /// let mut workers = client.directory("/workers").await?.watch_keys();
+    /// while present.is_held() {
+    ///     println!("{:?}", workers.changes().await?);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn key(&self, path: impl AsRef<[u8]>) -> Result<Key> {
+        let (directory, name) = self.parent_of(path.as_ref()).await?;
+        directory.key(name)
+    }
+}
+
+/// # Keys
+impl Directory {
+    /// The key of this name. This sends no request.
+    pub fn key(&self, name: impl AsRef<[u8]>) -> Result<Key> {
+        Ok(Key {
+            directory: self.clone(),
+            name: self.checked(name.as_ref())?.0,
+            expected: None,
+            lifetime: None,
+        })
+    }
+
+    /// All keys, in the order of their names.
+    pub async fn keys(&self) -> Result<Vec<KeyValue>> {
+        Ok(self.read_keys(Bytes::new()).await?.0)
+    }
+
+    /// Follows all keys.
+    pub fn watch_keys(&self) -> KeyWatch {
+        KeyWatch { directory: self.clone(), name: Bytes::new(), seen: None, numbers: BTreeMap::new() }
+    }
+
+    /// One key, or with an empty name all, and the version of the first page.
+    fn read_keys(&self, name: Bytes) -> BoxFuture<'_, Result<(Vec<KeyValue>, u64)>> {
+        Box::pin(async move {
+            self.client.need_leases(&self.text).await?;
+            let (mut keys, mut first) = (Vec::<KeyValue>::new(), None);
+            loop {
+                let after_name = keys.last().map(|key| key.name.clone()).unwrap_or_default();
+                let op = pb::ListKeys { directory: self.inode.0, name: name.clone(), after_name };
+                let page = self
+                    .client
+                    .shared
+                    .ask_about(self.inode, op)
+                    .await
+                    .map_err(|error| error.on(&self.text))?;
+                let (version, is_last) =
+                    (*first.get_or_insert(page.version), !page.more || page.keys.is_empty());
+                keys.extend(page.keys.into_iter().map(
+                    |pb::NamedKey { name, value, number, lifetime_ms }| {
+                        let lifetime = (lifetime_ms != 0).then(|| Duration::from_millis(lifetime_ms.into()));
+                        KeyValue { name, value, number, lifetime }
+                    },
+                ));
+                if is_last {
+                    return Ok((keys, version));
+                }
+            }
+        })
+    }
+}
+
+impl Key {
+    /// Changes the key only if it has this number. Otherwise the refusal is `Changed`.
+    pub fn if_number(self, number: u64) -> Key {
+        Key { expected: Some(number), ..self }
+    }
+
+    /// Puts the key only if there is none. Otherwise the refusal is `Exists`.
+    pub fn if_absent(self) -> Key {
+        self.if_number(0)
+    }
+
+    /// The key goes after this time: from a second to a week. It never goes early, but the time starts again when its shard gets a new
+    /// leader. Default: [`put`](Self::put) keeps it, and [`hold`](Self::hold) takes 30 s.
+    pub fn lifetime(self, lifetime: Duration) -> Key {
+        Key { lifetime: Some(lifetime), ..self }
+    }
+
+    /// Reads the key, if there is one.
+    pub async fn get(&self) -> Result<Option<KeyValue>> {
+        Ok(self.directory.read_keys(self.name.clone()).await?.0.pop())
+    }
+
+    /// Sets the value, and returns the new number.
+    pub async fn put(&self, value: impl Into<Bytes>) -> Result<u64> {
+        self.change(self.putting(value.into(), self.lifetime)?).await
+    }
+
+    /// Sets the value, and renews the key until the guard is dropped, which removes it. If the key is replaced or removed, the guard is lost.
+    pub fn hold(&self, value: impl Into<Bytes>) -> BoxFuture<'_, Result<Guard>> {
+        self.hold_bytes(value.into())
+    }
+
+    /// Removes the key. If there is none, the refusal is `NotFound`.
+    pub async fn remove(&self) -> Result<()> {
+        let op = pb::RemoveKey {
+            directory: self.directory.inode.0,
+            name: self.name.clone(),
+            expected: self.expected,
+        };
+        self.change(Op::RemoveKey(op)).await.map(drop)
+    }
+
+    /// Follows the key.
+    pub fn watch(&self) -> KeyWatch {
+        KeyWatch { name: self.name.clone(), ..self.directory.watch_keys() }
+    }
+
+    fn hold_bytes(&self, value: Bytes) -> BoxFuture<'_, Result<Guard>> {
+        Box::pin(async move {
+            let (client, lifetime) = (&self.directory.client, self.lifetime.unwrap_or(LEASE));
+            let op = self.putting(value, Some(lifetime))?;
+            client.need_leases(&self.what()).await?;
+            let lease = Lease::take(&client.shared, self.directory.inode.shard(), lifetime, op).await;
+            let lease = lease.map_err(|error| self.reworded(error))?;
+            let number = lease.id();
+            Guard::new(client, lease, number, None, self.what()).await
+        })
+    }
+
+    fn putting(&self, value: Bytes, lifetime: Option<Duration>) -> Result<Op> {
+        if value.len() > VALUE_BYTES_MAX {
+            let reason = format!("a key holds at most {VALUE_BYTES_MAX} bytes");
+            return Err(ClientError::refused(Refusal::TooLarge, reason, self.what()));
+        }
+        let (directory, name, expected) = (self.directory.inode.0, self.name.clone(), self.expected);
+        let lifetime_ms = lifetime.map_or(Ok(0), lifetime_ms)?;
+        Ok(Op::PutKey(pb::PutKey { directory, name, value, expected, lifetime_ms }))
+    }
+
+    /// Returns the instant of the change.
+    fn change(&self, op: Op) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let (client, what) = (&self.directory.client, self.what());
+            client.need_leases(&what).await?;
+            match client.shared.write_one(self.directory.inode, op).await? {
+                pb::WriteResult { result: Some(Written::Lease(_)), time } => Ok(time),
+                written => done_at(written, &what).map(|at| at.0).map_err(|error| self.reworded(error)),
+            }
+        })
+    }
+
+    fn what(&self) -> String {
+        self.directory.what(&self.name)
+    }
+
+    /// The refusals of shards speak of files.
+    fn reworded(&self, error: ClientError) -> ClientError {
+        match error.refusal() {
+            Some(kind @ Refusal::Exists) => ClientError::refused(kind, "key exists", self.what()),
+            Some(kind @ Refusal::NotFound) => ClientError::refused(kind, "no such key", self.what()),
+            _ => error.on(self.what()),
+        }
+    }
+}
+
+impl KeyWatch {
+    /// The first call returns the keys that are there. Each further one waits for changes. After an error, or if it is dropped, the next
+    /// call misses nothing.
+    ///
+    /// # Errors
+    /// `NotFound`: the directory was removed.
+    pub fn changes(&mut self) -> BoxFuture<'_, Result<Vec<KeyChange>>> {
+        Box::pin(async move {
+            loop {
+                self.wait().await?;
+                let (keys, version) = self.directory.read_keys(self.name.clone()).await?;
+                let numbers = keys.iter().map(|key| (key.name.clone(), key.number)).collect();
+                let mut before = std::mem::replace(&mut self.numbers, numbers);
+                let put = keys.into_iter().filter(|key| before.remove(&key.name) != Some(key.number));
+                let mut changes: Vec<KeyChange> = put.map(KeyChange::Put).collect();
+                changes.extend(before.into_keys().map(KeyChange::Removed));
+                if self.seen.replace(version).is_none() || !changes.is_empty() {
+                    return Ok(changes);
+                }
+            }
+        })
+    }
+
+    async fn wait(&self) -> Result<()> {
+        let (Some(seen), Directory { client, inode, text, .. }) = (self.seen, &self.directory) else {
+            return Ok(());
+        };
+        let op = pb::AwaitChange { directory: inode.0, name: self.name.clone(), seen, ..Default::default() };
+        loop {
+            let reply = client.shared.await_change(inode.shard(), op.clone()).await?;
+            if reply.map_err(|error| ClientError::from_shard(&error, text))?.version != seen {
+                return Ok(());
+            }
+        }
+    }
+}

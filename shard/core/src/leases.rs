@@ -1,0 +1,150 @@
+//! Leases, and what ends with them: locks (`locks`, `queue`) and keys (`keys`).
+//!
+//! A lease is a row that its holder renews. The rows know no steady time, so the leader keeps [`Timers`] beside them, and logs the end of a
+//! lease that was not renewed. Commands tell the leader by [`Effect`]s which timers to start and which waiting reads to run again.
+
+pub(crate) mod keys;
+pub(crate) mod locks;
+mod queue;
+mod timers;
+
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::lease::{HOLDER_BYTES_MAX, LEASE_MAX, LEASE_MIN, LEASES_MAX};
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+pub use timers::Timers;
+
+use crate::context::{Answer, Context, Stop, done};
+use crate::schema;
+
+/// Operations in one command that may each rewrite the locks of a crowded file.
+pub(crate) const LOCK_OPS_MAX: usize = 16;
+
+/// What a command tells the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// A lease was taken or renewed.
+    Renewed {
+        lease: u64,
+        renewals: u64,
+        lifetime: Duration,
+    },
+    Ended {
+        lease: u64,
+    },
+    /// This [`subject`] has a new version.
+    Changed(Vec<u8>),
+}
+
+/// What a read waits for: the key of the row that has its version.
+pub fn subject(op: &pb::AwaitChange) -> Vec<u8> {
+    match op.lease {
+        0 if op.name.is_empty() => schema::keys_version_key(InodeId(op.directory)),
+        0 => schema::named_key(InodeId(op.directory), &op.name),
+        lease => schema::lease_key(lease),
+    }
+}
+
+/// For how long the leader keeps a read that has found `reply`. Then, or when the subject changes, it reads once more and answers.
+pub fn keeps(op: &pb::AwaitChange, reply: &Reply) -> Option<Duration> {
+    let is_same = matches!(reply, Reply::AwaitChange(reply) if reply.version == op.seen);
+    (is_same && op.wait_ms > 0).then(|| op.kept_for())
+}
+
+pub(crate) fn changes<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::AwaitChange,
+) -> Result<pb::AwaitChangeReply, Stop> {
+    if op.lease != 0 {
+        return locks::news(view, op.lease, op.seen);
+    }
+    let version = keys::version(shard, view, op.directory, &op.name)?;
+    Ok(pb::AwaitChangeReply { version, ..Default::default() })
+}
+
+pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TakeLease) -> Answer {
+    let pb::TakeLease { lifetime_ms, holder, lingers } = op;
+    if holder.len() > HOLDER_BYTES_MAX {
+        return Err(ShardError::NameTooLong.with("holder of a lease").into());
+    }
+    context.begin_lease(pb::LeaseRow { lifetime_ms, holder, lingers, ..Default::default() })
+}
+
+pub(crate) fn renew<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RenewLease) -> Answer {
+    let row = living(&*context.tx, op.lease)?;
+    context.extend_lease(op.lease, pb::LeaseRow { renewals: row.renewals + 1, ..row })
+}
+
+pub(crate) fn end<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::EndLease) -> Answer {
+    let row = living(&*context.tx, op.lease)?;
+    if row.directory != 0 {
+        context.store_key(InodeId(row.directory), &row.name, None)?;
+    }
+    context.free_locks(op.lease)?;
+    context.delete_lease(op.lease)?;
+    done()
+}
+
+/// A renewal may have been logged since the timer ran out (LE-1). And the next grant must be later than the `not_after` of every
+/// publication under this lease (LE-2).
+pub(crate) fn expire<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExpireLease) -> Answer {
+    let row = living(&*context.tx, op.lease)?;
+    if row.renewals != op.renewals || context.time.0 <= row.ends_at {
+        return Err(ShardError::Changed.into());
+    }
+    end(context, &pb::EndLease { lease: op.lease })
+}
+
+fn living<T: Table + ?Sized>(view: &T, lease: u64) -> Result<pb::LeaseRow, Stop> {
+    schema::get(view, &schema::lease_key(lease))?.ok_or_else(|| ShardError::LeaseEnded.into())
+}
+
+/// A row that another row names.
+fn named<R: eggs_proto::Message, T: Table + ?Sized>(view: &T, key: &[u8]) -> Result<R, TableError> {
+    schema::get(view, key)?.ok_or_else(|| TableError(format!("row {} is missing", key.escape_ascii())))
+}
+
+fn lifetime(row: &pb::LeaseRow) -> Duration {
+    Duration::from_millis(row.lifetime_ms.into())
+}
+
+/// Refuses a `count` above `most`.
+fn bounded(count: u32, most: u32, what: &str) -> Result<(), pb::Error> {
+    if count > most {
+        return Err(ShardError::TooMany.with(format_args!("more than {most} {what}")));
+    }
+    Ok(())
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Refuses a publication whose lease may have ended (LE-2). That lease may be of any shard.
+    pub fn check_fence(&self, not_after: u64) -> Result<(), ShardError> {
+        if not_after != 0 && self.time.0 > not_after { Err(ShardError::Fenced) } else { Ok(()) }
+    }
+
+    /// Makes a lease whose id is this instant.
+    fn begin_lease(&mut self, row: pb::LeaseRow) -> Answer {
+        if !(LEASE_MIN..=LEASE_MAX).contains(&lifetime(&row)) {
+            return Err(ShardError::Malformed.with("lifetime of a lease").into());
+        }
+        bounded(self.meta().leases + 1, LEASES_MAX, "leases on one shard")?;
+        self.change_meta().leases += 1;
+        self.extend_lease(self.time.0, row)
+    }
+
+    fn extend_lease(&mut self, lease: u64, mut row: pb::LeaseRow) -> Answer {
+        row.ends_at = self.time.saturating_add(lifetime(&row)).0;
+        self.put(schema::lease_key(lease), &row)?;
+        self.effects.push(Effect::Renewed { lease, renewals: row.renewals, lifetime: lifetime(&row) });
+        Ok(pb::write_result::Result::Lease(pb::LeaseReply { lease, ends_at: row.ends_at }))
+    }
+
+    fn delete_lease(&mut self, lease: u64) -> Result<(), TableError> {
+        self.change_meta().leases -= 1;
+        self.effects.extend([Effect::Ended { lease }, Effect::Changed(schema::lease_key(lease))]);
+        self.tx.delete(schema::lease_key(lease))
+    }
+}

@@ -1,0 +1,190 @@
+//! SetLock and TestLock, and what a lease hears of its files. [`super::queue`] decides; this keeps the rows in step.
+//!
+//! A lock names an identity, not an inode, so the shard does not ask whether such a file exists.
+
+use std::collections::BTreeSet;
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::lease::{CLAIMS_MAX, FILE_CLAIMS_MAX, LEASE_FILES_MAX, shard_of};
+use eggs_proto::limits::PAGE_ENTRIES_MAX;
+use eggs_proto::pb::{LockAction, LockClaim, LocksRow};
+use eggs_proto::{ServiceError, ShardError, ShardId, pb};
+
+use super::queue::{self, Turn, conflict};
+use super::{Effect, bounded, living, named};
+use crate::context::{Answer, Context, Stop};
+use crate::schema::{self, Key, LockedFile, ShardTable};
+
+pub(crate) fn set<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetLock) -> Answer {
+    let (file, range) = checked(context.shard, op.lock)?;
+    let action =
+        LockAction::try_from(op.action).map_err(|_| ShardError::Malformed.with("action on a lock"))?;
+    let lease = living(&*context.tx, op.lease)?;
+    if lease.directory != 0 {
+        return Err(ShardError::Malformed.with("a lock under the lease of a key").into());
+    }
+    if op.sequence <= lease.sequence {
+        return Err(ShardError::StaleSession.into());
+    }
+    let before: LocksRow = schema::get(&*context.tx, &schema::locks_key(file))?.unwrap_or_default();
+    let claim =
+        LockClaim { lease: op.lease, range: Some(range), lingers: lease.lingers, ..Default::default() };
+    let (mut row, mut turn) = (before.clone(), None);
+    queue::drop_lapsed(&mut row, context.time);
+    match action {
+        LockAction::Try | LockAction::Wait => {
+            turn = Some(queue::ask(&mut row, claim, action == LockAction::Try, context.time));
+        }
+        LockAction::Cancel => row.queue.retain(|asked| (asked.lease, asked.range) != (op.lease, claim.range)),
+        LockAction::Unlock => queue::unlock(&mut row, op.lease, range),
+        LockAction::Keep => {
+            row.queue.iter_mut().for_each(|asked| asked.denied |= asked.tries && conflict(asked, &claim));
+        }
+    }
+    bounded(claims(&row), FILE_CLAIMS_MAX, "locks on one file")?;
+    bounded(context.meta().claims + claims(&row) - claims(&before), CLAIMS_MAX, "locks on one shard")?;
+    let is_new = leases(&row).contains(&op.lease) && !leases(&before).contains(&op.lease);
+    bounded(lease.files + u32::from(is_new), LEASE_FILES_MAX, "locked files under one lease")?;
+
+    let (mut reply, mut told) = (pb::LockReply::default(), BTreeSet::new());
+    match turn {
+        Some(Turn::Granted(granted)) => {
+            (reply.number, reply.first) = (context.time.0, granted.first);
+            let is_wanted = lease.lingers && row.queue.iter().any(|asked| conflict(asked, &claim));
+            told.extend(is_wanted.then_some(op.lease));
+        }
+        Some(Turn::Waits(blocker)) => {
+            (reply.queued, reply.blocker) = (true, Some(holder(&*context.tx, blocker)?));
+            told.extend(
+                row.held.iter().filter(|held| held.lingers && conflict(held, &claim)).map(|held| held.lease),
+            );
+        }
+        Some(Turn::Refused(blocker)) => reply.blocker = Some(holder(&*context.tx, blocker)?),
+        None => {}
+    }
+    context.put(schema::lease_key(op.lease), &pb::LeaseRow { sequence: op.sequence, ..lease })?;
+    context.store_locks(file, &before, row, told)?;
+    Ok(pb::write_result::Result::Lock(reply))
+}
+
+pub(crate) fn test<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::TestLock,
+) -> Result<pb::TestLockReply, Stop> {
+    let (file, range) = checked(shard, op.lock)?;
+    let row: LocksRow = schema::get(view, &schema::locks_key(file))?.unwrap_or_default();
+    let asked = LockClaim { lease: op.lease, range: Some(range), ..Default::default() };
+    // A holder that certainly uses the range is the better answer.
+    let found =
+        queue::fit(&asked, row.held.iter().filter(|held| !held.lingers)).and(queue::fit(&asked, &row.held));
+    Ok(pb::TestLockReply { blocker: found.err().map(|blocker| holder(view, blocker)).transpose()? })
+}
+
+/// What a lease should know of the files about which it was told after `seen`.
+pub(super) fn news<T: Table + ?Sized>(view: &T, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, Stop> {
+    let mut reply = pb::AwaitChangeReply { version: living(view, lease)?.noticed_at, ..Default::default() };
+    if reply.version == seen {
+        return Ok(reply);
+    }
+    for (file, _) in files(view, lease)?.into_iter().filter(|&(_, told_at)| told_at > seen) {
+        let mut row: LocksRow = named(view, &schema::locks_key(file))?;
+        row.held.retain(|held| held.lease == lease);
+        for asked in &row.queue {
+            let is_held = || row.held.iter().any(|held| conflict(held, asked));
+            let list = match (asked.called, asked.tries) {
+                (true, _) if asked.lease == lease => &mut reply.called,
+                (false, true) if is_held() => &mut reply.tried,
+                (false, false) if is_held() => &mut reply.wanted,
+                _ => continue,
+            };
+            let lock = pb::FileLock { identity: file.identity, kind: file.kind.into(), range: asked.range };
+            // What does not fit is told when its request is sent again.
+            if list.len() < PAGE_ENTRIES_MAX as usize && list.last() != Some(&lock) {
+                list.push(lock);
+            }
+        }
+    }
+    Ok(reply)
+}
+
+fn checked(shard: ShardId, lock: Option<pb::FileLock>) -> Result<(LockedFile, pb::LockRange), pb::Error> {
+    let pb::FileLock { identity, kind, range } = lock.unwrap_or_default();
+    match (pb::LockKind::try_from(kind), range) {
+        (Ok(kind), Some(range))
+            if identity != 0 && shard_of(identity) == shard && range.first <= range.last =>
+        {
+            Ok((LockedFile { identity, kind }, range))
+        }
+        _ => Err(ShardError::Malformed.with("file, kind or range of a lock")),
+    }
+}
+
+fn holder<T: Table + ?Sized>(view: &T, claim: LockClaim) -> Result<pb::LockHolder, TableError> {
+    let lease: pb::LeaseRow = named(view, &schema::lease_key(claim.lease))?;
+    Ok(pb::LockHolder { range: claim.range, holder: lease.holder, lingers: lease.lingers })
+}
+
+pub(crate) fn claims(row: &LocksRow) -> u32 {
+    (row.held.len() + row.queue.len()) as u32
+}
+
+pub(crate) fn leases(row: &LocksRow) -> BTreeSet<u64> {
+    row.held.iter().chain(&row.queue).map(|claim| claim.lease).collect()
+}
+
+/// The files on which a lease has claims, and when it was last told of each.
+fn files<T: Table + ?Sized>(view: &T, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableError> {
+    let mut files = Vec::new();
+    for (key, value) in view.first_rows(schema::CLAIMED, lease, LEASE_FILES_MAX as usize)? {
+        if let Some(Key::Claimed(_, file)) = Key::parse(&key) {
+            files.push((file, schema::decode::<pb::ChangedRow>(value)?.changed_at));
+        }
+    }
+    Ok(files)
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Removes all that a lease holds or waits for.
+    pub(super) fn free_locks(&mut self, lease: u64) -> Result<(), TableError> {
+        for (file, _) in files(&*self.tx, lease)? {
+            let before: LocksRow = named(&*self.tx, &schema::locks_key(file))?;
+            let mut row = before.clone();
+            row.held.retain(|held| held.lease != lease);
+            row.queue.retain(|asked| asked.lease != lease);
+            queue::drop_lapsed(&mut row, self.time);
+            self.store_locks(file, &before, row, BTreeSet::new())?;
+        }
+        Ok(())
+    }
+
+    /// Writes the locks of a file back. Tells the leases in `told`, and those whose turn has come.
+    fn store_locks(
+        &mut self,
+        file: LockedFile,
+        before: &LocksRow,
+        mut row: LocksRow,
+        mut told: BTreeSet<u64>,
+    ) -> Result<(), TableError> {
+        for (turn, asked) in queue::turns(&row, self.time).into_iter().zip(&mut row.queue) {
+            let called = !matches!(turn, Turn::Waits(_));
+            told.extend((called && !asked.called).then_some(asked.lease));
+            asked.called = called;
+        }
+        let (had, have) = (leases(before), leases(&row));
+        for &id in (&had ^ &have).union(&told) {
+            let mut lease: pb::LeaseRow = named(&*self.tx, &schema::lease_key(id))?;
+            lease.files = lease.files + u32::from(have.contains(&id)) - u32::from(had.contains(&id));
+            let mut claimed = pb::ChangedRow::default();
+            if told.contains(&id) {
+                (lease.noticed_at, claimed.changed_at) = (self.time.0, self.time.0);
+                self.effects.push(Effect::Changed(schema::lease_key(id)));
+            }
+            self.put(schema::lease_key(id), &lease)?;
+            self.put_or_delete(schema::claimed_key(id, file), have.contains(&id).then_some(&claimed))?;
+        }
+        let meta = self.change_meta();
+        meta.claims = meta.claims + claims(&row) - claims(before);
+        self.put_or_delete(schema::locks_key(file), (!have.is_empty()).then_some(&row))
+    }
+}

@@ -1,0 +1,113 @@
+//! When a leader ends the leases that are not renewed (LE-1).
+//!
+//! `now` is the time of a steady clock, since any beginning. Timers are not replicated: a new leader starts them all again, so holders that
+//! could not renew while there was none lose nothing. Without leases there is no timer, and nothing wakes up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_machine::table::scan;
+use eggs_machine::{Table, TableError};
+use eggs_proto::{ShardId, pb};
+
+use super::{Effect, LOCK_OPS_MAX, lifetime};
+use crate::schema::{self, Key};
+
+/// An end is proposed again after this time. It may have been lost, or refused because the cluster's time is behind.
+const RETRY: Duration = Duration::from_millis(500);
+/// If a timer is looked at this much too late, the leader has stood still, and renewals may be waiting for it. The timer starts again, once.
+const STALL: Duration = Duration::from_secs(2);
+
+/// The timers of all shards that a store leads.
+#[derive(Debug, Default)]
+pub struct Timers {
+    running: BTreeMap<(ShardId, u64), Timer>,
+    order: BTreeSet<(Duration, ShardId, u64)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Timer {
+    at: Duration,
+    renewals: u64,
+    /// The lifetime, until the timer has run out for the first time.
+    after_stall: Option<Duration>,
+}
+
+impl Timers {
+    /// The store has begun to lead a shard.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn lead<T: Table + ?Sized>(
+        &mut self,
+        shard: ShardId,
+        view: &T,
+        now: Duration,
+    ) -> Result<(), TableError> {
+        self.forget(shard);
+        scan(view, &[schema::LEASE], &[schema::LEASE + 1], |key, value| {
+            if let Some(Key::Lease(lease)) = Key::parse(key) {
+                let row: pb::LeaseRow = schema::decode(value.clone())?;
+                self.apply(
+                    shard,
+                    &Effect::Renewed { lease, renewals: row.renewals, lifetime: lifetime(&row) },
+                    now,
+                );
+            }
+            Ok(true)
+        })
+    }
+
+    /// The store no longer leads a shard.
+    pub fn forget(&mut self, shard: ShardId) {
+        while let Some((&(_, lease), _)) = self.running.range((shard, 0)..=(shard, u64::MAX)).next() {
+            self.stop(shard, lease);
+        }
+    }
+
+    /// Takes in an effect of a shard that is led here.
+    pub fn apply(&mut self, shard: ShardId, effect: &Effect, now: Duration) {
+        match *effect {
+            Effect::Renewed { lease, renewals, lifetime } => {
+                self.start(shard, lease, Timer { at: now + lifetime, renewals, after_stall: Some(lifetime) });
+            }
+            Effect::Ended { lease } => self.stop(shard, lease),
+            Effect::Changed(_) => {}
+        }
+    }
+
+    /// When to call [`Timers::due`].
+    pub fn next(&self) -> Option<Duration> {
+        self.order.first().map(|&(at, ..)| at)
+    }
+
+    /// The commands to propose now.
+    pub fn due(&mut self, now: Duration) -> Vec<(ShardId, pb::ShardCommand)> {
+        let mut ends = BTreeMap::<ShardId, Vec<pb::ChosenOp>>::new();
+        while let Some(&(at, shard, lease)) = self.order.first().filter(|(at, ..)| *at <= now) {
+            let Timer { renewals, after_stall, .. } = self.running[&(shard, lease)];
+            let again = after_stall.filter(|_| now - at > STALL);
+            self.start(shard, lease, Timer { at: now + again.unwrap_or(RETRY), renewals, after_stall: None });
+            if again.is_none() {
+                let op = Some(pb::write_op::Op::ExpireLease(pb::ExpireLease { lease, renewals }));
+                let chosen = pb::ChosenOp { op: Some(pb::WriteOp { op }), ..Default::default() };
+                ends.entry(shard).or_default().push(chosen);
+            }
+        }
+        let batches =
+            ends.iter().flat_map(|(&shard, ops)| ops.chunks(LOCK_OPS_MAX).map(move |ops| (shard, ops)));
+        batches.map(|(shard, ops)| (shard, pb::ShardCommand { ops: ops.to_vec() })).collect()
+    }
+
+    fn start(&mut self, shard: ShardId, lease: u64, timer: Timer) {
+        self.stop(shard, lease);
+        self.running.insert((shard, lease), timer);
+        self.order.insert((timer.at, shard, lease));
+    }
+
+    fn stop(&mut self, shard: ShardId, lease: u64) {
+        if let Some(timer) = self.running.remove(&(shard, lease)) {
+            self.order.remove(&(timer.at, shard, lease));
+        }
+    }
+}

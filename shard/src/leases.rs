@@ -1,0 +1,159 @@
+//! What a leader keeps in memory for leases: their timers, and the reads that wait for a change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_consensus::{Event, Role, Views};
+use eggs_proto::{Message, SessionId, ShardId, pb};
+use eggs_replica::Shell;
+use eggs_shard_core::leases::{Effect, Timers};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+/// Reads that wait in one store. Further ones are answered at once, and their clients poll.
+const WAITING_MAX: usize = 16_384;
+/// The pause before the leases of a shard are read again, if that has failed.
+const READ_PAUSE: Duration = Duration::from_millis(100);
+
+/// Shard, subject, and a number that tells the reads of one subject apart.
+type WaiterId = (ShardId, Vec<u8>, u64);
+
+#[derive(Debug)]
+pub(crate) struct Leases {
+    began: Instant,
+    state: Mutex<State>,
+    /// Wakes [`Leases::expire`].
+    work: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    timers: Timers,
+    /// Shards that are led here, and whose timers are not started yet.
+    unread: BTreeSet<ShardId>,
+    /// To drop a sender wakes its read.
+    waiting: BTreeMap<WaiterId, oneshot::Sender<()>>,
+    waiters: u64,
+    is_stopping: bool,
+}
+
+/// A read that hears of changes until it is dropped.
+pub(crate) struct Waiter<'a> {
+    leases: &'a Leases,
+    id: WaiterId,
+    woken: oneshot::Receiver<()>,
+}
+
+impl Waiter<'_> {
+    pub async fn wait(mut self, longest: Duration) {
+        let _ = tokio::time::timeout(longest, &mut self.woken).await;
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.leases.state.lock().waiting.remove(&self.id);
+    }
+}
+
+impl Leases {
+    pub fn new() -> Leases {
+        Leases { began: Instant::now(), state: Mutex::default(), work: Notify::new() }
+    }
+
+    /// Runs on the consensus thread.
+    pub fn on_event(&self, event: Event<Effect>) {
+        let (Event::Role(group, _) | Event::Effects(group, _)) = &event;
+        let Some(shard) = group.shard() else { return };
+        let mut state = self.state.lock();
+        let next = state.timers.next();
+        match event {
+            Event::Role(_, role) => {
+                state.timers.forget(shard);
+                state.waiting.retain(|(of, ..), _| *of != shard);
+                state.unread.remove(&shard);
+                state.unread.extend(matches!(role, Role::Leader { .. }).then_some(shard));
+            }
+            Event::Effects(_, effects) => {
+                for effect in effects {
+                    state.timers.apply(shard, &effect, self.began.elapsed());
+                    if let Effect::Changed(subject) = effect {
+                        let all = (shard, subject.clone(), 0)..=(shard, subject, u64::MAX);
+                        state.waiting.extract_if(all, |_, _| true).for_each(drop);
+                    }
+                }
+            }
+        }
+        if state.timers.next() != next || !state.unread.is_empty() {
+            self.work.notify_one();
+        }
+    }
+
+    /// Call this before the read, so that no change is missed. `None`: the read must not wait.
+    pub fn listen(&self, shard: ShardId, subject: Vec<u8>) -> Option<Waiter<'_>> {
+        let mut state = self.state.lock();
+        if state.is_stopping || state.waiting.len() >= WAITING_MAX {
+            return None;
+        }
+        state.waiters += 1;
+        let (id, (wake, woken)) = ((shard, subject, state.waiters), oneshot::channel());
+        state.waiting.insert(id.clone(), wake);
+        Some(Waiter { leases: self, id, woken })
+    }
+
+    /// Ends all waits, which would delay the end of the daemon.
+    pub fn stop(&self) {
+        let mut state = self.state.lock();
+        state.is_stopping = true;
+        state.waiting.clear();
+    }
+
+    /// Ends the leases that are not renewed. Does not end.
+    pub async fn expire(self: &Arc<Self>, shell: &Shell) {
+        let mut proposed = FuturesUnordered::new();
+        loop {
+            if !self.state.lock().unread.is_empty() {
+                let leases = Arc::clone(self);
+                // After a failure the shards are still unread.
+                let _ = shell.consensus.local(move |views, _| leases.start_timers(views)).await;
+            }
+            let pause = {
+                let (mut state, now) = (self.state.lock(), self.began.elapsed());
+                proposed.extend(state.timers.due(now).into_iter().map(|due| propose(shell, due)));
+                if state.unread.is_empty() {
+                    state.timers.next().map(|at| at - now)
+                } else {
+                    Some(READ_PAUSE)
+                }
+            };
+            tokio::select! {
+                () = self.work.notified() => {}
+                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                Some(()) = proposed.next() => {}
+            }
+        }
+    }
+
+    /// Runs on the consensus thread, so no effect comes between the rows and their timers.
+    fn start_timers(&self, views: &Views<'_>) {
+        let State { timers, unread, .. } = &mut *self.state.lock();
+        unread.retain(|&shard| {
+            let Some(view) = views.local(shard.into()) else { return true };
+            if let Err(error) = timers.lead(shard, view, self.began.elapsed()) {
+                tracing::error!(%shard, %error, "leases could not be read, and will not expire");
+            }
+            false
+        });
+    }
+}
+
+/// The result does not matter: a timer runs out again and again until its lease has ended.
+async fn propose(shell: &Shell, (shard, command): (ShardId, pb::ShardCommand)) {
+    let command = Bytes::from(command.encode_to_vec());
+    let written = shell.consensus.write(shard.into(), SessionId(0), 0, move |_, _| Ok(command));
+    let _ = shell.agreed(shard.into(), written).await;
+}

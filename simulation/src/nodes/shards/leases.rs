@@ -1,0 +1,122 @@
+//! What a leader keeps in memory for leases, as in `shard/src/leases.rs`: their timers, and the reads that wait for a change.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_consensus_core::{GroupId, Role};
+use eggs_proto::pb::shard_request::Op;
+use eggs_proto::{ShardId, Time, pb};
+use eggs_shard_core::leases::{Effect, Timers, keeps, subject};
+use eggs_shard_core::schema;
+
+use super::{ShardStore, storage};
+use crate::bug::Bug;
+use crate::kernel::{Kernel, MICROSECOND, Timer};
+use crate::nodes::encode;
+use crate::store::Waiter;
+
+#[derive(Default)]
+pub(super) struct Leases {
+    timers: Timers,
+    kept: Vec<KeptRead>,
+    /// When the next tick comes.
+    armed: Option<Duration>,
+    led_since: BTreeMap<ShardId, Duration>,
+}
+
+struct KeptRead {
+    waiter: Waiter,
+    shard: ShardId,
+    op: pb::AwaitChange,
+    /// Zero once it is woken.
+    until: Duration,
+}
+
+impl Leases {
+    fn wake(&mut self, shard: ShardId, is_meant: impl Fn(&pb::AwaitChange) -> bool) {
+        for read in self.kept.iter_mut().filter(|read| read.shard == shard && is_meant(&read.op)) {
+            read.until = Duration::ZERO;
+        }
+    }
+}
+
+impl ShardStore {
+    /// Keeps a read that would find nothing new. Returns whether it has.
+    pub(super) fn keep(&mut self, kernel: &mut Kernel, waiter: Waiter, shard: ShardId, read: &Op) -> bool {
+        let (Op::AwaitChange(op), Some(view)) = (read, self.view(shard)) else { return false };
+        let found = eggs_shard_core::read(shard, view, read, Time::ZERO);
+        let Some(longest) = found.ok().and_then(|reply| keeps(op, &reply)) else { return false };
+        let until = self.me.now(kernel).monotonic + longest;
+        self.leases.kept.push(KeptRead { waiter, shard, op: op.clone(), until });
+        self.arm(kernel);
+        true
+    }
+
+    pub(super) fn on_effects(&mut self, kernel: &Kernel, group: GroupId, effects: &[Effect]) {
+        let is_heard = |shard: &ShardId| {
+            self.leases.led_since.contains_key(shard) || self.cluster.bug == Some(Bug::OldTimers)
+        };
+        let Some(shard) = group.shard().filter(is_heard) else { return };
+        for effect in effects {
+            self.leases.timers.apply(shard, effect, self.me.now(kernel).monotonic);
+            if let Effect::Changed(changed) = effect {
+                self.leases.wake(shard, |op| subject(op) == *changed);
+            }
+        }
+    }
+
+    pub(super) fn on_role(&mut self, kernel: &Kernel, group: GroupId, role: Role) -> Result<(), String> {
+        let (Some(shard), now) = (group.shard(), self.me.now(kernel).monotonic) else { return Ok(()) };
+        let led = self.store.local_view(group).filter(|_| matches!(role, Role::Leader { .. }));
+        self.leases.wake(shard, |_| true);
+        self.leases.led_since.remove(&shard);
+        self.leases.led_since.extend(led.map(|_| (shard, now)));
+        match led {
+            _ if self.cluster.bug == Some(Bug::OldTimers) => {}
+            Some(view) => self.leases.timers.lead(shard, view, now).map_err(storage)?,
+            None => self.leases.timers.forget(shard),
+        }
+        Ok(())
+    }
+
+    /// Answers the reads whose wait is over, and ends the leases that were not renewed.
+    pub(super) fn tick_leases(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+        let now = self.me.now(kernel).monotonic;
+        let over: Vec<KeptRead> = self.leases.kept.extract_if(.., |read| read.until <= now).collect();
+        for KeptRead { waiter, shard, op, .. } in over {
+            if let Some(answer) = self.read(kernel, waiter, shard, Op::AwaitChange(op))? {
+                self.answer(kernel, waiter, answer);
+            }
+        }
+        for (shard, command) in self.leases.timers.due(now) {
+            kernel.oracle.failures.extend(command.ops.iter().find_map(|op| self.early_end(shard, op, now)));
+            self.store.propose(kernel, &self.me, shard.into(), encode(&command))?;
+        }
+        self.arm(kernel);
+        Ok(())
+    }
+
+    /// The half of LE-1 that no client can see.
+    fn early_end(&self, shard: ShardId, op: &pb::ChosenOp, now: Duration) -> Option<String> {
+        let Some(pb::write_op::Op::ExpireLease(op)) = op.op.as_ref()?.op else { return None };
+        let row: pb::LeaseRow = schema::get(self.view(shard)?, &schema::lease_key(op.lease)).ok()??;
+        let led = now - *self.leases.led_since.get(&shard)?;
+        let is_early = led.as_millis() < row.lifetime_ms.into();
+        is_early.then(|| {
+            format!("LE-1: {} ends a lease of {} ms after leading for {led:?}", self.me.id, row.lifetime_ms)
+        })
+    }
+
+    fn arm(&mut self, kernel: &mut Kernel) {
+        let (leases, now) = (&mut self.leases, self.me.now(kernel).monotonic);
+        let Some(next) = leases.kept.iter().map(|read| read.until).chain(leases.timers.next()).min() else {
+            return;
+        };
+        if leases.armed.is_none_or(|armed| armed <= now || next < armed) {
+            leases.armed = Some(next);
+            // In the time of the world, and never early.
+            let delay = next.saturating_sub(now).as_nanos() * 1_000_000 / (1_000_000 + self.me.drift) as u128;
+            self.me.timer(kernel, delay as u64 + MICROSECOND, Timer::Tick);
+        }
+    }
+}
