@@ -17,7 +17,8 @@ pub use eggs_client_core::retention::Verdict;
 /// A directory is looked at again after 1/32 of the time for which it keeps entries, at the earliest. So an entry is
 /// read a few dozen times, and is removed a little late.
 const PARTS: u64 = 32;
-const DAY: u64 = 24 * 3600 * 1_000_000_000;
+const HOUR: u64 = 3600 * 1_000_000_000;
+const DAY: u64 = 24 * HOUR;
 /// The longest time between two looks at a directory, since policies above it may change, and it may be moved.
 const VISIT_MAX: u64 = 30 * DAY;
 
@@ -85,6 +86,8 @@ pub struct Visit {
     next: Time,
     /// The earliest time at which a policy or a snapshot stops keeping entries. The next look is not later.
     changes_at: Time,
+    /// The latest death so far.
+    last_death: Time,
     pub pinned: Sum,
 }
 
@@ -99,6 +102,7 @@ impl Visit {
             waiting: VecDeque::new(),
             versions_max: usize::try_from(most).unwrap_or(usize::MAX),
             next: Time::MAX,
+            last_death: Time::ZERO,
             pinned: Sum::default(),
         }
     }
@@ -111,6 +115,7 @@ impl Visit {
     pub fn entry(&mut self, entry: Entry) -> Vec<(Entry, Verdict)> {
         let is_next_name = self.waiting.back().is_some_and(|last| last.name != entry.name);
         let mut judged = if is_next_name { self.end() } else { Vec::new() };
+        self.last_death = self.last_death.max(Time(entry.died_at));
         self.waiting.push_back(slim(entry));
         if self.waiting.len() > self.versions_max
             && let Some(oldest) = self.waiting.pop_front()
@@ -181,11 +186,20 @@ impl Visit {
         u64::try_from(kept).unwrap_or(u64::MAX).max(self.rule.grace_ns).min(VISIT_MAX)
     }
 
+    /// How soon versions are counted again, if a policy limits them. Each fsync of a database leaves one, so that is every hour. It
+    /// grows to a day in a directory where nothing dies any more.
+    fn versions_interval(&self) -> u64 {
+        match self.rule.counts_versions(self.now) {
+            true => (self.now.0.saturating_sub(self.last_death.0) / PARTS).clamp(HOUR, DAY),
+            false => u64::MAX,
+        }
+    }
+
     fn look_for(&self, due_at: Time) -> Time {
         let shortest = self.shortest();
-        let earliest = self.now.0.saturating_add(shortest / PARTS);
-        let latest = if self.rule.counts_versions(self.now) { shortest.min(DAY) } else { shortest };
-        let at = due_at.0.min(self.now.0.saturating_add(latest)).max(earliest).min(self.changes_at.0);
+        let [earliest, latest] = [shortest / PARTS, shortest.min(self.versions_interval())]
+            .map(|ns| self.now.0.saturating_add(ns));
+        let at = due_at.0.max(earliest).min(latest).min(self.changes_at.0);
         Time(at.saturating_sub(self.rule.grace_ns).max(1))
     }
 }
@@ -203,10 +217,10 @@ fn slim(mut entry: Entry) -> Entry {
     entry
 }
 
-/// The size of the file that the entry owns; 0 if it owns no file, or if the size is not known.
+/// The bytes that the entry's file stores itself; 0 if it owns no file, or if the size is not known.
 pub fn size(entry: &Entry) -> u64 {
     let owns_file = entry.owned && !InodeId(entry.target).is_directory();
-    entry.attributes.as_ref().filter(|_| owns_file).map_or(0, |attributes| attributes.size)
+    entry.attributes.as_ref().filter(|_| owns_file).map_or(0, |file| file.own_size.unwrap_or(file.size))
 }
 
 /// Whether collection must wait for a transaction that has been under way for half the grace. It may have moved a
@@ -230,7 +244,6 @@ mod tests {
 
     use super::*;
 
-    const HOUR: u64 = 3_600_000_000_000;
     const NOW: Time = Time(1000 * HOUR);
 
     fn always(value: u64) -> Vec<Said> {
@@ -373,6 +386,15 @@ mod tests {
         let for_ever = Rule { keep: always(u64::MAX), ..rule(1, ALL_VERSIONS) };
         assert!(for_ever.keeps_all(NOW));
         assert_eq!(at(&Visit::new(for_ever, NOW)), VISIT_MAX);
+    }
+
+    #[test]
+    fn versions_are_counted_every_hour_while_files_are_replaced() {
+        for (died, hours) in [(0, 1), (30, 1), (96, 3), (900, 24)] {
+            let mut visit = Visit::new(rule(990, 5), NOW);
+            assert_eq!(gone(&mut visit, vec![dead("a", died), dead("b", 901)]), [0; 0]);
+            assert_eq!(visit.next().0 + HOUR - NOW.0, hours * HOUR, "{died}");
+        }
     }
 
     #[test]
