@@ -6,7 +6,8 @@
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order), [`share`] (by
 //! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
 //! [`spread`] with its [`passes`] and [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
-//! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes).
+//! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes); [`garbage`] (which loans
+//! end), [`marked`] (which versions get plain spans).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -35,6 +36,8 @@
 //!   none of them needs the disk.
 //! - **JA-9** From level 3 on, spreading reads only files of shapes that the disks may improve, exposed ones first. It reads them again
 //!   only if the disks certainly can, if another disk takes blocks, or if a pass has left something out.
+//! - **JA-12** Garbage forgets a loan only after the lender's shard has ended it.
+//! - **JA-13** The janitor restripes a marked version that is dead only if others borrow from it and it is the last marked one of its file.
 //!
 //! Collection removes deleted files and old versions that no policy and no snapshot keeps any more:
 //!
@@ -67,7 +70,9 @@ pub mod collect;
 pub mod descent;
 pub mod disks;
 pub mod effort;
+pub mod garbage;
 pub mod lost;
+pub mod marked;
 pub mod need;
 pub mod passes;
 pub mod queue;

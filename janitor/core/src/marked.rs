@@ -1,0 +1,47 @@
+//! Decides which of the versions that writers have marked are restriped (JA-13).
+//!
+//! A writer marks a version that may keep much more alive than its size. The versions after it borrow from it, so plain spans for
+//! the last marked version of a file free the present one of all that came before.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::InodeId;
+
+/// A marked version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Mark {
+    pub file: InodeId,
+    /// The same for all versions of a file.
+    pub identity: u64,
+    /// It was replaced, deleted or purged.
+    pub is_dead: bool,
+    /// Other files borrow from it.
+    pub is_lent: bool,
+}
+
+/// The versions that are worth restriping. `marks` has the oldest first.
+pub fn worth_restriping(marks: &[Mark]) -> BTreeSet<InodeId> {
+    let (mut identities, mut worth) = (BTreeSet::new(), BTreeSet::new());
+    for mark in marks.iter().rev() {
+        let is_last = identities.insert(mark.identity);
+        if !mark.is_dead || (is_last && mark.is_lent) {
+            worth.insert(mark.file);
+        }
+    }
+    worth
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_dead_versions_only_the_last_is_restriped_and_only_for_its_borrowers() {
+        // Identity, dead, lent.
+        let marks = [(7, true, true), (8, false, false), (7, true, true), (9, true, true), (9, true, false)];
+        let mark =
+            |(file, (identity, is_dead, is_lent))| Mark { file: InodeId(file), identity, is_dead, is_lent };
+        let marks = Vec::from_iter((0..).zip(marks).map(mark));
+        assert_eq!(worth_restriping(&marks), [1, 2].map(InodeId).into());
+    }
+}
