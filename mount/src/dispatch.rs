@@ -225,11 +225,13 @@ impl Mount {
 
     /// The kernel has let go of the mount. Publishes what programs have written, and waits for what goes on in the background.
     pub async fn end(self: &Arc<Self>) {
+        self.locks().stop();
         self.writable.cut_off().await;
         self.report(Event::Unmounted);
         self.tasks.close();
         self.tasks.wait().await;
         self.writable.shared.end().await;
+        self.locks().give_back().await;
         self.cluster.client.close().await;
     }
 }

@@ -140,12 +140,14 @@ impl Mount {
 
     /// Moves an open file to its newest version, whatever has changed (MT-14). If that is another one, changes of this host are published
     /// on top of it. A file that was removed stays as it is.
-    #[expect(dead_code, reason = "for locks")]
     pub async fn refresh(&self, node: NodeId) -> Result<(), Errno> {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
             let Some(open) = self.names().open_version(node) else { return Ok(()) };
             let newest = self.newest(node, &open).await.map_err(|error| errno(&error))?;
+            if newest.is_none() {
+                self.names().found_nowhere(node);
+            }
             let Some(newest) = newest.filter(|newest| newest.inode() != open.attributes.inode) else {
                 // This waits for earlier notices, such as that of a publication which has met another version.
                 self.notices.drop_pages(node, None).await;

@@ -4,6 +4,7 @@
 
 mod connection;
 mod init;
+mod locks;
 pub(crate) mod notices;
 mod reply;
 mod session;
@@ -18,20 +19,22 @@ use bytes::Bytes;
 use eggs_client::file_time;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::file::WriteKind;
+use eggs_mount_core::locks::Action;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
-use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request};
+use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 use eggs_proto::{Device, SpecialFile, Time};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
     LockOwner, OpenAccMode, OpenFlags, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxMask, TimeOrNow,
-    WriteFlags,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use libc::{O_APPEND, O_EXCL, O_TRUNC, SEEK_DATA, SEEK_HOLE, XATTR_CREATE, XATTR_REPLACE};
 use tokio_util::sync::CancellationToken;
 
+use self::locks::{Described, taking};
 use self::reply::Slot;
 use crate::dispatch::Mount;
 
@@ -128,12 +131,13 @@ fn room(bytes: usize) -> u32 {
 
 impl Filesystem for Kernel {
     fn init(&mut self, _: &fuser::Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        self.offer.get_or_init(|| init::negotiate(config));
+        self.offer.get_or_init(|| init::negotiate(config, self.mount.locks().is_on));
         Ok(())
     }
 
-    fn interrupt(&self, _: &fuser::Request, _: fuser::RequestId) -> Result<(), fuser::Errno> {
-        Err(fuser::Errno::ENOSYS)
+    fn interrupt(&self, _: &fuser::Request, id: fuser::RequestId) -> Result<(), fuser::Errno> {
+        self.mount.interrupt(RequestId(id.0));
+        Ok(())
     }
 
     fn destroy(&self) {
@@ -352,20 +356,81 @@ impl Filesystem for Kernel {
         self.ask_file((ino, fh), request, Slot::Written(reply).of("write", header));
     }
 
-    fn flush(&self, header: &fuser::Request, ino: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        self.ask_file((ino, fh), FileRequest::Flush, Slot::Done(reply).of("flush", header));
+    fn flush(
+        &self,
+        header: &fuser::Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        reply: ReplyEmpty,
+    ) {
+        let responder = Slot::Done(reply).of("flush", header);
+        if self.incarnation.is_after(handle(fh)) {
+            return responder.send(Err(Errno::IO));
+        }
+        let _span = responder.span.clone().entered();
+        self.mount.flush((node(ino), handle(fh)), eggs_mount_core::locks::LockOwner(owner.0), responder);
+    }
+
+    fn getlk(
+        &self,
+        header: &fuser::Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        first: u64,
+        last: u64,
+        how: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let lock = Described { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
+        self.lock(header, lock, Action::Test, Slot::Lock(reply).of("getlk", header));
+    }
+
+    fn setlk(
+        &self,
+        header: &fuser::Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        first: u64,
+        last: u64,
+        how: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = Described { open: (ino, fh), owner, bytes: Some((first, last)), how, pid };
+        self.lock(header, lock, taking(waits), Slot::Done(reply).of("setlk", header));
+    }
+
+    fn flock(
+        &self,
+        header: &fuser::Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        how: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = Described { open: (ino, fh), owner, bytes: None, how, pid };
+        self.lock(header, lock, taking(waits), Slot::Done(reply).of("flock", header));
     }
 
     fn release(
         &self,
         header: &fuser::Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         _: OpenFlags,
         _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
+        self.mount.release_locks(node(ino), handle(fh));
         self.ask(Request::Close { handle: handle(fh) }, Slot::Done(reply).of("release", header));
     }
 

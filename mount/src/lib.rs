@@ -12,6 +12,7 @@
 //! - `read`: files that are open for reading, and their read-ahead.
 //! - `write`: files that are open for writing, from staging to publication.
 //! - `follow`: open files move on to the versions of other hosts.
+//! - `locks`: flock(2) and fcntl(2) across hosts.
 //!
 //! Metrics go to the recorder of the crate `metrics`, if the program has installed one (docs/metrics.md). Each request has a `fuse` span
 //! at the level debug, and each written file a `file` span.
@@ -20,8 +21,10 @@
 //!
 //! - **MT-7** Threads that read requests of the kernel never wait: not for the cluster, a disk, a lock that is held over either, or
 //!   memory.
-//! - **MT-8** The kernel is notified from threads that hold nothing. No request waits for a notice about a name.
-//! - **MT-9** Every request is answered once, before its deadline. One that is dropped is answered EIO, and logged.
+//! - **MT-8** The kernel is notified from threads that hold nothing. Only calls for locks wait for notices about names,
+//!   and these calls hold no directory.
+//! - **MT-9** Every request is answered once, before its deadline. One that is dropped is answered EIO, and logged. A call
+//!   that waits for the holder of a lock has no deadline.
 //! - **MT-11** A mount process never touches a path in a mount of ours. Of the programs that call it, it reads only `status`, `statm` and
 //!   `fdinfo` in /proc, and `stat` if they are exiting. Except for a first look at `statm`, this is done on threads that no answer
 //!   waits for longer than a second.
@@ -34,6 +37,7 @@ mod backend;
 mod dispatch;
 mod follow;
 mod kernel;
+mod locks;
 mod options;
 mod process;
 mod read;

@@ -51,4 +51,14 @@ pub struct Options {
 pub struct MoreOptions {
     /// A killed writer leaves no part of a new file.
     pub whole_files: bool,
+    /// Locks hold only between the programs of this host, as they do in a read-only mount.
+    pub host_locks: bool,
+    /// How long the locks of a mount stay when the cluster does not hear of it. Default: 30 s.
+    pub lock_lifetime: Option<Duration>,
+}
+
+impl MoreOptions {
+    pub(crate) fn locks_across_hosts(self, options: &Options) -> bool {
+        !self.host_locks && !options.read_only && options.at.is_unset()
+    }
 }

@@ -199,7 +199,8 @@ async fn find(
 ) -> Result<Mount, ServeError> {
     let view = if options.at.is_unset() { View::Now } else { View::At(options.at) };
     let tree = client.at(options.at);
-    let can_lack_root = view == View::Now && pending.is_awaited(client.cluster_id(), options);
+    let can_lack_root = view == View::Now
+        && pending.is_awaited(client.cluster_id(), options, more.locks_across_hosts(options));
     let inode = match tree.directory(&options.path).await {
         Err(error) if can_lack_root && leads_nowhere(&error) => None,
         directory => Some(directory?.inode()),
@@ -219,6 +220,9 @@ async fn find(
     let shared = Shared::new(client.clone(), stage, options, more);
     let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
     let mut names = Names::new(settings, root, Duration::ZERO);
+    if shared.locks.is_on {
+        names.keep_locks();
+    }
     if inode.is_none() {
         names.begin_without_root();
     }

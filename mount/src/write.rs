@@ -174,7 +174,6 @@ impl Mount {
     }
 
     /// The unpublished changes of a file were made under a lock that has lapsed. They go where they can be undeleted.
-    #[expect(dead_code, reason = "for locks")]
     pub async fn lock_lost(&self, node: NodeId) -> Result<(), Errno> {
         let Some(file) = self.writable.get(node) else { return Ok(()) };
         file.lock_lost().await
@@ -202,7 +201,10 @@ impl Mount {
 
     pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
         let pause = paused(self.written_at(place).as_ref()).await?;
-        let changed_at = self.cluster.remove(place, is_directory).await?;
+        let changed_at = match !is_directory && self.locks().covers(place).await? {
+            true => self.remove_covered(place).await?,
+            false => self.cluster.remove(place, is_directory).await?,
+        };
         pause.into_iter().for_each(Pause::removed);
         Ok(changed_at)
     }
@@ -219,6 +221,7 @@ impl Mount {
             file.sync().await?;
         }
         let (moved, other) = (paused(moved.as_ref()).await?, paused(other.as_ref()).await?);
+        self.locks().covers(to).await?;
         let changed_at = self.cluster.rename((from, known.filter(|_| moved.is_none())), to, how).await?;
         match moved {
             Some(pause) => pause.renamed(to.clone()),

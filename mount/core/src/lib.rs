@@ -4,7 +4,8 @@
 //! has answered, and says what to do next. A file that is open for writing has a core of its own, [`file::FileCore`].
 //!
 //! Reading order: [`attributes`], [`request`] (all that goes in and out), [`numbers`] (what the kernel and programs call a file),
-//! [`names`], [`ahead`] (reads in order), [`file`] (files that are open for writing), [`policies`] (how these are stored).
+//! [`names`], [`ahead`] (reads in order), [`file`] (files that are open for writing), [`policies`] (how these are stored),
+//! [`locks`].
 //!
 //! Invariants, cited in tests:
 //!
@@ -18,6 +19,8 @@
 //!   of it.
 //! - **MT-13** A node is forgotten only when the kernel has let go of all its look-ups, no handle is open, and none of its changes wait
 //!   to be published.
+//! - **MT-14** A lock's holder reads all that was written under that lock before: to the file and its family, and to every file that
+//!   was closed or synced by then and is opened afterwards.
 //! - **MT-17** A file that is open only for reading changes only by growing, or at a lock. Once programs of its host open it for writing,
 //!   it is what they see.
 //! - **MT-19** A number or handle that a former process gave the kernel leads to the same directory, or to an error.
@@ -27,6 +30,7 @@
 pub mod attributes;
 mod errno;
 pub mod file;
+pub mod locks;
 pub mod names;
 pub mod numbers;
 pub mod policies;

@@ -18,6 +18,7 @@ mod dot_eggs;
 mod following;
 mod inherited;
 mod listing;
+mod locked;
 mod lookup;
 mod lookup_open;
 mod make;
@@ -46,6 +47,8 @@ use crate::request::{
 
 pub use following::OpenVersion;
 use listing::Listing;
+use locked::Locked;
+pub use locked::{Doubted, Lockable};
 use lookup_open::LookUp;
 use moved::Repeated;
 use nearby::Nearby;
@@ -96,6 +99,7 @@ pub struct Names {
     refused_change: Option<NameInDir>,
     reachable: Reachable,
     instants: Instants,
+    locked: Locked,
     /// By thread: opens that the kernel tries once more ([`open`]).
     refused: BTreeMap<u32, Refused>,
     /// By thread: look-ups that an open may follow ([`lookup_open`]).
@@ -149,6 +153,7 @@ impl Names {
             refused_change: None,
             reachable: Reachable::default(),
             instants: Instants::default(),
+            locked: Locked::default(),
             refused: BTreeMap::new(),
             look_ups: BTreeMap::new(),
             now,
@@ -293,6 +298,7 @@ impl Names {
             | Reply::Missing(_)
             | Reply::Attributes(_)
             | Reply::Data(_)
+            | Reply::Blocked(_)
             | Reply::Length(_)
             | Reply::Offset(_)
             | Reply::Written(_)

@@ -10,6 +10,7 @@ use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
 use crate::attributes::{Attributes, Changes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::file::WriteKind;
+use crate::locks::Blocker;
 use crate::numbers::NodeId;
 
 /// A request of the kernel that is not answered yet.
@@ -418,6 +419,8 @@ pub enum Reply {
     Written(u32),
     Offset(u64),
     Names(Vec<Named>),
+    /// What `F_GETLK` has found.
+    Blocked(Blocker),
     /// Bytes of all disks.
     Space {
         capacity: u64,

@@ -7,8 +7,7 @@ use crate::options::Options;
 
 /// What is asked for, one by one: an older kernel does without.
 ///
-/// Not asked for: locks (the kernel keeps those of this host, and finds deadlocks), the writeback cache (two mounts could not agree on
-/// sizes and times), access control lists.
+/// Not asked for: the writeback cache (two mounts could not agree on sizes and times), access control lists.
 const WANTED: [InitFlags; 10] = [
     // Names and attributes of a directory in one request, when programs want both.
     InitFlags::FUSE_DO_READDIRPLUS,
@@ -28,6 +27,11 @@ const WANTED: [InitFlags; 10] = [
     // Only mounts that other users may use can have it.
     InitFlags::FUSE_ALLOW_IDMAP,
 ];
+
+/// `locks`: the mount keeps them, and not the kernel.
+fn wanted(locks: bool) -> impl Iterator<Item = InitFlags> {
+    WANTED.into_iter().chain(locks.then_some(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS))
+}
 
 /// One request takes a page of the client's, and the kernel allows no more without being told to.
 pub(super) const WRITE_BYTES: u32 = 1 << 20;
@@ -62,9 +66,9 @@ impl Offer {
 }
 
 /// All that cannot change while a connection lasts. A version of this program that numbers nodes or handles otherwise must change it.
-pub(crate) fn terms(cluster: ClusterId, options: &Options) -> String {
+pub(crate) fn terms(cluster: ClusterId, options: &Options, locks: bool) -> String {
     let Options { path, at, read_only, allow_other, no_exec, .. } = options;
-    let wanted = WANTED.into_iter().collect::<InitFlags>().bits();
+    let wanted = wanted(locks).collect::<InitFlags>().bits();
     format!(
         "{wanted} {WRITE_BYTES} {cluster} {} {read_only} {allow_other} {no_exec} {}",
         at.0,
@@ -72,8 +76,8 @@ pub(crate) fn terms(cluster: ClusterId, options: &Options) -> String {
     )
 }
 
-pub(super) fn negotiate(config: &mut KernelConfig) -> Offer {
-    for wanted in WANTED {
+pub(super) fn negotiate(config: &mut KernelConfig, locks: bool) -> Offer {
+    for wanted in wanted(locks) {
         if let Err(refused) = config.add_capabilities(wanted) {
             tracing::debug!(?refused, "the kernel lacks a capability");
         }

@@ -7,7 +7,9 @@ use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use eggs_mount_core::names::Doubted;
 use eggs_mount_core::{NodeId, Notice};
 
 use crate::kernel::{Notifier, Session};
@@ -64,6 +66,17 @@ impl Notices {
             // The kernel may have forgotten the name already.
             let _ = kernel.forget(parent, &name);
         }));
+    }
+
+    /// Returns when the kernel will look these names up again, or after `patience`.
+    pub async fn expire(&self, doubted: Vec<Doubted>, patience: Duration) {
+        let Some(names) = self.names.get().filter(|_| !doubted.is_empty()) else { return };
+        let (done, is_done) = channel::<()>();
+        let _ = names.send(Box::new(move |kernel| {
+            doubted.iter().for_each(|name| drop(kernel.expire(name)));
+            drop(done);
+        }));
+        let _ = tokio::task::spawn_blocking(move || is_done.recv_timeout(patience)).await;
     }
 
     /// Returns when the kernel has dropped the attributes of a node, and its pages from an offset on. Changed pages are written first.

@@ -5,17 +5,20 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant, SystemTime};
 
 use eggs_client::system_time;
+use eggs_mount_core::locks::{Blocker, Mode};
 use eggs_mount_core::request::{Entry, Named, Opened, Shown};
 use eggs_mount_core::{Errno, NodeId, Reply};
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::{InodeType, SpecialFile, Time};
 use fuser::{
     FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs,
-    ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
 };
 use metrics::{counter, histogram};
 use tracing::Span;
+
+use crate::locks::Closing;
 
 /// stat(2) counts in these blocks.
 const STAT_BLOCK: u64 = 512;
@@ -33,6 +36,7 @@ pub(crate) struct Responder {
     /// The thread that waits, as /proc calls it; 0: none does, or it cannot be seen from here.
     pub caller: u32,
     pub received_at: Instant,
+    pub closing: Option<Closing>,
     /// The tasks that work on the request run in it.
     pub(super) span: Span,
 }
@@ -49,6 +53,7 @@ impl Responder {
         count(op, errno);
         histogram!("eggs_mount_request_seconds", "op" => op).record(took);
         tracing::trace!(parent: &self.span, errno = errno.map(Errno::name), ?took, "answered");
+        drop(self.closing);
         self.slot.send(reply);
     }
 }
@@ -74,6 +79,7 @@ pub(super) enum Slot {
     Written(ReplyWrite),
     Offset(ReplyLseek),
     Done(ReplyEmpty),
+    Lock(ReplyLock),
     Names(ReplyDirectory),
     NamesPlus(ReplyDirectoryPlus),
     Space(ReplyStatfs),
@@ -84,7 +90,7 @@ impl Slot {
     /// Of a request that has just been read.
     pub fn of(self, op: &'static str, header: &fuser::Request) -> Responder {
         let span = tracing::debug_span!("fuse", op, id = header.request_id().0, pid = header.pid());
-        Responder { slot: self, op, caller: header.pid(), received_at: Instant::now(), span }
+        Responder { slot: self, op, caller: header.pid(), received_at: Instant::now(), closing: None, span }
     }
 
     fn send(self, reply: Result<Reply, Errno>) {
@@ -125,6 +131,11 @@ impl Slot {
             }
             (Slot::Offset(to), Ok(Reply::Offset(offset))) => to.offset(offset.cast_signed()),
             (Slot::Done(to), Ok(Reply::Done)) => to.ok(),
+            (Slot::Lock(to), Ok(Reply::Done)) => to.locked(0, 0, libc::F_UNLCK, 0),
+            (Slot::Lock(to), Ok(Reply::Blocked(Blocker { range, pid }))) => {
+                let how = if range.mode == Mode::Exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
+                to.locked(range.first, range.last.min(i64::MAX as u64), how, pid);
+            }
             (Slot::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
             (Slot::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
             (Slot::Space(to), Ok(Reply::Space { capacity, free, available })) => {
@@ -153,6 +164,7 @@ impl Slot {
             Slot::Create(to) => to.error(errno),
             Slot::Written(to) => to.error(errno),
             Slot::Offset(to) => to.error(errno),
+            Slot::Lock(to) => to.error(errno),
             Slot::Done(to) => to.error(errno),
             Slot::Names(to) => to.error(errno),
             Slot::NamesPlus(to) => to.error(errno),

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use eggs_mount_core::NodeId;
+use eggs_mount_core::names::Doubted;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_point::{Mounted, SUBTYPE};
 use fuser::{BackgroundSession, INodeNo, MountOption, SessionACL};
@@ -156,6 +157,16 @@ impl Notifier {
 
     pub fn forget(&self, parent: NodeId, name: &[u8]) -> io::Result<()> {
         self.notifier.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name))
+    }
+
+    /// Before Linux 6.2 a name can only be forgotten, which would take a directory from the programs that are in it.
+    pub fn expire(&self, Doubted { parent, name, is_directory }: &Doubted) -> io::Result<()> {
+        match self.notifier.expire_entry(INodeNo(parent.0), OsStr::from_bytes(name)) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) && !is_directory => {
+                self.forget(*parent, name)
+            }
+            expired => expired,
+        }
     }
 
     /// Drops the attributes of a node, and its pages from an offset on.

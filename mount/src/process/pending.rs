@@ -106,7 +106,7 @@ impl PendingMount {
         if self.was_unmounted() {
             return Ok(None);
         }
-        let terms = terms(mount.cluster.client.cluster_id(), options);
+        let terms = terms(mount.cluster.client.cluster_id(), options, mount.locks().is_on);
         let (incarnation, was_mounted) = (self.next_incarnation(&terms, options), self.former.is_some());
         let session = match self.former.take().zip(incarnation) {
             Some((mut connection, incarnation)) => {
@@ -128,8 +128,8 @@ impl PendingMount {
     }
 
     /// Whether programs wait for this process to take their mount over.
-    pub(crate) fn is_awaited(&self, cluster: ClusterId, options: &Options) -> bool {
-        self.in_use(&terms(cluster, options)).is_some()
+    pub(crate) fn is_awaited(&self, cluster: ClusterId, options: &Options, locks: bool) -> bool {
+        self.in_use(&terms(cluster, options, locks)).is_some()
     }
 
     /// The incarnation of this process on the former connection, if it can use that.

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use crate::backend::errors::Failure;
+use crate::locks::LockTable;
 use crate::options::{MoreOptions, Options};
 use crate::write::closer::Closers;
 use crate::write::staging::Staging;
@@ -43,6 +44,7 @@ pub(crate) struct Shared {
     pub staging: Arc<Staging>,
     pub closers: Closers,
     pub rules: Rules,
+    pub locks: LockTable,
     /// A request fails when nothing has moved for this long.
     pub grace: Duration,
     /// Nothing can be changed through this mount.
@@ -104,6 +106,7 @@ impl Shared {
             staging: Staging::new(stage.unwrap_or_else(|| options.stage.directory.clone()), limit),
             closers: Closers::new(warnings.clone()),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
+            locks: LockTable::new(options, more),
             grace: options.grace,
             policies: Mutex::default(),
             started: Instant::now(),

@@ -226,6 +226,10 @@ impl Upload {
     /// Gives a file that was written the name, if that leads to `expected`. It fails if some of what was written is lost.
     async fn link(&self, written: &mut Stream, expected: InodeId) -> Result<UploadOutcome, ClientError> {
         loop {
+            // A fence stays when its lock is gone.
+            if let Some(fence) = self.shared.locks.fence(&self.place, self.given.more.identity) {
+                written.writer.set_fence(Some(fence));
+            }
             let error = match written.writer.publish(expected).await {
                 Ok(published) => {
                     let version = Version { inode: published.inode, size: published.size };
@@ -242,6 +246,7 @@ impl Upload {
             };
             match error.refusal() {
                 _ if written.writer.has_failed() => return Err(error),
+                _ if error.is_lease_lost() => return Ok(UploadOutcome::with(Event::Refused(Errno::STALE))),
                 Some(Refusal::Changed | Refusal::NotFound | Refusal::IsDirectory) => {
                     return Ok(UploadOutcome::with(self.newest().await));
                 }

@@ -18,6 +18,7 @@ use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
 use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
 use eggs_proto::Time;
+use eggs_proto::lease::{LEASE_MAX, LEASE_MIN};
 use eggs_trees::path::quoted;
 use eggs_trees::times::{Typed, typed_duration};
 use eggs_trees::{About, ClusterPath, posix_words, sizes};
@@ -77,6 +78,12 @@ pub struct Mount {
     /// Discard a new file if its writer is killed, instead of keeping the part that was written. Not for databases
     #[arg(long)]
     whole_files: bool,
+    /// Where locks of flock and fcntl hold. In a read-only mount, that is always this host
+    #[arg(long, value_name = "WHERE", value_enum, default_value = "cluster")]
+    locks: Locks,
+    /// How long the locks of this mount stay when it has died or is cut off
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = lock_ttl)]
+    lock_ttl: Duration,
     /// Do not allow programs to be run from the mount
     #[arg(long)]
     no_exec: bool,
@@ -94,6 +101,20 @@ pub struct Mount {
     /// Which of the processes in the background this is
     #[arg(long, hide = true, value_enum, conflicts_with = "foreground")]
     process: Option<Process>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Locks {
+    Cluster,
+    Host,
+}
+
+fn lock_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = typed_duration(text)?;
+    (LEASE_MIN..=LEASE_MAX)
+        .contains(&ttl)
+        .then_some(ttl)
+        .ok_or_else(|| "it must be from 1s to 7 days".to_owned())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -204,6 +225,8 @@ impl Mount {
         command.arg("--shuckle").arg(global.shuckle().join(","));
         command.arg("--meta-ttl").arg(milliseconds(self.meta_ttl));
         command.arg("--grace").arg(milliseconds(self.grace));
+        command.arg("--locks").arg(if self.locks == Locks::Host { "host" } else { "cluster" });
+        command.arg("--lock-ttl").arg(milliseconds(self.lock_ttl));
         command.arg("--staging-size").arg(self.staging_size.to_string());
         command.arg("--process").arg(if process == Process::Parent { "parent" } else { "child" });
         let flags = [
@@ -338,6 +361,7 @@ impl Mount {
         };
         let mut more = MoreOptions::default();
         more.whole_files = self.whole_files;
+        (more.host_locks, more.lock_lifetime) = (self.locks == Locks::Host, Some(self.lock_ttl));
         let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;
         eggs_daemon::systemd::stopping();
         served.map_err(|error| match error {

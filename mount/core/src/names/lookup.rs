@@ -152,6 +152,7 @@ impl Names {
     pub(super) fn believe(&mut self, entry: &Entry) {
         if let Some(node) = self.nodes.get_mut(entry.shown.node) {
             node.named_at = Some(self.now);
+            self.nodes.named.insert(entry.shown.node);
         }
     }
 
@@ -163,7 +164,7 @@ impl Names {
         asked: u64,
         learned_at: Duration,
     ) -> Entry {
-        let believed = self.believed(view);
+        let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed(view) };
         let (name_is_new, found_in) = (self.is_as_asked(view, &place, asked), place.directory);
         let place = Some(place).filter(|_| name_is_new);
         let seen = self.nodes.found(view, place, found, asked, learned_at + believed);

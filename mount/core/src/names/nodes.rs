@@ -1,6 +1,6 @@
 //! The nodes that the kernel has, and where each was found (MT-13).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -113,6 +113,8 @@ pub(super) struct Nodes {
     nodes: BTreeMap<NodeId, Node>,
     by_inode: BTreeMap<(View, InodeId), NodeId>,
     by_place: BTreeMap<(View, NameInDir), NodeId>,
+    /// Those whose names the kernel was told since the cluster last granted a lock.
+    pub named: BTreeSet<NodeId>,
     own: OwnNumbers,
     /// Where looking for nodes to give back goes on.
     looked_at: NodeId,
@@ -128,6 +130,7 @@ impl Nodes {
             nodes: BTreeMap::new(),
             by_inode,
             by_place: BTreeMap::new(),
+            named: BTreeSet::new(),
             own: OwnNumbers::default(),
             looked_at: NodeId::ROOT,
             last_forgotten_change: 0,
@@ -403,6 +406,7 @@ impl Nodes {
             return;
         }
         self.put(id, None);
+        self.named.remove(&id);
         if let Some(node) = self.nodes.remove(&id) {
             self.last_forgotten_change = self.last_forgotten_change.max(node.changed);
             self.unmap(id, node.view, node.inode());

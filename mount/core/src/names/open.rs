@@ -165,7 +165,7 @@ impl Names {
             let version = node.inode();
             node.pages.replace(version) == Some(version)
         });
-        Opened { handle, keep_pages, flushes }
+        Opened { handle, keep_pages, flushes: flushes || self.locked.is_on }
     }
 
     /// The name leads to something that the node cannot stand for, to nothing, or to a file whose size the kernel does not know.

@@ -26,6 +26,7 @@ impl Names {
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
             let believed = self.believed(View::Now);
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
+            self.believe(&entry);
             return Ok(Next::Reply(Reply::Created(entry, opened)));
         }
         if answer == Err(Errno::EXIST) && !how.new {

@@ -2,4 +2,5 @@
 
 mod closes;
 mod file;
+mod locks;
 mod names;

@@ -1,0 +1,206 @@
+//! Locks of flock(2) and fcntl(2) that hold across hosts (MT-14).
+//!
+//! The cluster knows which ranges of a file each mount holds, under the mount's lease. [`Locks`] knows the programs of this host, and
+//! grants them parts of these ranges. Between taking a range and granting it, the open file moves to its newest version. Before a range
+//! goes back, what was written is published. A range that programs have unlocked is kept for [`KEPT_FOR`] unless another host asks
+//! for it, so a database that one host uses costs no requests.
+//!
+//! The shell reports [`Event`]s and runs [`Job`]s, one at a time for each [`Key`]. A job ends within the grace time unless it makes
+//! progress. If it fails, so do the calls that wait for it.
+//!
+//! Reading order: `ranges`, `holders` (the programs of this host), `claim` (what the cluster has granted), `file` (both together),
+//! [`family`] (other files that a lock covers).
+
+mod claim;
+pub mod family;
+mod file;
+mod holders;
+mod ranges;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_proto::pb::{self, LockAction, LockKind};
+
+use self::file::File;
+pub use self::ranges::{Mode, Range};
+use crate::{Errno, HandleId, NodeId, RequestId};
+
+/// How long a range stays with the mount after the last lock call on its file.
+pub const KEPT_FOR: Duration = Duration::from_secs(1);
+
+/// The locks of one kind on one file, whichever version or name it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    pub identity: u64,
+    pub kind: LockKind,
+}
+
+impl Key {
+    /// Those of a file.
+    pub fn both(identity: u64) -> [Key; 2] {
+        [LockKind::Flock, LockKind::Fcntl].map(|kind| Key { identity, kind })
+    }
+
+    /// A range of the file, as requests to a shard name it.
+    pub fn lock(self, range: Range) -> pb::FileLock {
+        pb::FileLock { identity: self.identity, kind: self.kind.into(), range: Some(range.into()) }
+    }
+}
+
+/// The kernel's number for a process, or for an open file in the case of flock(2) and `F_OFD_SETLK`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LockOwner(pub u64);
+
+/// What a program wants of a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// `F_GETLK`
+    Test,
+    Try,
+    Wait,
+    Unlock,
+}
+
+/// A call of flock(2) or fcntl(2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LockCall {
+    pub action: Action,
+    pub range: Range,
+    pub owner: LockOwner,
+    pub pid: u32,
+    pub node: NodeId,
+    pub handle: HandleId,
+}
+
+/// A lock that is in the way of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Blocker {
+    pub range: Range,
+    /// 0: it is on another host.
+    pub pid: u32,
+}
+
+/// What has happened to the locks of a [`Key`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// It gets one [`Output::Reply`].
+    Asked(RequestId, LockCall),
+    /// The program that waits has got a signal.
+    Interrupted(RequestId),
+    /// A process has closed a descriptor of the file.
+    Flushed(LockOwner),
+    /// The last descriptor of a handle is gone.
+    Released(HandleId),
+    /// The job has ended. Only [`Job::Take`] has something in its reply.
+    Done(Result<pb::LockReply, Errno>),
+    /// The shard would answer a queued request now.
+    Called,
+    /// Another host waits for a range.
+    Wanted(Range),
+    /// Another host wants a range, unless a program uses it.
+    Tried(Range),
+    /// The shard has ended the lease. A job that fails for this reason is reported afterwards.
+    LeaseEnded,
+    /// The time of an [`Output::Wake`] has come.
+    Woken,
+}
+
+impl Event {
+    /// What a shard's answer to `AwaitChange` says.
+    pub fn all_of(news: &pb::AwaitChangeReply) -> impl Iterator<Item = (Key, Event)> {
+        let kinds: [fn(Range) -> Event; 3] = [|_| Event::Called, Event::Wanted, Event::Tried];
+        [&news.called, &news.wanted, &news.tried].into_iter().zip(kinds).flat_map(|(locks, event)| {
+            locks.iter().filter_map(move |lock| {
+                Some((Key { identity: lock.identity, kind: lock.kind() }, event(lock.range?.into())))
+            })
+        })
+    }
+}
+
+/// Work for the shell. It ends with [`Event::Done`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Job {
+    /// Sends `SetLock` to get a range. The first one chooses the lease, which the key keeps until [`Job::LeaveLease`].
+    Take(LockAction, Range),
+    /// Sends a `SetLock` that no other holder can be in the way of.
+    Tell(LockAction, Range),
+    /// Moves a node to the newest version, with what was written through other nodes of the file. `grant`: the number of the latest
+    /// grant, if other hosts may have written since the last refresh.
+    Refresh { node: NodeId, grant: Option<u64> },
+    /// Publishes what was written.
+    Publish,
+    /// Waits until the lease is trusted again.
+    Confirm,
+    /// Gives up what was written under a lease that has ended. `was_locked`: a program still believes that it has a lock.
+    Discard { was_locked: bool },
+    /// Forgets the lease that has ended.
+    LeaveLease,
+}
+
+/// What the shell does for a [`Key`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Output {
+    /// Answers a call. Only a test finds a blocker.
+    Reply(RequestId, Result<Option<Blocker>, Errno>),
+    Run(Job),
+    /// Reports [`Event::Woken`] at this time.
+    Wake(Duration),
+    /// Nothing is held or wanted any more.
+    Forget,
+}
+
+/// All locks of a mount.
+#[derive(Debug, Default)]
+pub struct Locks {
+    files: BTreeMap<Key, File>,
+}
+
+impl Locks {
+    /// `is_trusted`: the key's lease cannot have ended by `now`.
+    #[must_use]
+    pub fn step(&mut self, key: Key, event: Event, now: Duration, is_trusted: bool) -> Vec<Output> {
+        if let Event::Asked(id, call) = &event {
+            if self.would_deadlock(key, call) {
+                return vec![Output::Reply(*id, Err(Errno::DEADLK))];
+            }
+            self.files.entry(key).or_insert_with(|| File::new(key.kind));
+        }
+        let Some(file) = self.files.get_mut(&key) else { return Vec::new() };
+        let mut outputs = file.step(event, now, is_trusted);
+        if file.is_idle() {
+            self.files.remove(&key);
+            outputs.push(Output::Forget);
+        }
+        outputs
+    }
+
+    /// Whether publications of the file must be fenced by the key's lease.
+    pub fn is_claimed(&self, key: Key) -> bool {
+        self.files.get(&key).is_some_and(File::is_claimed)
+    }
+
+    /// The nodes through which programs hold locks.
+    pub fn nodes(&self, key: Key) -> impl Iterator<Item = NodeId> {
+        self.files.get(&key).into_iter().flat_map(|file| file.holders.nodes())
+    }
+
+    /// Whether the caller would wait for a program of this host that waits for the caller. As in Linux, flock(2) is not checked.
+    fn would_deadlock(&self, key: Key, call: &LockCall) -> bool {
+        if call.action != Action::Wait || key.kind != LockKind::Fcntl {
+            return false;
+        }
+        let (mut waits, mut seen) = (Vec::from_iter(self.files.get(&key).zip(Some(call))), BTreeSet::new());
+        while let Some((file, waiting)) = waits.pop() {
+            for (owner, _) in file.holders.blockers(waiting).filter(|(owner, _)| seen.insert(*owner)) {
+                if owner == call.owner {
+                    return true;
+                }
+                for (_, file) in self.files.iter().filter(|(other, _)| other.kind == key.kind) {
+                    waits.extend(file.calls().filter(|call| call.owner == owner).map(|call| (file, call)));
+                }
+            }
+        }
+        false
+    }
+}

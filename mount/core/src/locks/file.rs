@@ -1,0 +1,299 @@
+//! The locks of one kind on one file: which call is answered, and which job runs next.
+//!
+//! Each step takes in its event, lets go of ranges that are not used, answers the calls that it can, and begins a job. Letting go comes
+//! before answering, so programs of this host cannot pass a lock among themselves while another host waits.
+
+use std::time::Duration;
+
+use eggs_proto::pb::{self, LockAction, LockKind};
+
+use super::claim::Claim;
+use super::holders::Holders;
+use super::{Action, Blocker, Event, Job, KEPT_FOR, LockCall, Mode, Output, Range};
+use crate::{Errno, NodeId, RequestId};
+
+/// Ranges that programs of this host may have locked in one file.
+const RANGES_MAX: usize = 16_384;
+/// More unused ranges are not kept, because the shard has room for few.
+const KEPT_MAX: usize = 16;
+/// How long a call that must not block waits for another host to say whether it uses a range. That host may be dead.
+const TRY_PATIENCE: Duration = Duration::from_secs(10);
+/// The pause after a job that has failed.
+const PAUSE: Duration = Duration::from_secs(1);
+
+type Answer = Result<Option<Blocker>, Errno>;
+
+#[derive(Debug)]
+struct Waiter {
+    id: RequestId,
+    call: LockCall,
+    /// When the shard first queued its request.
+    queued_at: Option<Duration>,
+    /// The cluster has granted its range, which stays until the call is answered.
+    has_turn: bool,
+}
+
+impl Waiter {
+    /// What the cluster must grant first. A test takes the range too, since only that tells a kept range from a used one.
+    fn request(&self, claim: &Claim) -> Option<(LockAction, Range)> {
+        // A program that waited for shared memory would take what another host has left there for initialised.
+        let waits = self.call.action == Action::Wait && self.call.range.mode != Mode::SharedHere;
+        Some((if waits { LockAction::Wait } else { LockAction::Try }, claim.lack(self.call.range)?))
+    }
+
+    fn refusal(&self, blocker: Blocker) -> Answer {
+        match self.call.action {
+            Action::Test => Ok(Some(blocker)),
+            Action::Wait => Err(Errno::NOLCK),
+            Action::Try | Action::Unlock => Err(Errno::AGAIN),
+        }
+    }
+}
+
+/// What is left to do after the lease has ended.
+#[derive(Debug, Clone, Copy)]
+enum Loss {
+    Discard {
+        was_locked: bool,
+    },
+    /// The former holders must unlock or close. Until then the lease stays, and fences what they write.
+    Drain,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct File {
+    kind: LockKind,
+    pub holders: Holders,
+    /// In the order in which they came.
+    waiters: Vec<Waiter>,
+    claim: Claim,
+    job: Option<Job>,
+    /// The node that shows all that was written under earlier locks. A file has several nodes while programs read older versions.
+    fresh: Option<NodeId>,
+    /// The latest grant that no refresh has followed.
+    grant: Option<u64>,
+    loss: Option<Loss>,
+    kept_until: Option<Duration>,
+    paused_until: Duration,
+    wake_at: Option<Duration>,
+    /// The time and the outputs of this step.
+    now: Duration,
+    outputs: Vec<Output>,
+}
+
+impl File {
+    pub fn new(kind: LockKind) -> File {
+        File { kind, ..File::default() }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.holders.is_empty() && self.waiters.is_empty() && self.claim.is_empty() && self.job.is_none()
+    }
+
+    pub fn is_claimed(&self) -> bool {
+        self.claim.has_ranges()
+    }
+
+    /// The calls that wait.
+    pub fn calls(&self) -> impl Iterator<Item = &LockCall> {
+        self.waiters.iter().map(|waiter| &waiter.call)
+    }
+
+    pub fn step(&mut self, event: Event, now: Duration, is_trusted: bool) -> Vec<Output> {
+        self.now = now;
+        self.apply(event);
+        self.shrink();
+        // A lock that becomes shared may let earlier calls through.
+        while self.answer(|file, waiter| file.decide(waiter, is_trusted)) {
+            self.shrink();
+        }
+        if self.job.is_none() && now >= self.paused_until {
+            self.begin_job();
+        }
+        self.set_alarm();
+        std::mem::take(&mut self.outputs)
+    }
+
+    fn apply(&mut self, event: Event) {
+        match event {
+            Event::Asked(id, call) => self.ask(id, call),
+            Event::Interrupted(id) => {
+                self.answer(|_, waiter| (waiter.id == id).then_some(Err(Errno::INTR)));
+            }
+            Event::Flushed(owner) => self.close(|call| call.owner == owner),
+            Event::Released(handle) => self.close(|call| call.handle == handle),
+            Event::Done(result) => self.end_job(&result),
+            Event::Called => self.claim.called(),
+            Event::Wanted(range) => drop(self.claim.wanted.insert(range)),
+            Event::Tried(range) => drop(self.claim.tried.insert(range)),
+            Event::LeaseEnded => {
+                let discard = Loss::Discard { was_locked: self.holders.count() > 0 };
+                self.loss.get_or_insert(if self.claim.has_ranges() { discard } else { Loss::Drain });
+                self.waiters.iter_mut().for_each(|waiter| waiter.has_turn = false);
+                self.paused_until = self.now;
+            }
+            Event::Woken => drop(self.wake_at.take_if(|at| *at <= self.now)),
+        }
+    }
+
+    fn ask(&mut self, id: RequestId, call: LockCall) {
+        let call = self.holders.note(call);
+        // flock(2) gives a shared lock up before it takes an exclusive one.
+        if call.action == Action::Unlock || (self.kind == LockKind::Flock && !self.holders.has(&call)) {
+            self.holders.unlock(&call);
+            self.unlocked(call.node);
+        }
+        match call.action {
+            Action::Unlock => self.outputs.push(Output::Reply(id, Ok(None))),
+            Action::Try | Action::Wait if self.holders.count() >= RANGES_MAX => {
+                self.outputs.push(Output::Reply(id, Err(Errno::NOLCK)));
+            }
+            _ => self.waiters.push(Waiter { id, call, queued_at: None, has_turn: false }),
+        }
+    }
+
+    fn close(&mut self, is_closed: impl Fn(&LockCall) -> bool) {
+        self.holders.close(is_closed).into_iter().for_each(|node| self.unlocked(node));
+    }
+
+    /// Other nodes do not show what was written through this one.
+    fn unlocked(&mut self, node: NodeId) {
+        self.fresh.take_if(|fresh| *fresh != node);
+        self.keep();
+    }
+
+    fn keep(&mut self) {
+        self.kept_until = Some(self.now + KEPT_FOR);
+    }
+
+    /// Lets go of the ranges that no program uses, if it is time.
+    fn shrink(&mut self) {
+        let is_over = self.kept_until.take_if(|until| *until <= self.now).is_some();
+        if is_over || self.claim.is_in_demand() || self.claim.usable.len() > self.holders.count() + KEPT_MAX {
+            let granted = self.waiters.iter().filter(|waiter| waiter.has_turn);
+            self.claim.shrink(self.holders.ranges().chain(granted.map(|waiter| waiter.call.range)));
+        }
+        // A demand may overtake the grant that it is about.
+        if !matches!(self.job, Some(Job::Take(..))) {
+            self.claim.forget_met_demands();
+        }
+    }
+
+    /// Answers the calls for which `decide` has an answer. Returns whether there were any.
+    fn answer(&mut self, mut decide: impl FnMut(&mut File, &mut Waiter) -> Option<Answer>) -> bool {
+        let before = self.waiters.len();
+        for mut waiter in std::mem::take(&mut self.waiters) {
+            match decide(self, &mut waiter) {
+                Some(answer) => {
+                    self.outputs.push(Output::Reply(waiter.id, answer));
+                    self.keep();
+                }
+                None => self.waiters.push(waiter),
+            }
+        }
+        self.waiters.len() < before
+    }
+
+    fn decide(&mut self, waiter: &mut Waiter, is_trusted: bool) -> Option<Answer> {
+        let call = waiter.call;
+        if let Some((_, blocker)) = self.holders.blockers(&call).next() {
+            waiter.has_turn = false;
+            return (call.action != Action::Wait).then(|| waiter.refusal(blocker));
+        }
+        if self.loss.is_some() {
+            return (self.holders.count() > 0).then_some(Err(Errno::IO));
+        }
+        if !is_trusted || self.claim.lack(call.range).is_some() {
+            return None;
+        }
+        if call.action != Action::Test {
+            if self.fresh != Some(call.node) || matches!(self.job, Some(Job::Refresh { .. })) {
+                return None;
+            }
+            self.holders.lock(&call);
+        }
+        Some(Ok(None))
+    }
+
+    /// Whether no program of this host is in its way.
+    fn is_free(&self, waiter: &Waiter) -> bool {
+        self.holders.blockers(&waiter.call).next().is_none()
+    }
+
+    fn begin_job(&mut self) {
+        self.job = match self.loss {
+            Some(Loss::Discard { was_locked }) => Some(Job::Discard { was_locked }),
+            Some(Loss::Drain) => (self.holders.count() == 0).then_some(Job::LeaveLease),
+            None => self.claim.give_back().or_else(|| self.job_for_waiters()).or_else(|| self.claim.deny()),
+        };
+        let Some(job) = self.job else { return };
+        if let Job::Refresh { node, .. } = job {
+            // An unlock through another node may undo this before the job ends.
+            self.fresh = Some(node);
+        }
+        self.claim.begin(job, self.now);
+        self.outputs.push(Output::Run(job));
+    }
+
+    fn job_for_waiters(&self) -> Option<Job> {
+        let free = || self.waiters.iter().filter(|waiter| self.is_free(waiter));
+        let needed = free().filter_map(|waiter| waiter.request(&self.claim)).collect();
+        let job = |waiter: &Waiter| match waiter.request(&self.claim) {
+            Some((action, range)) => {
+                (self.claim.due_at((action, range)) <= self.now).then_some(Job::Take(action, range))
+            }
+            None if self.fresh == Some(waiter.call.node) => Some(Job::Confirm),
+            None => Some(Job::Refresh { node: waiter.call.node, grant: self.grant }),
+        };
+        self.claim.cancel(&needed).or_else(|| free().find_map(job))
+    }
+
+    fn end_job(&mut self, result: &Result<pb::LockReply, Errno>) {
+        let Some(job) = self.job.take() else { return };
+        match (job, result) {
+            (Job::Discard { .. }, Ok(_)) => self.loss = Some(Loss::Drain),
+            (Job::Discard { .. }, Err(errno)) => self.fail(*errno),
+            (Job::LeaveLease, _) => (self.loss, self.claim) = (None, Claim::default()),
+            _ if self.loss.is_some() => {}
+            (Job::Take(action, range), Ok(reply)) => self.have_asked((action, range), reply),
+            (Job::Refresh { .. }, Ok(_)) => self.grant = None,
+            (_, Ok(reply)) => self.claim.end(job, Some(reply)),
+            (_, Err(errno)) => {
+                self.claim.end(job, None);
+                self.fail(*errno);
+            }
+        }
+    }
+
+    fn fail(&mut self, errno: Errno) {
+        (self.fresh, self.paused_until) = (None, self.now + PAUSE);
+        self.answer(|file, waiter| file.is_free(waiter).then_some(Err(errno)));
+    }
+
+    fn have_asked(&mut self, (action, range): (LockAction, Range), reply: &pb::LockReply) {
+        self.claim.end(Job::Take(action, range), Some(reply));
+        if reply.number != 0 {
+            (self.fresh, self.grant) = (None, Some(reply.number));
+            for waiter in &mut self.waiters {
+                waiter.has_turn = self.claim.lack(waiter.call.range).is_none();
+            }
+            return self.keep();
+        }
+        let theirs = reply.blocker.as_ref().and_then(|blocker| blocker.range);
+        let blocker = Blocker { range: theirs.map_or(range, Range::from), pid: 0 };
+        self.answer(|file, waiter| {
+            waiter.request(&file.claim).filter(|request| *request == (action, range))?;
+            let is_late = file.now >= *waiter.queued_at.get_or_insert(file.now) + TRY_PATIENCE;
+            (!reply.queued || (action == LockAction::Try && is_late)).then(|| waiter.refusal(blocker))
+        });
+    }
+
+    fn set_alarm(&mut self) {
+        let times = [self.kept_until, Some(self.paused_until), self.claim.next_due()];
+        let Some(next) = times.into_iter().flatten().filter(|at| *at > self.now).min() else { return };
+        if !self.is_idle() && self.wake_at.is_none_or(|at| next < at) {
+            self.wake_at = Some(next);
+            self.outputs.push(Output::Wake(next));
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The locks that programs of this host have on one file.
+//!
+//! **Shared memory.** SQLite's WAL mode and LMDB map a file and work together through its pages, which two hosts cannot do. The kernel
+//! does not report mappings, but such programs give themselves away. The first one must initialise the memory, so each asks whether
+//! it could lock one byte exclusively, and then keeps a shared lock on that byte. That lock is [`Mode::SharedHere`].
+
+use std::collections::BTreeMap;
+
+use super::ranges::Ranges;
+use super::{Action, Blocker, LockCall, LockOwner, Mode, Range};
+use crate::NodeId;
+
+#[derive(Debug)]
+struct Holder {
+    /// Its latest call. Its locks end with the handle of that call, at the latest.
+    call: LockCall,
+    ranges: Ranges,
+}
+
+impl LockCall {
+    /// Whether a program may be asking if it is the first user of shared memory.
+    fn is_probe(&self) -> bool {
+        let Range { first, last, mode } = self.range;
+        matches!(self.action, Action::Test | Action::Try) && mode == Mode::Exclusive && first == last
+    }
+}
+
+/// Owners that have a lock, or whose latest call was a probe.
+#[derive(Debug, Default)]
+pub(super) struct Holders(BTreeMap<LockOwner, Holder>);
+
+impl Holders {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// How many ranges are locked.
+    pub fn count(&self) -> usize {
+        self.0.values().map(|holder| holder.ranges.len()).sum()
+    }
+
+    pub fn ranges(&self) -> impl Iterator<Item = Range> {
+        self.0.values().flat_map(|holder| holder.ranges.iter())
+    }
+
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.0.values().map(|holder| holder.call.node)
+    }
+
+    /// Whether the caller has all that it asks for.
+    pub fn has(&self, call: &LockCall) -> bool {
+        self.0.get(&call.owner).is_some_and(|holder| holder.ranges.lack(call.range).is_none())
+    }
+
+    pub fn blockers(&self, call: &LockCall) -> impl Iterator<Item = (LockOwner, Blocker)> {
+        self.0.iter().filter(|(owner, _)| **owner != call.owner).filter_map(|(owner, holder)| {
+            Some((*owner, Blocker { range: holder.ranges.conflict(call.range)?, pid: holder.call.pid }))
+        })
+    }
+
+    /// Notes a call that has come in, and returns it with the mode that it needs.
+    pub fn note(&mut self, mut call: LockCall) -> LockCall {
+        if let Some(Holder { call: before, .. }) = self.0.get(&call.owner)
+            && before.is_probe()
+            && call.action != Action::Test
+            && call.range == (Range { mode: Mode::Shared, ..before.range })
+        {
+            call.range.mode = Mode::SharedHere;
+        }
+        self.change(&call, |_| {});
+        call
+    }
+
+    pub fn lock(&mut self, call: &LockCall) {
+        self.change(call, |ranges| ranges.set(call.range));
+    }
+
+    pub fn unlock(&mut self, call: &LockCall) {
+        self.change(call, |ranges| ranges.remove(call.range));
+    }
+
+    fn change(&mut self, call: &LockCall, change: impl FnOnce(&mut Ranges)) {
+        let before = self.0.remove(&call.owner);
+        // The kernel names no process in tests and unlocks.
+        let pid = before.as_ref().filter(|_| call.pid == 0).map_or(call.pid, |holder| holder.call.pid);
+        let mut ranges = before.map(|holder| holder.ranges).unwrap_or_default();
+        change(&mut ranges);
+        if !ranges.is_empty() || call.is_probe() {
+            self.0.insert(call.owner, Holder { call: LockCall { pid, ..*call }, ranges });
+        }
+    }
+
+    /// Ends all locks of the owners whose latest call `is_closed`. Returns their nodes.
+    pub fn close(&mut self, is_closed: impl Fn(&LockCall) -> bool) -> Vec<NodeId> {
+        self.0
+            .extract_if(.., |_, holder| is_closed(&holder.call))
+            .map(|(_, holder)| holder.call.node)
+            .collect()
+    }
+}

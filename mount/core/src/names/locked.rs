@@ -1,0 +1,108 @@
+//! What [locks](crate::locks) need of names.
+//!
+//! A lock often protects other files than its own. Opens always ask the cluster, and missing names are never cached. That leaves the
+//! names that the kernel believes, with their attributes: after a grant by the cluster, all of these are looked up again (MT-14).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::InodeId;
+
+use super::Names;
+use crate::attributes::View;
+use crate::locks::family::Family;
+use crate::numbers::NodeId;
+use crate::request::{HandleId, NameInDir};
+
+#[derive(Debug, Default)]
+pub(super) struct Locked {
+    /// The kernel leaves locks to the mount.
+    pub is_on: bool,
+    /// The change that stands for the last grant. What was asked before it is not believed.
+    pub granted: u64,
+}
+
+/// A file as locks know it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lockable {
+    pub identity: u64,
+    /// Locks on files of the past hold on this host only.
+    pub is_present: bool,
+    pub family: Option<Family>,
+}
+
+/// A name that the kernel must look up again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Doubted {
+    pub parent: NodeId,
+    pub name: Bytes,
+    pub is_directory: bool,
+}
+
+impl Names {
+    /// From now on the mount hears of each close, because any close ends the locks of fcntl(2).
+    pub fn keep_locks(&mut self) {
+        self.locked.is_on = true;
+    }
+
+    pub fn lockable(&self, id: NodeId) -> Option<Lockable> {
+        let node = self.nodes.get(id)?;
+        let is_present = node.view == View::Now;
+        // Nodes of the past have numbers that no identity has.
+        let identity = if is_present { node.attributes.identity } else { id.0 };
+        Some(Lockable {
+            identity,
+            is_present,
+            family: node.place.as_ref().filter(|_| is_present).map(Family::of),
+        })
+    }
+
+    pub fn is_reading(&self, handle: HandleId) -> bool {
+        self.opened.get(&handle).is_some_and(|open| !open.writes)
+    }
+
+    /// The files of a family that are open, or not yet published.
+    pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
+        let nodes = family.members().filter_map(|place| self.nodes.at(View::Now, &place));
+        nodes
+            .filter(|id| {
+                self.nodes.get(*id).is_some_and(|node| node.handles > 0 && node.attributes.is_file())
+            })
+            .collect()
+    }
+
+    pub fn handles_of(&self, node: NodeId) -> BTreeSet<HandleId> {
+        self.opened.iter().filter(|(_, open)| open.node == node).map(|(handle, _)| *handle).collect()
+    }
+
+    /// The version that had a name when this mount last looked or published.
+    pub fn version_at(&self, place: &NameInDir) -> Option<InodeId> {
+        Some(self.nodes.get(self.nodes.at(View::Now, place)?)?.inode())
+    }
+
+    /// Another host has removed an open file. Programs that get its lock look for that in `st_nlink`.
+    pub fn found_nowhere(&mut self, id: NodeId) {
+        if let Some(node) = self.nodes.get_mut(id) {
+            node.removed = true;
+        }
+    }
+
+    /// The cluster has granted a lock. Returns the names that the kernel believes, and after how long it would ask by itself.
+    pub fn doubt_all(&mut self) -> (Vec<Doubted>, Duration) {
+        self.changes += 1;
+        self.locked.granted = self.changes;
+        self.nearby = super::Nearby::default();
+        let (named, believed) = (std::mem::take(&mut self.nodes.named), self.settings.believed);
+        let doubt = |id| {
+            let node = self.nodes.get_mut(id).filter(|node| node.view == View::Now)?;
+            node.known_until = Duration::ZERO;
+            // The kernel counts from when it gets a reply.
+            node.named_at.filter(|named_at| self.now < *named_at + 2 * believed)?;
+            let (NameInDir { directory, name }, is_directory) =
+                (node.place.clone()?, node.attributes.is_directory());
+            Some(Doubted { parent: self.nodes.of_inode(View::Now, directory)?, name, is_directory })
+        };
+        (named.into_iter().filter_map(doubt).collect(), believed)
+    }
+}

@@ -1,0 +1,52 @@
+//! The kernel's requests for locks, as calls of the locks core.
+
+use eggs_mount_core::locks::{Action, LockCall, LockOwner, Mode, Range};
+use eggs_mount_core::{Errno, RequestId};
+use eggs_proto::pb::LockKind;
+use fuser::{FileHandle, INodeNo};
+
+use super::{Kernel, Responder, handle, node};
+
+/// A lock as the kernel describes it.
+pub(super) struct Described {
+    pub open: (INodeNo, FileHandle),
+    pub owner: fuser::LockOwner,
+    /// The first and the last one. `None`: it is of flock(2).
+    pub bytes: Option<(u64, u64)>,
+    /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
+    pub how: i32,
+    pub pid: u32,
+}
+
+pub(super) fn taking(waits: bool) -> Action {
+    if waits { Action::Wait } else { Action::Try }
+}
+
+impl Kernel {
+    pub(super) fn lock(
+        &self,
+        header: &fuser::Request,
+        lock: Described,
+        action: Action,
+        responder: Responder,
+    ) {
+        let Described { open: (ino, fh), owner, bytes, how, pid } = lock;
+        if self.incarnation.is_after(handle(fh)) {
+            return responder.send(Err(Errno::IO));
+        }
+        let (action, mode) = match how {
+            libc::F_RDLCK => (action, Mode::Shared),
+            libc::F_WRLCK => (action, Mode::Exclusive),
+            libc::F_UNLCK if action != Action::Test => (Action::Unlock, Mode::Shared),
+            _ => return responder.send(Err(Errno::INVAL)),
+        };
+        let (kind, range) = match bytes {
+            Some((first, last)) => (LockKind::Fcntl, Range { first, last, mode }),
+            None => (LockKind::Flock, Range::whole(mode)),
+        };
+        let call =
+            LockCall { action, range, owner: LockOwner(owner.0), pid, node: node(ino), handle: handle(fh) };
+        let _span = responder.span.clone().entered();
+        self.mount.ask_lock(RequestId(header.request_id().0), kind, call, responder);
+    }
+}

@@ -1,0 +1,243 @@
+//! Locks across hosts: steps [`Locks`] with the calls of programs, and does what it says.
+//!
+//! As with names, the part that has an event steps the core under a mutex. `jobs` has the work that the core asks for, and `leases` the
+//! mount's leases. A call that waits for a lock has no deadline, and ends when its program gets a signal.
+
+mod jobs;
+mod leases;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use eggs_client::{Fence, Lease};
+use eggs_mount_core::locks::family::Family;
+use eggs_mount_core::locks::{Action, Event, Key, LockCall, LockOwner, Locks, Output};
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Errno, FileRequest, HandleId, NodeId, Reply, RequestId};
+use eggs_proto::pb::LockKind;
+use parking_lot::{Mutex, MutexGuard};
+use tokio_util::sync::CancellationToken;
+
+use self::leases::Leases;
+use crate::dispatch::Mount;
+use crate::kernel::Responder;
+use crate::options::{MoreOptions, Options};
+
+/// The locks of a mount.
+#[derive(Debug)]
+pub(crate) struct LockTable {
+    /// Otherwise the kernel keeps the locks, for this host only.
+    pub is_on: bool,
+    state: Mutex<State>,
+    leases: Leases,
+    /// Held while the kernel is told to look names up again, because the next grant relies on that too.
+    expiring: tokio::sync::Mutex<()>,
+    grace: Duration,
+    started: Instant,
+    /// Ends the tasks of this module.
+    unmounted: CancellationToken,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    core: Locks,
+    /// One for each key of the core.
+    files: BTreeMap<Key, LockedFile>,
+    families: BTreeMap<Family, BTreeSet<Key>>,
+    /// By the kernel's numbers of their requests, which interrupts name.
+    callers: BTreeMap<RequestId, (Key, Responder)>,
+    /// Handles that were open when their lock was lost.
+    lost: BTreeSet<HandleId>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct LockedFile {
+    family: Option<Family>,
+    lease: Option<Arc<Lease>>,
+    /// No lease can be had for it, so its locks hold on this host only.
+    is_local: bool,
+}
+
+impl State {
+    fn set_family(&mut self, key: Key, family: Option<Family>) {
+        let before = std::mem::replace(&mut self.files.entry(key).or_default().family, family.clone());
+        if let Some(before) = before
+            && self.families.get_mut(&before).is_some_and(|keys| keys.remove(&key) && keys.is_empty())
+        {
+            self.families.remove(&before);
+        }
+        if let Some(family) = family {
+            self.families.entry(family).or_default().insert(key);
+        }
+    }
+
+    fn keys_of(&self, family: &Family) -> impl Iterator<Item = Key> + use<'_> {
+        self.families.get(family).into_iter().flatten().copied()
+    }
+}
+
+impl LockTable {
+    pub fn new(options: &Options, more: MoreOptions) -> LockTable {
+        LockTable {
+            is_on: more.locks_across_hosts(options),
+            state: Mutex::default(),
+            leases: Leases::new(&options.host, more.lock_lifetime),
+            expiring: tokio::sync::Mutex::default(),
+            grace: options.grace,
+            started: Instant::now(),
+            unmounted: CancellationToken::new(),
+        }
+    }
+
+    /// The lease of a lock that covers a name, or the file with this identity. Of several, one that is in trouble comes first.
+    fn lease_over(&self, place: &NameInDir, identity: Option<u64>) -> Option<Arc<Lease>> {
+        let state = self.state.lock();
+        let keys = identity.into_iter().flat_map(Key::both).chain(state.keys_of(&Family::of(place)));
+        let leases = keys
+            .filter(|key| state.core.is_claimed(*key))
+            .filter_map(|key| state.files.get(&key)?.lease.as_ref());
+        leases.min_by_key(|lease| (!lease.has_ended(), lease.is_trusted())).cloned()
+    }
+
+    /// What a publication must carry, so that it is refused after its lock was lost (LE-2).
+    pub fn fence(&self, place: &NameInDir, identity: u64) -> Option<Fence> {
+        self.lease_over(place, Some(identity)).map(|lease| lease.fence())
+    }
+
+    /// Whether a lock covers a name. Waits while that lock is in doubt, and fails if it is lost.
+    pub async fn covers(&self, place: &NameInDir) -> Result<bool, Errno> {
+        let Some(lease) = self.lease_over(place, None) else { return Ok(false) };
+        self.confirm(&lease).await.map(|()| true)
+    }
+
+    async fn confirm(&self, lease: &Lease) -> Result<(), Errno> {
+        let is_trusted =
+            tokio::time::timeout(self.grace, lease.trusted()).await.map_err(|_| Errno::TIMEDOUT)?;
+        if is_trusted { Ok(()) } else { Err(Errno::IO) }
+    }
+
+    pub fn is_lost(&self, handle: HandleId) -> bool {
+        self.state.lock().lost.contains(&handle)
+    }
+
+    /// The mount ends. Locks stay as they are until [`LockTable::give_back`].
+    pub fn stop(&self) {
+        self.unmounted.cancel();
+    }
+
+    /// Ends all leases, after everything is published.
+    pub async fn give_back(&self) {
+        self.leases.end().await;
+    }
+}
+
+/// Ends the locks of a process when it is dropped, which is just before its close is answered. By then the file knows whether the
+/// process was killed (MT-1).
+#[derive(Debug)]
+pub(crate) struct Closing(Arc<Mount>, Key, LockOwner);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        self.0.report_lock(self.1, Event::Flushed(self.2));
+    }
+}
+
+impl Mount {
+    pub fn locks(&self) -> &LockTable {
+        &self.writable.shared.locks
+    }
+
+    /// Takes a call of flock(2) or fcntl(2).
+    pub fn ask_lock(self: &Arc<Self>, id: RequestId, kind: LockKind, call: LockCall, responder: Responder) {
+        let locks = self.locks();
+        let Some(file) = self.names().lockable(call.node) else { return responder.send(Err(Errno::STALE)) };
+        if call.action != Action::Unlock && (locks.is_lost(call.handle) || locks.unmounted.is_cancelled()) {
+            return responder.send(Err(Errno::IO));
+        }
+        let (key, mut state) = (Key { identity: file.identity, kind }, locks.state.lock());
+        let known = state.files.entry(key).or_default();
+        known.is_local |= !file.is_present;
+        if file.family.is_some() && known.family != file.family {
+            state.set_family(key, file.family);
+        }
+        state.callers.insert(id, (key, responder));
+        self.step_locks(state, key, Event::Asked(id, call));
+    }
+
+    /// The program of a request has got a signal. Only calls for locks end because of that.
+    pub fn interrupt(self: &Arc<Self>, id: RequestId) {
+        let state = self.locks().state.lock();
+        if let Some(&(key, _)) = state.callers.get(&id) {
+            self.step_locks(state, key, Event::Interrupted(id));
+        }
+    }
+
+    /// The keys of a file that are in use.
+    fn keys(&self, node: NodeId) -> Vec<Key> {
+        if self.locks().state.lock().files.is_empty() {
+            return Vec::new();
+        }
+        let file = self.names().lockable(node);
+        let state = self.locks().state.lock();
+        file.iter()
+            .flat_map(|file| Key::both(file.identity))
+            .filter(|key| state.files.contains_key(key))
+            .collect()
+    }
+
+    /// Takes a close(2). That of a reader is answered at once.
+    pub fn flush(
+        self: &Arc<Self>,
+        (node, handle): (NodeId, HandleId),
+        owner: LockOwner,
+        mut responder: Responder,
+    ) {
+        let key = self.keys(node).into_iter().find(|key| key.kind == LockKind::Fcntl);
+        responder.closing = key.map(|key| Closing(Arc::clone(self), key, owner));
+        if self.names().is_reading(handle) {
+            return responder.send(Ok(Reply::Done));
+        }
+        self.ask_file((node, handle), FileRequest::Flush, responder);
+    }
+
+    /// The last descriptor of a handle is gone.
+    pub fn release_locks(self: &Arc<Self>, node: NodeId, handle: HandleId) {
+        self.keys(node).into_iter().for_each(|key| self.report_lock(key, Event::Released(handle)));
+        self.locks().state.lock().lost.remove(&handle);
+    }
+
+    fn report_lock(self: &Arc<Self>, key: Key, event: Event) {
+        self.step_locks(self.locks().state.lock(), key, event);
+    }
+
+    fn step_locks(self: &Arc<Self>, mut state: MutexGuard<'_, State>, key: Key, event: Event) {
+        let Some(file) = state.files.get(&key) else { return };
+        let is_trusted = file.lease.as_ref().is_none_or(|lease| lease.is_trusted());
+        let (started, mut replies) = (self.locks().started, Vec::new());
+        for output in state.core.step(key, event, started.elapsed(), is_trusted) {
+            let mount = Arc::clone(self);
+            match output {
+                Output::Reply(id, answer) => replies.extend(state.callers.remove(&id).zip(Some(answer))),
+                Output::Run(job) => self.while_mounted(mount.run_job(key, job)),
+                Output::Wake(at) => self.while_mounted(async move {
+                    tokio::time::sleep_until((started + at).into()).await;
+                    mount.report_lock(key, Event::Woken);
+                }),
+                Output::Forget => {
+                    state.set_family(key, None);
+                    state.files.remove(&key);
+                }
+            }
+        }
+        drop(state);
+        for ((_, responder), answer) in replies {
+            responder.send(answer.map(|blocker| blocker.map_or(Reply::Done, Reply::Blocked)));
+        }
+    }
+
+    fn while_mounted(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let unmounted = self.locks().unmounted.clone();
+        self.spawn(async move { unmounted.run_until_cancelled(work).await.unwrap_or_default() });
+    }
+}

@@ -1,0 +1,152 @@
+//! The [`Job`]s of the locks core: requests to a shard, and what open files do when a lock comes, goes, or is lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use eggs_client::Refusal;
+use eggs_mount_core::locks::{Event, Job, Key};
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Errno, NodeId};
+use eggs_proto::lease::shard_of;
+use eggs_proto::{Time, pb};
+use futures_util::future::{BoxFuture, join_all};
+
+use super::LockedFile;
+use crate::backend::errors::Failure;
+use crate::dispatch::Mount;
+
+impl Mount {
+    pub(super) fn run_job(self: Arc<Self>, key: Key, job: Job) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let result = self.job(key, job).await.map_err(|failure| {
+                self.error_log.note("lock", &self.locked_path(key), &failure);
+                if failure.errno() == Errno::FBIG { Errno::NOLCK } else { failure.errno() }
+            });
+            self.check_lease(key);
+            self.report_lock(key, Event::Done(result));
+        })
+    }
+
+    fn locked_file(&self, key: Key) -> LockedFile {
+        self.locks().state.lock().files.get(&key).cloned().unwrap_or_default()
+    }
+
+    /// For people.
+    fn locked_path(&self, key: Key) -> String {
+        self.covered(key).last().map_or_else(|| "a closed file".to_owned(), |node| self.path(*node))
+    }
+
+    async fn job(self: &Arc<Self>, key: Key, job: Job) -> Result<pb::LockReply, Failure> {
+        let LockedFile { family, mut lease, is_local } = self.locked_file(key);
+        if lease.is_none() && !is_local && matches!(job, Job::Take(..)) {
+            lease = self.lease_for(key).await?;
+            if let Some(file) = self.locks().state.lock().files.get_mut(&key) {
+                (file.is_local, file.lease) = (lease.is_none(), lease.clone());
+            }
+        }
+        // Without a lease, no other host is in the way.
+        let Some(lease) = lease else { return Ok(pb::LockReply { number: 1, ..Default::default() }) };
+        match job {
+            Job::Take(action, range) | Job::Tell(action, range) => {
+                return Ok(lease.set_lock(action, key.lock(range)).await?);
+            }
+            Job::Refresh { node, grant: Some(number) } => {
+                let directory = family.map(|family| family.directory());
+                if let Some(directory) =
+                    directory.filter(|directory| directory.shard() != shard_of(key.identity))
+                {
+                    self.cluster.client.settle(directory, number).await?;
+                }
+                self.expire_names().await;
+                self.refresh_covered(key, node).await?;
+            }
+            Job::Refresh { node, grant: None } => self.refresh_covered(key, node).await?,
+            Job::Publish => self.publish_all(self.covered(key)).await?,
+            Job::Confirm => self.locks().confirm(&lease).await?,
+            Job::Discard { was_locked } => self.discard(key, was_locked).await?,
+            Job::LeaveLease => {
+                self.locks().state.lock().files.entry(key).and_modify(|file| file.lease = None);
+            }
+        }
+        Ok(pb::LockReply::default())
+    }
+
+    /// The nodes through which programs of this host write the file itself.
+    fn written_nodes(&self, key: Key) -> Vec<NodeId> {
+        let (mut nodes, names) = (self.writable.nodes(), self.names());
+        nodes.retain(|node| names.lockable(*node).is_some_and(|file| file.identity == key.identity));
+        nodes
+    }
+
+    /// The open files that a lock covers, journals first.
+    fn covered(&self, key: Key) -> Vec<NodeId> {
+        let family = self.locked_file(key).family;
+        let mut nodes: Vec<NodeId> =
+            family.iter().flat_map(|family| self.names().open_members(family)).collect();
+        nodes.extend(self.written_nodes(key));
+        let (state, mut seen) = (self.locks().state.lock(), BTreeSet::new());
+        let keys = family.iter().flat_map(|family| state.keys_of(family)).chain([key]);
+        nodes.extend(keys.flat_map(|key| state.core.nodes(key)));
+        nodes.retain(|node| seen.insert(*node));
+        nodes
+    }
+
+    async fn publish_all(self: &Arc<Self>, nodes: Vec<NodeId>) -> Result<(), Errno> {
+        for node in nodes {
+            match self.publish_now(node).await {
+                // Another host has taken the name, so this is never published.
+                Ok(()) | Err(Errno::STALE) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+        Ok(())
+    }
+
+    async fn refresh_covered(self: &Arc<Self>, key: Key, node: NodeId) -> Result<(), Errno> {
+        self.publish_all(self.written_nodes(key).into_iter().filter(|other| *other != node).collect())
+            .await?;
+        let nodes: BTreeSet<NodeId> = self.covered(key).into_iter().chain([node]).collect();
+        join_all(nodes.into_iter().map(|node| self.refresh(node))).await.into_iter().collect()
+    }
+
+    /// Makes the kernel look names up again. A busy directory delays that, but no longer than the kernel believes names anyway (MT-8).
+    async fn expire_names(&self) {
+        let _turn = self.locks().expiring.lock().await;
+        let (doubted, believed) = self.names().doubt_all();
+        self.notices.expire(doubted, believed.min(self.locks().grace)).await;
+    }
+
+    /// If the range was only kept, programs notice nothing unless they have written something that is not published.
+    async fn discard(self: &Arc<Self>, key: Key, was_locked: bool) -> Result<(), Errno> {
+        for node in self.covered(key) {
+            // The fence refuses every publication by now.
+            if was_locked || self.publish_now(node).await.is_err() {
+                self.error_log.note(
+                    "lock",
+                    &self.path(node),
+                    "lost, because the mount could not renew it in time",
+                );
+                let handles = self.names().handles_of(node);
+                self.locks().state.lock().lost.extend(handles);
+                self.lock_lost(node).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a file that a lock covers. A database commits by removing its journal, so a late request must not remove the journal of
+    /// the next holder, and must not be acknowledged.
+    pub async fn remove_covered(&self, place: &NameInDir) -> Result<Option<Time>, Failure> {
+        let (directory, known) = (self.cluster.directory(place.directory)?, self.names().version_at(place));
+        let removed = match known {
+            Some(version) => Some(directory.unlink_expected(&place.name, version).await),
+            None => None,
+        };
+        self.locks().covers(place).await?;
+        match removed {
+            Some(Ok(_)) => Ok(None),
+            Some(Err(error)) if error.refusal() != Some(Refusal::Changed) => Err(error.into()),
+            _ => self.cluster.remove(place, false).await,
+        }
+    }
+}

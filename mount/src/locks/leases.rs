@@ -1,0 +1,92 @@
+//! The leases of a mount: one on each shard that has locks of it. Each has a task that hears what other hosts want.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_client::{ClientError, Lease};
+use eggs_mount_core::locks::{Event, Key};
+use eggs_proto::ShardId;
+use eggs_proto::lease::{LEASE, shard_of};
+use futures_util::future::join_all;
+use tokio::sync::Mutex;
+
+use crate::dispatch::Mount;
+
+/// The pause after the shard has not answered.
+const PAUSE: Duration = Duration::from_millis(500);
+/// An unmount waits this long for the shards. Otherwise the leases expire.
+const END_PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Leases {
+    holder: String,
+    lifetime: Duration,
+    by_shard: Vec<Mutex<Option<Arc<Lease>>>>,
+}
+
+impl Leases {
+    pub fn new(host: &str, lifetime: Option<Duration>) -> Leases {
+        let by_shard = ShardId::all().map(|_| Mutex::default()).collect();
+        Leases { holder: format!("a mount on {host}"), lifetime: lifetime.unwrap_or(LEASE), by_shard }
+    }
+
+    pub async fn end(&self) {
+        let ends = self.by_shard.iter().map(|slot| async {
+            if let Some(lease) = slot.lock().await.take() {
+                let _ = lease.end().await;
+            }
+        });
+        let _ = tokio::time::timeout(END_PATIENCE, join_all(ends)).await;
+    }
+}
+
+impl Mount {
+    /// The lease for a file's locks. `None`: the cluster has no leases yet, or the mount's user may only read.
+    pub(super) async fn lease_for(self: &Arc<Self>, key: Key) -> Result<Option<Arc<Lease>>, ClientError> {
+        let (client, leases, shard) = (&self.cluster.client, &self.locks().leases, shard_of(key.identity));
+        let mut slot = leases.by_shard[usize::from(shard.0)].lock().await;
+        slot.take_if(|lease| lease.has_ended());
+        if slot.is_none()
+            && self.writable.shared.wait_for_cluster().await.is_ok()
+            && client.has_leases().await
+        {
+            let lease =
+                slot.insert(Arc::new(client.lease(shard, leases.lifetime, &leases.holder, true).await?));
+            self.while_mounted(Arc::clone(self).listen(shard, Arc::clone(lease)));
+        }
+        Ok(slot.clone())
+    }
+
+    /// Runs until the lease has ended, or no file needs it.
+    async fn listen(self: Arc<Self>, shard: ShardId, lease: Arc<Lease>) {
+        let mut seen = 0;
+        loop {
+            let news = tokio::select! {
+                news = lease.news(seen) => news,
+                () = lease.ended() => break,
+            };
+            let Ok(news) = news else {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            };
+            Event::all_of(&news).for_each(|(key, event)| self.report_lock(key, event));
+            if std::mem::replace(&mut seen, news.version) == news.version {
+                let mut slot = self.locks().leases.by_shard[usize::from(shard.0)].lock().await;
+                // Only the slot and this task have it. It is given back when it is dropped.
+                if slot.take_if(|own| Arc::ptr_eq(own, &lease) && Arc::strong_count(own) == 2).is_some() {
+                    return;
+                }
+            }
+        }
+        let keys: Vec<Key> = self.locks().state.lock().files.keys().copied().collect();
+        keys.into_iter().for_each(|key| self.check_lease(key));
+    }
+
+    /// Tells the core if the lease of a key has ended.
+    pub(super) fn check_lease(self: &Arc<Self>, key: Key) {
+        let state = self.locks().state.lock();
+        if state.files.get(&key).and_then(|file| file.lease.as_ref()).is_some_and(|lease| lease.has_ended()) {
+            self.step_locks(state, key, Event::LeaseEnded);
+        }
+    }
+}

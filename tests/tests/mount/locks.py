@@ -1,0 +1,243 @@
+"""Programs that lock. Usage: locks.py FUNCTION DIRECTORY..., with the same directory in each mount."""
+
+import errno
+import fcntl
+import os
+import signal
+import sqlite3
+import struct
+import sys
+import time
+import traceback
+from fcntl import F_GETLK, F_OFD_SETLK, F_RDLCK, F_SETLK, F_SETLKW, F_UNLCK, F_WRLCK, LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
+
+
+def start(function, *arguments):
+    child = os.fork()
+    if child == 0:
+        try:
+            function(*arguments)
+            os._exit(0)
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+    return child
+
+
+def join(*children):
+    assert [os.waitpid(child, 0)[1] for child in children] == [0] * len(children)
+
+
+def fails(number, function, *arguments):
+    try:
+        function(*arguments)
+    except OSError as error:
+        assert error.errno == number, error
+    else:
+        raise AssertionError(f"no {errno.errorcode[number]}")
+
+
+def create(path, flags=0):
+    return os.open(path, os.O_RDWR | os.O_CREAT | flags)
+
+
+def save(path, text):
+    with open(path, "w") as file:
+        file.write(text)
+
+
+def lock(fd, command, kind, first=0, length=0):
+    kind, _, first, length, _ = struct.unpack("hhqqi4x", fcntl.fcntl(fd, command, struct.pack("hhqqi4x", kind, 0, first, length, 0)))
+    return kind, first, length
+
+
+def rules(one, other):
+    a, b = create(f"{one}/f"), create(f"{other}/f")
+    lock(a, F_SETLK, F_WRLCK, 10, 10)
+    assert lock(b, F_GETLK, F_RDLCK) == (F_WRLCK, 10, 10)
+    fails(errno.EAGAIN, lock, b, F_SETLK, F_RDLCK, 19, 5)
+    lock(b, F_SETLK, F_WRLCK, 20, 0)
+    # A range that a mount only keeps is in nobody's way.
+    lock(a, F_SETLK, F_UNLCK, 12, 2)
+    assert lock(b, F_GETLK, F_WRLCK, 12, 2)[0] == F_UNLCK
+    lock(a, F_SETLK, F_RDLCK, 14, 6)
+    lock(b, F_SETLK, F_RDLCK, 12, 8)
+    # Any close ends the locks of a process, but not those of an open file.
+    os.close(os.open(f"{one}/f", os.O_RDONLY))
+    lock(b, F_OFD_SETLK, F_WRLCK, 0, 12)
+    os.close(os.dup(b))
+    fails(errno.EAGAIN, lock, a, F_SETLK, F_WRLCK, 0, 2)
+    os.close(b)
+    lock(a, F_SETLKW, F_WRLCK)
+
+    b = create(f"{other}/f")
+    fcntl.flock(a, LOCK_SH)
+    fcntl.flock(b, LOCK_SH | LOCK_NB)
+    fails(errno.EAGAIN, fcntl.flock, b, LOCK_EX | LOCK_NB)
+
+    # A lock stays with its file through saves and renames.
+    save(f"{one}/g", "first")
+    held = os.open(f"{one}/g", os.O_RDONLY)
+    fcntl.flock(held, LOCK_EX)
+    save(f"{other}/g", "second")
+    os.mkdir(f"{other}/d")
+    os.rename(f"{other}/g", f"{other}/d/g")
+    for host in one, other:
+        fails(errno.EAGAIN, fcntl.flock, create(f"{host}/d/g"), LOCK_EX | LOCK_NB)
+
+
+def freshness(one, other):
+    """The mounts believe names for an hour."""
+    for name in "f", "gone", "grows", "data":
+        save(f"{one}/{name}", "old")
+        assert os.stat(f"{other}/{name}").st_size == 3
+    writer, reader = create(f"{one}/f"), os.open(f"{other}/f", os.O_RDONLY)
+    assert os.pread(reader, 99, 0) == b"old" and not os.path.exists(f"{other}/new")
+    fcntl.flock(writer, LOCK_EX)
+    os.pwrite(writer, b"neither synced nor closed", 0)
+    os.unlink(f"{one}/gone")
+    save(f"{one}/grows", "longer")
+    save(f"{one}/new", "")
+    fcntl.flock(writer, LOCK_UN)
+    fcntl.flock(reader, LOCK_SH | LOCK_NB)
+    assert os.pread(reader, 99, 0) == b"neither synced nor closed"
+    assert not os.path.exists(f"{other}/gone") and os.path.exists(f"{other}/new")
+    assert os.stat(f"{other}/grows").st_size == 6
+
+    # A writer of the reader's own host, which has opened a later version.
+    fcntl.flock(reader, LOCK_UN)
+    save(f"{one}/f", "later")
+    second = create(f"{other}/f")
+    fcntl.flock(second, LOCK_EX)
+    os.pwrite(second, b"L", 0)
+    fcntl.flock(second, LOCK_UN)
+    fcntl.flock(reader, LOCK_SH)
+    assert os.pread(reader, 99, 0) == b"Later"
+
+    # A lock file covers the file that it is named after. The next holder sees that it was removed.
+    (a, written), (b, read) = [(create(f"{host}/data.lock"), create(f"{host}/data")) for host in (one, other)]
+    fcntl.flock(a, LOCK_EX)
+    os.pwrite(written, b"new", 0)
+    os.unlink(f"{one}/data.lock")
+    fcntl.flock(a, LOCK_UN)
+    fcntl.flock(b, LOCK_EX)
+    assert os.pread(read, 99, 0) == b"new"
+    assert os.fstat(b).st_nlink == 0
+
+
+def count_in_place(host):
+    fd = create(f"{host}/in-place")
+    for _ in range(10):
+        lock(fd, F_SETLKW, F_WRLCK)
+        os.pwrite(fd, b"%d" % (int(os.pread(fd, 99, 0) or 0) + 1), 0)
+        lock(fd, F_SETLK, F_UNLCK)
+        time.sleep(0.01)
+
+
+def count_by_polling(host):
+    """As the package filelock does."""
+    done = 0
+    while done < 5:
+        fd = create(f"{host}/polled.lock", os.O_TRUNC)
+        try:
+            fcntl.flock(fd, LOCK_EX | LOCK_NB)
+            if os.fstat(fd).st_nlink > 0:
+                save(f"{host}/polled", str(int(open(f"{host}/polled").read()) + 1))
+                os.unlink(f"{host}/polled.lock")
+                done += 1
+        except BlockingIOError:
+            time.sleep(0.05)
+        os.close(fd)
+
+
+def count_in_shell(host):
+    os.chdir(host)
+    for _ in range(10):
+        assert os.system("flock lockfile sh -c 'n=$(cat counter) && echo $((n + 1)) > counter'") == 0
+
+
+def counters(*hosts):
+    for name, count, each in ("counter", count_in_shell, 10), ("in-place", count_in_place, 10), ("polled", count_by_polling, 5):
+        save(f"{hosts[0]}/{name}", "0")
+        join(*[start(count, host) for host in hosts * 2])
+        total = int(open(f"{hosts[0]}/{name}").read())
+        assert total == 2 * len(hosts) * each, (name, total)
+
+
+def hold(host):
+    """Writes under a lock. After SIGUSR1 the lock must be lost."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    fd = create(f"{host}/f")
+    fcntl.flock(fd, LOCK_EX)
+    os.pwrite(fd, b"held", 0)
+    print("locked", flush=True)
+    signal.sigwait([signal.SIGUSR1])
+    try:
+        os.pwrite(fd, b"late", 0)
+        os.fsync(fd)
+    except OSError:
+        return
+    raise AssertionError("stored without the lock")
+
+
+def connect(host, timeout=60):
+    return sqlite3.connect(f"{host}/db", timeout=timeout, isolation_level=None)
+
+
+def commit(host):
+    """Prints the mark of each row that it has committed, until SIGTERM."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    while not signal.sigpending():
+        try:
+            db = connect(host)
+            db.execute("create table if not exists t (n integer primary key, mark, filler)")
+            while not signal.sigpending():
+                mark = os.urandom(8).hex()
+                db.execute("insert into t values (null, ?, randomblob(1500))", [mark])
+                print("committed", mark, flush=True)
+                time.sleep(0.05)
+        except sqlite3.OperationalError as error:
+            print(error, flush=True)
+            db = None
+            time.sleep(0.1)
+
+
+def marks(host):
+    db = connect(host)
+    assert db.execute("pragma integrity_check").fetchall() == [("ok",)]
+    print(*[mark for mark, in db.execute("select mark from t")])
+
+
+def insert(host, times):
+    while times > 0:
+        db = connect(host, 0.1)
+        try:
+            db.execute("pragma synchronous = off")
+            db.execute("insert into t values (randomblob(1500))")
+            times -= 1
+        except sqlite3.OperationalError as error:
+            assert "lock" in str(error), error
+        db.close()
+        time.sleep(os.urandom(1)[0] / 1000)
+
+
+def wal(one, other):
+    a, b = connect(one), connect(other, 0)
+    assert a.execute("pragma journal_mode = wal").fetchall() == [("wal",)]
+    a.executescript("pragma synchronous = off; create table t (n); insert into t values (1)")
+    beside = f"import sqlite3; sqlite3.connect('{one}/db').executescript('insert into t values (2)')"
+    assert os.spawnv(os.P_WAIT, sys.executable, [sys.executable, "-c", beside]) == 0
+    try:
+        b.execute("insert into t values (0)")
+        raise AssertionError("two hosts share a WAL")
+    except sqlite3.OperationalError as error:
+        assert "lock" in str(error), error
+    a.execute("insert into t values (3)")
+    a.close()
+    assert b.execute("select n from t").fetchall() == [(1,), (2,), (3,)]
+    b.close()
+    join(*[start(insert, host, 5) for host in (one, one, other, other)])
+    assert connect(one).execute("select count(*), integrity_check from t, pragma_integrity_check").fetchall() == [(23, "ok")]
+
+
+globals()[sys.argv[1]](*sys.argv[2:])
