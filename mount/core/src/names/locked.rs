@@ -93,6 +93,7 @@ impl Names {
         self.changes += 1;
         self.locked.granted = self.changes;
         self.nearby = super::Nearby::default();
+        self.walk.interrupt();
         let (named, believed) = (std::mem::take(&mut self.nodes.named), self.settings.believed);
         let doubt = |id| {
             let node = self.nodes.get_mut(id).filter(|node| node.view == View::Now)?;
