@@ -198,6 +198,14 @@ bugs! {
     EarlyCommands = "early-commands", seed 1;
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", seed 1 of Leases;
+    /// A mount gives a lock back before it publishes.
+    UnlockFirst = "unlock-first", seed 1 of Locks;
+    /// A mount grants a lock without moving the file to its newest version.
+    NoRefresh = "no-refresh", seed 1 of Locks;
+    /// A mount locks the version that a program has opened, not the file.
+    LocksByVersion = "locks-by-version", seed 1 of Locks;
+    /// The publications of a mount do not carry the end of its lease.
+    MountUnfenced = "mount-unfenced", seed 1 of Locks;
 }
 
 impl Bug {

@@ -84,6 +84,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "eggs-simulation",
         &[
+            "eggs-mount-core",
             "eggs-proto",
             "eggs-machine",
             "eggs-consensus-core",

@@ -14,6 +14,7 @@ pub(crate) mod files;
 pub(crate) mod janitor;
 mod keeping;
 mod looking;
+mod mounting;
 mod moving;
 pub(crate) mod port;
 mod probing;

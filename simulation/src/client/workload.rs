@@ -51,6 +51,7 @@ pub(crate) struct Common {
     pub moving: RefCell<Vec<InodeId>>,
     /// Blocks of spans that were not there, although their disks were.
     pub missing: RefCell<Vec<(InodeId, BlockServiceId, BlockId)>>,
+    pub stamps: RefCell<super::mounting::Stamps>,
     pub witnessed: super::sharing::Witnessed,
     /// Spans it has repaired while faults went on.
     pub repaired: Cell<u64>,
@@ -121,6 +122,10 @@ impl Workload {
     }
 
     pub(super) async fn one(&self) {
+        let has_locks = self.calls.map.borrow().level >= eggs_proto::limits::LEVEL_PLACEHOLDERS;
+        if self.port().cluster.workload == crate::WorkloadKind::Locks && has_locks && self.port().chance(5) {
+            return super::mounting::run(self.clone()).await;
+        }
         if self.trap().await {
             return;
         }
