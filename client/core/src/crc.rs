@@ -26,6 +26,16 @@ impl Crc {
         Crc { value: hasher.finalize(), length: self.length + next.length }
     }
 
+    /// The CRC of these bytes without `beginning`, with which they begin.
+    #[must_use]
+    pub fn after(self, beginning: Crc) -> Crc {
+        // Joining shifts the first CRC and adds the second one, and to add is to subtract.
+        match self.length - beginning.length {
+            0 => Crc::default(),
+            length => Crc { length, ..beginning.then(Crc::new(self.value, length)) },
+        }
+    }
+
     /// The CRC of `length` zero bytes, computed in logarithmic time.
     pub fn of_zeros(length: u64) -> Crc {
         let (mut sum, mut power, mut rest) = (Crc::default(), Crc::of(&[0]), length);
@@ -56,6 +66,7 @@ mod tests {
         let bytes: Vec<u8> = (0..1000u32).map(|n| (n * 7) as u8).collect();
         for cut in [0, 1, 499, 1000] {
             assert_eq!(Crc::of(&bytes[..cut]).then(Crc::of(&bytes[cut..])), Crc::of(&bytes));
+            assert_eq!(Crc::of(&bytes).after(Crc::of(&bytes[..cut])), Crc::of(&bytes[cut..]));
         }
         assert_eq!(join([]), Crc::of(&[]));
         assert_eq!(join(bytes.chunks(33).map(Crc::of)), Crc::of(&bytes));

@@ -173,6 +173,14 @@ impl Rules {
         self.in_blocks(size, rule.data, rule.parity)
     }
 
+    /// As [`Rules::storage`], but in blocks also if the span is short.
+    pub fn never_inline(&self, size: u32) -> Result<Storage, LayoutError> {
+        match self.storage(size)? {
+            Storage::Inline => self.smallest_in_blocks(size),
+            blocks => Ok(blocks),
+        }
+    }
+
     /// How a span of `size` bytes is stored in blocks, however short it is: by the first rule that has
     /// blocks.
     pub fn smallest_in_blocks(&self, size: u32) -> Result<Storage, LayoutError> {

@@ -1,4 +1,5 @@
-//! How a client stores and reads files: in which pieces, where, and what to do when one fails. Also whom it asks to change directories
+//! How a client stores and reads files: in which blocks, where, what to do when one fails, and what a file borrows ([`pieces`]).
+//! Also whom it asks to change directories
 //! ([`single_shard`]), what policies and snapshots keep ([`retention`], [`snapshot_paths`]), and how `fsck` finds out what is wrong with
 //! the tree of directories ([`edges`], [`ancestry`]).
 //!
@@ -40,6 +41,11 @@
 //!   the lease back while a publication under it may still happen.
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
 //!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
+//! - **CL-30** Pieces from the wire are used only if together they have the size and CRC of their file. Offsets in the own spans of a
+//!   file with pieces are never applied to the spans that it has after a restripe.
+//! - **CL-31** The CRC of a piece follows from CRCs of the metadata and from checked cells. What a writer copies has that CRC, too.
+//! - **CL-32** The pieces of a file, its lenders and the length of its chain are bounded, however many versions came before it.
+//! - **CL-33** A writer lists a lender of another shard before it asks for the loan, and has the loan before a piece names the lender.
 
 pub mod ahead;
 pub mod ancestry;
@@ -51,6 +57,7 @@ pub mod keepalive;
 pub mod latency;
 pub mod layout;
 pub mod lease;
+pub mod pieces;
 pub mod read;
 pub mod retention;
 pub mod silence;

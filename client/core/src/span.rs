@@ -4,7 +4,7 @@ use bytes::Bytes;
 use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, INLINE_BYTES_MAX, SPAN_BYTES_MAX};
 use eggs_proto::{BlockId, BlockServiceId, pb};
 
-use crate::layout::{Layout, LayoutError};
+use crate::layout::{Layout, LayoutError, Rules, Storage};
 
 /// What is wrong with a span.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +73,12 @@ impl StoredSpan {
     /// The offset of the first byte after the span.
     pub fn end(&self) -> u64 {
         self.offset + u64::from(self.size)
+    }
+
+    /// Whether its blocks, if it has any, are as `rules` would make them.
+    pub(crate) fn follows(&self, rules: &Rules) -> bool {
+        let Body::Blocks { layout, .. } = self.body else { return true };
+        rules.never_inline(self.size) == Ok(Storage::Blocks { layout, storage_class: self.storage_class })
     }
 }
 

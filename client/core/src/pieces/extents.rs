@@ -1,0 +1,171 @@
+//! Follows pieces to the spans that store their bytes, and joins the reads of those.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_proto::InodeId;
+
+use super::catalog::Needs;
+use super::{Catalog, HOPS_MAX, Lack, PieceError, Source, touched};
+use crate::span::{Body, StoredSpan};
+
+/// Extents are read together, with the bytes between them, up to this length.
+const JOINED_BYTES_MAX: u32 = 8 << 20;
+
+/// Bytes of one span, counted from its beginning.
+#[derive(Debug, Clone)]
+pub struct SpanRange {
+    /// The file that has the span.
+    pub file: InodeId,
+    pub span: Arc<StoredSpan>,
+    pub range: Range<u32>,
+}
+
+/// Bytes of a file that are stored in one place, or not at all.
+#[derive(Debug, Clone)]
+pub enum Extent {
+    Hole(u64),
+    Stored(SpanRange),
+}
+
+impl Extent {
+    pub fn length(&self) -> u64 {
+        match self {
+            Extent::Hole(length) => *length,
+            Extent::Stored(stored) => stored.range.len() as u64,
+        }
+    }
+
+    pub fn stored(&self) -> Option<&SpanRange> {
+        match self {
+            Extent::Hole(_) => None,
+            Extent::Stored(stored) => Some(stored),
+        }
+    }
+}
+
+struct Search<'a> {
+    catalog: &'a mut Catalog,
+    extents: Vec<Extent>,
+    needs: Needs,
+    /// How many more extents are wanted. A range that needs something counts as one.
+    room: usize,
+}
+
+impl Catalog {
+    /// The first extents of these ranges of files, in order, and at most `limit`.
+    pub fn extents(&mut self, ranges: &[(InodeId, Range<u64>)], limit: usize) -> Result<Vec<Extent>, Lack> {
+        let mut search = Search { catalog: self, extents: Vec::new(), needs: Needs::default(), room: limit };
+        for (file, range) in ranges {
+            search.contents(*file, range.clone(), 0)?;
+        }
+        search.needs.none().map(|()| search.extents)
+    }
+}
+
+impl Search<'_> {
+    fn contents(&mut self, file: InodeId, range: Range<u64>, hops: u32) -> Result<(), Lack> {
+        if hops > HOPS_MAX {
+            return Err(PieceError::TooDeep.into());
+        }
+        if self.room == 0 || range.is_empty() {
+            return Ok(());
+        }
+        let Some(known) = self.needs.note(self.catalog.file(file, range.end))? else {
+            self.room -= 1;
+            return Ok(());
+        };
+        if known.composition.is_none() {
+            return self.spans(file, range);
+        }
+        for piece in touched(&known.pieces.clone(), &range) {
+            let in_source = |offset: u64| piece.before.length + (offset - piece.start.length);
+            let part = in_source(range.start.max(piece.start.length))..in_source(range.end.min(piece.end()));
+            match piece.source {
+                _ if self.room == 0 => break,
+                Source::Zeros => {
+                    self.room -= 1;
+                    self.extents.push(Extent::Hole(part.end - part.start));
+                }
+                Source::Own => self.spans(file, part)?,
+                Source::Lender(lender) => self.contents(lender, part, hops + 1)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn spans(&mut self, file: InodeId, Range { mut start, end }: Range<u64>) -> Result<(), Lack> {
+        let known = self.catalog.file(file, 0)?;
+        while start < end && self.room > 0 {
+            self.room -= 1;
+            let Some(span) = self.needs.note(known.span(file, start))? else { break };
+            let range = (start - span.offset) as u32..(end.min(span.end()) - span.offset) as u32;
+            start = span.end();
+            self.extents.push(match span.body {
+                Body::Zeros => Extent::Hole(range.len() as u64),
+                _ => Extent::Stored(SpanRange { file, span, range }),
+            });
+        }
+        Ok(())
+    }
+}
+
+/// One read of a span for several extents.
+#[derive(Debug)]
+pub struct SpanRead {
+    pub bytes: SpanRange,
+    /// The index of each extent, and its bytes of the span.
+    extents: Vec<(usize, Range<u32>)>,
+}
+
+/// The reads that bring the stored extents. Those that may share a cell are read together, so that it is fetched once.
+pub fn reads(extents: &[Extent]) -> Vec<SpanRead> {
+    let mut stored =
+        Vec::from_iter(extents.iter().enumerate().filter_map(|(n, extent)| Some((n, extent.stored()?))));
+    stored.sort_by_key(|(_, next)| (next.file, next.span.offset, next.range.start));
+    let mut reads: Vec<SpanRead> = Vec::new();
+    for (index, next) in stored {
+        let extent = (index, next.range.clone());
+        match reads.last_mut() {
+            Some(SpanRead { bytes, extents })
+                if Arc::ptr_eq(&bytes.span, &next.span)
+                    && next.range.start < bytes.range.end + cell_bytes(&next.span)
+                    && next.range.end - bytes.range.start <= JOINED_BYTES_MAX =>
+            {
+                bytes.range.end = bytes.range.end.max(next.range.end);
+                extents.push(extent);
+            }
+            _ => reads.push(SpanRead { bytes: next.clone(), extents: vec![extent] }),
+        }
+    }
+    reads
+}
+
+fn cell_bytes(span: &StoredSpan) -> u32 {
+    match &span.body {
+        Body::Blocks { layout, .. } => layout.cell_size() as u32,
+        Body::Zeros | Body::Inline(_) => span.size,
+    }
+}
+
+impl SpanRead {
+    /// Gives each extent its part of what was read. `contents` has an element for each extent.
+    pub fn distribute(&self, read: &[Bytes], contents: &mut [Vec<Bytes>]) {
+        let used: usize = self.extents.iter().map(|(_, range)| range.len()).sum();
+        // A slice keeps all that was fetched with it in memory.
+        let is_sparse = used * 2 < self.bytes.range.len().max(cell_bytes(&self.bytes.span) as usize);
+        let mut start = self.bytes.range.start as usize;
+        for bytes in read {
+            for (index, range) in &self.extents {
+                let inside = |offset: u32| (offset as usize).saturating_sub(start).min(bytes.len());
+                match inside(range.start)..inside(range.end) {
+                    part if part.is_empty() => {}
+                    part if is_sparse => contents[*index].push(Bytes::copy_from_slice(&bytes[part])),
+                    part => contents[*index].push(bytes.slice(part)),
+                }
+            }
+            start += bytes.len();
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! Decides what a new file borrows, from which files, and what it copies (CL-32). Three rules keep a long line of versions cheap:
+//!
+//! 1. **Lists of pieces merge like the digits of a binary counter.** A file takes over the pieces of its lender if they are about as
+//!    few as its own. So lists double along a chain, and a read passes a logarithmic number of files. No contents move.
+//! 2. **Bytes are copied only into a file that gathers [`Limits::gather`] times as many.** So a read opens few files, and a byte is
+//!    copied two or three times at most.
+//! 3. **A file that keeps too many replaced bytes alive is stored anew**: by its writer if it is small, else by the janitor.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use bytes::BytesMut;
+use eggs_proto::InodeId;
+use eggs_proto::limits::{LENDERS_MAX, PIECES_MAX};
+
+use super::catalog::Needs;
+use super::{
+    Catalog, HOPS_MAX, Lack, Piece, PieceError, Source, between, depth, lent_bytes, push, total, touched,
+};
+use crate::crc::Crc;
+
+/// Parts whose cut cells are asked for together.
+const PARTS_AT_ONCE: usize = 64;
+/// What a version is counted to keep beside its new bytes: its rows.
+const VERSION_BYTES: u64 = 256;
+
+/// A file with pieces has at most this much inline. Every version is kept for a while, and pages of databases would fill the metadata.
+pub const INLINE_CHANGE_BYTES_MAX: usize = 1024;
+
+/// The thresholds of the planner. docs/adr/0045 has the figures behind the defaults.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// A file that would borrow at most this many bytes copies them.
+    pub small_bytes: u64,
+    /// Fewer zeros are stored like other bytes.
+    pub hole_bytes_min: u64,
+    /// The factor of rule 2.
+    pub gather: u64,
+    /// A writer copies at most this much for rules 2 and 3.
+    pub copy_bytes_max: u64,
+    /// A file may keep this many times its size alive, …
+    pub keeps_factor: u64,
+    /// … and this much more.
+    pub keeps_slack_bytes: u64,
+    /// Lists merge up to this length.
+    pub merged_pieces_max: usize,
+    /// Rule 3 also holds for a chain of half this length. The writer of a longer one copies all, because the janitor is behind.
+    pub depth_max: u32,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            small_bytes: 4 << 10,
+            hole_bytes_min: 16 << 10,
+            gather: 64,
+            copy_bytes_max: 16 << 20,
+            keeps_factor: 3,
+            keeps_slack_bytes: 256 << 10,
+            merged_pieces_max: PIECES_MAX / 4,
+            depth_max: HOPS_MAX / 2,
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Part {
+    /// The own spans between two positions.
+    Own(Crc, Crc),
+    Zeros(u64),
+    Borrowed(InodeId, Range<u64>),
+}
+
+/// What a new file consists of, in order. Each call takes `own`: all that the writer has put into the file's own spans so far.
+#[derive(Debug, Default)]
+pub struct Recipe {
+    limits: Limits,
+    /// They become `pieces` once their CRCs are known.
+    parts: VecDeque<Part>,
+    pieces: Vec<Piece>,
+    own: Crc,
+    sources: BTreeSet<InodeId>,
+    /// The marked files that were asked for again.
+    refreshed: BTreeSet<InodeId>,
+}
+
+/// The pieces of a new file.
+#[derive(Debug)]
+pub struct Plan {
+    pub(super) pieces: Vec<Piece>,
+    /// The same contents, borrowed only from the files that the writer has named.
+    pub(super) direct: Vec<Piece>,
+    copies: Vec<(InodeId, Range<u64>)>,
+    /// The own spans, with the copies.
+    own: Crc,
+    pub(super) keeps: u64,
+    pub(super) restripe: bool,
+}
+
+impl Recipe {
+    pub fn new(limits: Limits) -> Recipe {
+        Recipe { limits, ..Recipe::default() }
+    }
+
+    /// Whether the file's own spans are all of it, so that it needs no plan.
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.pieces.is_empty()
+    }
+
+    /// How many more ranges or holes fit, each with own bytes around it. A plan that fails halfway needs room, too.
+    fn room(&self) -> usize {
+        PIECES_MAX.saturating_sub(self.limits.merged_pieces_max + self.parts.len() + 2) / 2
+    }
+
+    /// Appends a hole. False: the writer must store it.
+    #[must_use]
+    pub fn zeros(&mut self, own: Crc, length: u64) -> bool {
+        let fits = length >= self.limits.hole_bytes_min.max(1) && self.room() > PIECES_MAX / 8;
+        if fits {
+            self.end(own);
+            self.parts.push_back(Part::Zeros(length));
+        }
+        fits
+    }
+
+    /// Appends a range of a file of `size` bytes. False: the writer must copy it.
+    #[must_use]
+    pub fn borrow(&mut self, own: Crc, file: InodeId, size: u64, range: Range<u64>) -> bool {
+        if let Some(Part::Borrowed(last, before)) = self.parts.back_mut()
+            && (own, *last, before.end) == (self.own, file, range.start)
+        {
+            before.end = range.end;
+            return true;
+        }
+        // The last pieces go to ranges so long that such pieces would reach to the end of the source.
+        let reach = (range.end - range.start).saturating_mul(self.room() as u64);
+        let fits = !range.is_empty()
+            && (self.room() > PIECES_MAX / 8 || reach >= size - range.start)
+            && (self.sources.len() < LENDERS_MAX / 2 || self.sources.contains(&file));
+        if fits {
+            self.end(own);
+            self.sources.insert(file);
+            self.parts.push_back(Part::Borrowed(file, range));
+        }
+        fits
+    }
+
+    /// Appends the own bytes since the last call.
+    fn end(&mut self, own: Crc) {
+        if own.length > self.own.length {
+            self.parts.push_back(Part::Own(std::mem::replace(&mut self.own, own), own));
+        }
+    }
+
+    /// Ends the file and plans it.
+    pub fn plan(&mut self, own: Crc, catalog: &mut Catalog) -> Result<Plan, Lack> {
+        self.end(own);
+        self.find_sums(catalog)?;
+        let keeps = self.keeps(catalog)?;
+        let (limits, size) = (self.limits, total(&self.pieces).length);
+        let borrowed: u64 = lent_bytes(&self.pieces).iter().map(|(bytes, _)| bytes).sum();
+        let merged = self.merged(catalog)?;
+        // Only the version that reaches this depth is marked, not those that follow before the janitor comes.
+        let is_deep = [depth(&self.pieces), depth(&merged)] == [limits.depth_max / 2; 2];
+        let is_due = is_deep
+            || keeps > size.saturating_mul(limits.keeps_factor).saturating_add(limits.keeps_slack_bytes);
+        if borrowed <= limits.small_bytes
+            || (is_due && borrowed <= limits.copy_bytes_max)
+            || depth(&merged) > limits.depth_max
+        {
+            return Ok(self.copying(&self.pieces, &self.sources, own.length + borrowed, false));
+        }
+        Ok(self.copying(&merged, &self.gathered(&merged), keeps, is_due))
+    }
+
+    fn find_sums(&mut self, catalog: &mut Catalog) -> Result<(), Lack> {
+        while !self.parts.is_empty() {
+            let (mut needs, mut found, start) = (Needs::default(), Vec::new(), Crc::default());
+            for part in self.parts.iter().take(PARTS_AT_ONCE) {
+                let (source, before, end, depth) = match *part {
+                    Part::Own(from, to) => (Source::Own, from, to, 0),
+                    Part::Zeros(length) => (Source::Zeros, start, Crc::of_zeros(length), 0),
+                    Part::Borrowed(file, ref range) => {
+                        let from = needs.note(catalog.sum(file, range.start))?;
+                        let to = needs.note(catalog.sum(file, range.end))?;
+                        let Some((from, to)) = from.zip(to) else { continue };
+                        (Source::Lender(file), from, to, catalog.file(file, 0)?.depth)
+                    }
+                };
+                found.push(Piece { start, sum: end.after(before), source, before, depth });
+            }
+            needs.none()?;
+            self.parts.drain(..found.len());
+            found.into_iter().for_each(|piece| push(&mut self.pieces, piece));
+            catalog.trim();
+        }
+        Ok(())
+    }
+
+    /// The new bytes, and what the sources keep. Copies are not counted, because they take the place of their lenders.
+    fn keeps(&self, catalog: &mut Catalog) -> Result<u64, Lack> {
+        self.sources.iter().try_fold(self.own.length + VERSION_BYTES, |keeps, &source| {
+            let known = catalog.file(source, 0)?;
+            let counted = known.composition.filter(|sums| !sums.restripe);
+            Ok(keeps.saturating_add(counted.map_or(known.sum.length, |sums| sums.keeps)))
+        })
+    }
+
+    /// Rule 1.
+    fn merged(&mut self, catalog: &mut Catalog) -> Result<Vec<Piece>, Lack> {
+        let mut pieces = self.pieces.clone();
+        for _ in 0..HOPS_MAX {
+            let Some((_, lender)) = lent_bytes(pieces.iter().filter(|piece| piece.depth > 0)).pop() else {
+                break;
+            };
+            let is_lent = |piece: &Piece| piece.source == Source::Lender(lender) && piece.depth > 0;
+            let ranges = Vec::from_iter(pieces.iter().filter(|piece| is_lent(piece)).map(Piece::in_source));
+            let known = catalog.file(lender, ranges.iter().map(|range| range.end).max().unwrap_or(0))?;
+            if known.depth == 0 {
+                // It has been restriped.
+                pieces.iter_mut().filter(|piece| is_lent(piece)).for_each(|piece| piece.depth = 0);
+                continue;
+            }
+            if known.composition.is_some_and(|sums| sums.restripe) {
+                // The chain ends here once the janitor has come, which may have happened.
+                if !self.refreshed.insert(lender) {
+                    break;
+                }
+                catalog.files.remove(&lender);
+                continue;
+            }
+            let taken: usize = ranges.iter().map(|range| touched(&known.pieces, range).len()).sum();
+            if known.pieces.len().ilog2() > pieces.len().ilog2()
+                || pieces.len() - ranges.len() + taken > self.limits.merged_pieces_max
+            {
+                break;
+            }
+            let merged = take_over(&pieces, is_lent, &known.pieces);
+            if lent_bytes(&merged).len() > LENDERS_MAX / 2 {
+                break;
+            }
+            pieces = merged;
+        }
+        Ok(pieces)
+    }
+
+    /// Rule 2: the lenders whose bytes are copied.
+    fn gathered(&self, pieces: &[Piece]) -> BTreeSet<InodeId> {
+        let (lent, mut copied, mut count) = (lent_bytes(pieces), 0, 0);
+        for (index, (bytes, _)) in lent.iter().enumerate() {
+            copied += bytes;
+            if copied <= self.limits.copy_bytes_max && bytes * self.limits.gather <= self.own.length + copied
+            {
+                count = index + 1;
+            }
+        }
+        lent[..count].iter().map(|&(_, lender)| lender).collect()
+    }
+
+    fn copying(&self, pieces: &[Piece], copied: &BTreeSet<InodeId>, keeps: u64, restripe: bool) -> Plan {
+        let (direct, own) = (self.pieces.clone(), self.own);
+        let mut plan = Plan { pieces: Vec::new(), direct, copies: Vec::new(), own, keeps, restripe };
+        for &(mut piece) in pieces {
+            if let Some(lender) = piece.lender().filter(|lender| copied.contains(lender)) {
+                plan.copies.push((lender, piece.in_source()));
+                piece = Piece { source: Source::Own, before: plan.own, depth: 0, ..piece };
+                plan.own = plan.own.then(piece.sum);
+            }
+            push(&mut plan.pieces, piece);
+        }
+        plan
+    }
+}
+
+/// Replaces the pieces of one lender by what that lender has there.
+fn take_over(pieces: &[Piece], is_lent: impl Fn(&Piece) -> bool, of_lender: &[Piece]) -> Vec<Piece> {
+    let mut merged = Vec::new();
+    for piece in pieces {
+        if !is_lent(piece) {
+            push(&mut merged, *piece);
+            continue;
+        }
+        for mut part in between(of_lender, piece.before, piece.before.then(piece.sum)) {
+            if part.source == Source::Own {
+                // By its contents, which stay if the lender is restriped.
+                part = Piece { source: piece.source, before: part.start, depth: 0, ..part };
+            }
+            push(&mut merged, part);
+        }
+    }
+    merged
+}
+
+impl Plan {
+    /// The ranges that the writer must append to the file's own spans, in this order.
+    pub fn copies(&self) -> &[(InodeId, Range<u64>)] {
+        &self.copies
+    }
+
+    /// Checks the own spans after the copies.
+    pub fn check(&self, own: Crc) -> Result<(), PieceError> {
+        if own == self.own { Ok(()) } else { Err(PieceError::Copied) }
+    }
+
+    /// The contents, if `own` has all of them. A writer that has sent nothing yet stores these instead, and needs no pieces.
+    pub fn plain(&self, own: &[u8]) -> Option<BytesMut> {
+        let is_all = own.len() as u64 == self.own.length
+            && self.pieces.iter().all(|piece| piece.source == Source::Own);
+        is_all.then(|| {
+            let mut contents = BytesMut::with_capacity(own.len());
+            for range in self.pieces.iter().map(Piece::in_source) {
+                contents.extend_from_slice(&own[range.start as usize..range.end as usize]);
+            }
+            contents
+        })
+    }
+}

@@ -1,0 +1,131 @@
+//! The CRC of a file up to any offset. It follows from those of pieces, spans and cells; only a cut inside a cell reads that cell.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use eggs_proto::InodeId;
+
+use super::catalog::{KnownFile, SPANS_MAX};
+use super::{Catalog, HOPS_MAX, Lack, Need, PieceError, Source, SpanRange, touched};
+use crate::crc::{Crc, join};
+use crate::span::{Body, StoredSpan};
+
+/// The CRC up to each page of a cell that was read is remembered, because databases will cut there next.
+const PAGE_BYTES: u64 = 4096;
+
+/// A cell that must be read, because the CRC of a part of it is needed.
+#[derive(Debug, Clone)]
+pub struct CutCell {
+    pub bytes: SpanRange,
+    /// The file's spans before the cell.
+    pub(super) before: Crc,
+    pub(super) cuts: BTreeSet<u64>,
+    /// Offsets in the spans mean something else once the file has lost its pieces.
+    has_pieces: bool,
+}
+
+impl Catalog {
+    /// The CRC of the first `length` bytes of a file.
+    pub fn sum(&mut self, file: InodeId, length: u64) -> Result<Crc, Lack> {
+        self.sum_after(0, file, length)
+    }
+
+    fn sum_after(&mut self, hops: u32, file: InodeId, length: u64) -> Result<Crc, Lack> {
+        let known = self.file(file, length)?;
+        if length == known.sum.length {
+            return Ok(known.sum);
+        }
+        let Some(&piece) = touched(&known.pieces, &(length..length + 1)).first() else {
+            return known.sum_of_spans(file, length);
+        };
+        let inside = length - piece.start.length;
+        let in_source = piece.before.length + inside;
+        Ok(piece.start.then(match piece.source {
+            _ if inside == 0 => Crc::default(),
+            Source::Zeros => Crc::of_zeros(inside),
+            Source::Own => known.sum_of_spans(file, in_source)?.after(piece.before),
+            Source::Lender(_) if hops == HOPS_MAX => return Err(PieceError::TooDeep.into()),
+            Source::Lender(lender) => self.sum_after(hops + 1, lender, in_source)?.after(piece.before),
+        }))
+    }
+
+    /// Adds the answer to [`Need::Cell`]: all of [`CutCell::bytes`].
+    pub fn add_cell(&mut self, mut cell: CutCell, bytes: &[u8]) {
+        let known = self.files.get_mut(&cell.bytes.file);
+        let Some(known) = known.filter(|known| known.composition.is_some() == cell.has_pieces) else {
+            return;
+        };
+        let (start, end) = (cell.before.length, cell.before.length + bytes.len() as u64);
+        cell.cuts
+            .extend((start.div_ceil(PAGE_BYTES)..end.div_ceil(PAGE_BYTES)).map(|page| page * PAGE_BYTES));
+        self.added += cell.cuts.len() * size_of::<Crc>();
+        let (mut crc, mut from) = (crc32fast::Hasher::new_with_initial(cell.before.value), 0);
+        for &cut in cell.cuts.range(..end) {
+            let to = (cut - start) as usize;
+            crc.update(&bytes[from..to]);
+            known.cuts.insert(cut, crc.clone().finalize());
+            from = to;
+        }
+    }
+}
+
+impl KnownFile {
+    /// The CRC of the first `length` bytes of the spans, which have more.
+    fn sum_of_spans(&mut self, file: InodeId, length: u64) -> Result<Crc, Lack> {
+        if let Some(&crc) = self.cuts.get(&length) {
+            return Ok(Crc::new(crc, length));
+        }
+        loop {
+            let passed = self.span_ends.partition_point(|end| end.length <= length);
+            let before = self.span_ends[..passed].last().copied().unwrap_or_default();
+            if before.length == length {
+                return Ok(before);
+            }
+            let span = self.span(file, before.length)?;
+            if span.offset != before.length {
+                // The file was restriped, and is cut elsewhere now.
+                self.span_ends.clear();
+                self.spans.clear();
+            } else if length < span.end() {
+                return self.sum_in_span(file, span, before, length);
+            } else {
+                self.span_ends.truncate(passed);
+                self.span_ends.push(before.then(Crc::new(span.crc, span.size.into())));
+                if self.spans.len() > SPANS_MAX {
+                    self.spans.remove(&span.offset);
+                }
+            }
+        }
+    }
+
+    fn sum_in_span(
+        &self,
+        file: InodeId,
+        span: Arc<StoredSpan>,
+        before: Crc,
+        length: u64,
+    ) -> Result<Crc, Lack> {
+        let inside = (length - span.offset) as usize;
+        let (layout, blocks) = match &span.body {
+            Body::Zeros => return Ok(before.then(Crc::of_zeros(inside as u64))),
+            Body::Inline(bytes) => return Ok(before.then(Crc::of(&bytes[..inside]))),
+            Body::Blocks { layout, blocks } => (layout, blocks),
+        };
+        let (size, data) = (layout.cell_size(), layout.data());
+        let cells =
+            join((0..inside / size).map(|n| Crc::new(blocks[n % data].cell_crcs[n / data], size as u64)));
+        let before = before.then(cells);
+        if before.length == length {
+            return Ok(before);
+        }
+        let start = cells.length as u32;
+        let bytes = SpanRange { file, range: start..span.size.min(start + size as u32), span };
+        Err(Need::Cell(CutCell {
+            bytes,
+            before,
+            cuts: [length].into(),
+            has_pieces: self.composition.is_some(),
+        })
+        .into())
+    }
+}
