@@ -128,6 +128,11 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::Expired, reason, .. } if *reason == ended)
     }
 
+    /// Whether a file was purged from which another one takes bytes.
+    pub(crate) fn is_lender_gone(&self) -> bool {
+        matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::NoLender.to_string())
+    }
+
     /// Whether the cluster did not answer in time. A change may or may not have happened.
     pub fn is_unreachable(&self) -> bool {
         matches!(self, ClientError::Unreachable { .. })
@@ -227,6 +232,7 @@ impl ClientError {
             E::TooMany => return ClientError::refused(Refusal::TooLarge, shortened(&error.message), path),
             E::Changed => Refusal::Changed,
             E::Locked | E::Busy => Refusal::Busy,
+            E::NoLender => Refusal::Other,
             E::NoAttribute => Refusal::NoAttribute,
             E::NotOwned => Refusal::NotOwned,
             E::IsRoot => Refusal::IsRoot,

@@ -41,7 +41,7 @@ pub use contents::new_entry::NewEntry;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;
 pub use contents::read_many::{ManyReader, ReadFile};
 pub use contents::reader::stream::FileStream;
-pub use contents::reader::{Beginning, FileReader};
+pub use contents::reader::{Beginning, FileReader, Piece};
 pub use contents::span_reader::{FetchEnd, FetchTold};
 pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;

@@ -70,6 +70,28 @@ impl StoredSpan {
         Ok(StoredSpan { offset, size, crc, storage_class, body })
     }
 
+    pub fn to_wire(&self) -> pb::Span {
+        let StoredSpan { offset, size, crc, storage_class, ref body } = *self;
+        let span = pb::Span { offset, size, crc, storage_class: storage_class.into(), ..pb::Span::default() };
+        let (layout, blocks) = match body {
+            Body::Zeros => return span,
+            Body::Inline(bytes) => return pb::Span { inline: bytes.clone(), ..span },
+            Body::Blocks { layout, blocks } => (layout, blocks),
+        };
+        let blocks = blocks.iter().map(|block| pb::Block {
+            block_service: block.service.0,
+            block: block.block.0,
+            crc: block.crc,
+            cell_crcs: block.cell_crcs.clone(),
+        });
+        let [data, parity, stripes, cell_size] =
+            [layout.data(), layout.parity(), layout.stripes(), layout.cell_size()].map(|n| n as u32);
+        pb::Span {
+            blocks: Some(pb::Blocks { data, parity, stripes, cell_size, blocks: blocks.collect() }),
+            ..span
+        }
+    }
+
     /// The offset of the first byte after the span.
     pub fn end(&self) -> u64 {
         self.offset + u64::from(self.size)
@@ -148,7 +170,7 @@ mod tests {
 
     #[test]
     fn sound_spans_are_taken() {
-        assert!(StoredSpan::from_wire(in_blocks()).is_ok());
+        assert_eq!(StoredSpan::from_wire(in_blocks()).unwrap().to_wire(), in_blocks());
         assert_eq!(StoredSpan::from_wire(zeros(0, 1)).unwrap().body, Body::Zeros);
         let inline = Bytes::from_static(b"abc");
         let span = pb::Span { size: 3, storage_class: 1, inline: inline.clone(), ..pb::Span::default() };

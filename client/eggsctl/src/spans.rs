@@ -1,8 +1,8 @@
-//! Spans and the disks of their blocks, as `stat`, `why` and `verify` print them.
+//! Pieces, spans and the disks of their blocks, as `stat`, `why` and `verify` print them.
 
-use eggs_client::Span;
+use eggs_client::{Piece, Span};
 use eggs_proto::pb::Block;
-use eggs_proto::{BlockServiceId, flags};
+use eggs_proto::{BlockServiceId, InodeId, flags};
 use eggs_trees::Disks;
 use serde_json::{Value, json};
 
@@ -28,6 +28,31 @@ pub fn json_block(disks: &Disks, service: u64, block: u64) -> Value {
         "failure_domain": disk.map(|disk| &disk.failure_domain),
         "path": disk.map(|disk| &disk.path),
         "flags": disk.map(|disk| flags::names(disk.flags)),
+    })
+}
+
+/// `hole`, `own` or the lender.
+fn piece_source(file: InodeId, piece: &Piece) -> String {
+    match piece.source {
+        None => "hole".to_owned(),
+        Some((source, _)) if source == file => "own".to_owned(),
+        Some((lender, _)) => lender.to_string(),
+    }
+}
+
+pub fn piece_line(file: InodeId, piece: &Piece) -> String {
+    let Piece { offset, size, crc, source, .. } = piece;
+    let at = source.map(|(_, offset)| format!(" source_offset={offset}")).unwrap_or_default();
+    format!("piece offset={offset} size={size} crc={crc:#010x} source={}{at}", piece_source(file, piece))
+}
+
+pub fn json_piece(file: InodeId, piece: &Piece) -> Value {
+    json!({
+        "offset": piece.offset,
+        "size": piece.size,
+        "crc": json_crc(piece.crc),
+        "source": piece_source(file, piece),
+        "source_offset": piece.source.map(|(_, offset)| offset),
     })
 }
 

@@ -1,6 +1,8 @@
 //! A file that is being written: its spans are placed, written and certified, and at last it gets its name
 //! (CL-4, CL-9).
 
+mod pieces;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -127,6 +129,10 @@ pub(crate) struct EdenFile {
     what: Arc<str>,
     attributes: NewAttributes,
     pub more: More,
+    /// Of a file with pieces: its size and CRC, and the pieces that go with its name.
+    pub last_pieces: Option<(Crc, pb::NewPieces)>,
+    /// It begins with all of the version that it replaces.
+    pub appends: bool,
     /// Size and CRC of the spans placed.
     sum: Crc,
     avoid: BTreeSet<u64>,
@@ -163,6 +169,8 @@ impl EdenFile {
             what,
             attributes,
             more: More::default(),
+            last_pieces: None,
+            appends: false,
             sum: Crc::default(),
             avoid: BTreeSet::new(),
             in_flight: None,
@@ -187,6 +195,11 @@ impl EdenFile {
         self.sum
     }
 
+    /// The size and CRC with which it is published.
+    fn contents(&self) -> Crc {
+        self.last_pieces.as_ref().map_or(self.sum, |(sum, _)| *sum)
+    }
+
     /// Whether the file exists on the cluster.
     pub fn has_begun(&self) -> bool {
         self.begun.is_some()
@@ -205,8 +218,8 @@ impl EdenFile {
         let certify = self.settle(spare).await?.or_else(|| self.certify.take());
         let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid);
         let reply = match &self.begun {
-            None => self.begin(Some(new)).await?,
-            Some(_) => self.extend(certify, Some(new)).await?,
+            None => self.begin(Some(new), Vec::new()).await?,
+            Some(_) => self.extend(pb::ExtendEden { certify, span: Some(new), ..Default::default() }).await?,
         };
         let machine = new_blocks.map(|new_blocks| WriteSpan::new(&new_blocks, &reply.blocks));
         self.write(span, machine.transpose().map_err(ClientError::protocol)?);
@@ -232,14 +245,14 @@ impl EdenFile {
         self.in_flight = writing.map(|writing| (offset, writing));
     }
 
-    async fn begin(&mut self, first: Option<pb::NewSpan>) -> Result<pb::EdenReply> {
+    async fn begin(&mut self, first: Option<pb::NewSpan>, lenders: Vec<u64>) -> Result<pb::EdenReply> {
         let start = write_op::Op::StartEden(pb::StartEden {
             directory: self.directory.0,
             attributes: Some(self.attributes),
             note: self.what.to_string(),
             span: first,
             more: self.more.with_name.clone(),
-            lenders: Vec::new(),
+            lenders,
         });
         let shard = self.directory.shard();
         let (results, begun) = Unpublished::begin(&self.client.shared, shard, vec![start]).await?;
@@ -249,14 +262,10 @@ impl EdenFile {
         Ok(reply)
     }
 
-    async fn extend(
-        &self,
-        certify: Option<pb::CertifySpan>,
-        span: Option<pb::NewSpan>,
-    ) -> Result<pb::EdenReply> {
+    async fn extend(&self, with: pb::ExtendEden) -> Result<pb::EdenReply> {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let asked = self.client.shared.elapsed();
-        let extend = pb::ExtendEden { file: file.0, cookie, certify, span, ..Default::default() };
+        let extend = pb::ExtendEden { file: file.0, cookie, ..with };
         let reply = self.client.shared.write_one(self.directory, write_op::Op::ExtendEden(extend)).await?;
         let reply = eden_reply(reply, &self.what)?;
         self.client.shared.keeper.lock().kept(file, asked);
@@ -266,7 +275,7 @@ impl EdenFile {
     /// Begins the file on the cluster if no span has done so, because nothing was written.
     async fn begin_if_empty(&mut self) -> Result<()> {
         if self.begun.is_none() {
-            self.begin(None).await?;
+            self.begin(None, Vec::new()).await?;
         }
         Ok(())
     }
@@ -289,7 +298,7 @@ impl EdenFile {
         let asked = self.client.shared.elapsed();
         let begun = Unpublished::again(&self.client.shared, file, cookie, asked)?;
         self.begun = Some((file, cookie, begun));
-        self.extend(None, None).await?;
+        self.extend(pb::ExtendEden::default()).await?;
         let (_, told) = self.stat().await?;
         self.sum = Crc::new(told.crc, told.size);
         let Some(span) = told.pending else { return Ok(None) };
@@ -357,9 +366,11 @@ impl EdenFile {
             directory: self.directory.0,
             name: name.clone(),
             replace: replace.to_wire(),
-            size: self.sum.length,
-            crc: self.sum.value,
+            size: self.contents().length,
+            crc: self.contents().value,
             expected,
+            pieces: self.last_pieces.clone().map(|(_, pieces)| pieces),
+            appends: self.appends && expected != 0,
             ..Default::default()
         }))
     }
@@ -391,8 +402,8 @@ impl EdenFile {
         given.map_err(|error| error.on(&self.what))?;
         Ok(Published {
             inode: file,
-            size: self.sum.length,
-            crc: self.sum.value,
+            size: self.contents().length,
+            crc: self.contents().value,
             created_at,
             replaced: optional(replaced),
         })

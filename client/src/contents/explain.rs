@@ -4,17 +4,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use eggs_client_core::crc::Crc;
 use eggs_proto::pb;
 
 use crate::Client;
-use crate::contents::reader::FileReader;
+use crate::contents::resolver::Resolver;
 use crate::contents::span_reader::{FetchTold, Listener};
 use crate::error::{ClientError, Result};
 use crate::link::hops::{self, Hop};
 use crate::types::{Metadata, Span};
-
-/// The size of one read. Its bytes are not kept.
-const STEP_BYTES: u64 = 8 << 20;
 
 /// How a read went.
 #[derive(Debug, Clone)]
@@ -25,7 +23,7 @@ pub struct Explanation {
     pub resolve_took: Duration,
     /// The requests that found the rest of its spans.
     pub mapped: Vec<Hop>,
-    /// The spans that the range touches.
+    /// The spans that the range touches. Those of a file with [pieces](Client::pieces) may belong to its lenders, and have their offsets there.
     pub spans: Vec<Span>,
     /// The fetches, in the order in which they ended.
     pub fetches: Vec<FetchTold>,
@@ -54,18 +52,22 @@ impl Client {
         let file = file?;
         let resolve_took = began.elapsed();
         let end = offset.saturating_add(length).min(file.size());
-        let (spans, mapped) = hops::heard(self.spans(file.inode())).await;
-        let touched =
-            |span: &Span| span.offset < end && span.offset.saturating_add(span.size.into()) > offset;
-        let spans: Vec<Span> = spans?.into_iter().filter(touched).collect();
+        let mut resolver = file.resolver().clone();
+        let (found, mapped) = hops::heard(spans_and_steps(&resolver, offset.min(end)..end)).await;
+        let (spans, steps) = found?;
         let listener = Arc::new(Listener::new());
-        let heard = file.heard_by(&listener);
-        let began = Instant::now();
-        let (bytes, read) = read(&heard, &spans, offset..end).await;
+        resolver.reading.listener = Some(listener.clone());
+        let (began, mut sum, mut read) = (Instant::now(), Crc::default(), Ok(()));
+        for step in steps {
+            read = resolver.read_sum(step, &mut sum).await;
+            if read.is_err() {
+                break;
+            }
+        }
         let read_took = began.elapsed();
         let whole = offset == 0 && end == file.size();
         let (crc_right, failed) = match read {
-            Ok(crc) => (file.metadata().crc.filter(|_| whole).map(|expected| crc == expected), None),
+            Ok(()) => (file.metadata().crc.filter(|_| whole).map(|expected| sum.value == expected), None),
             Err(error) => (None, Some(error)),
         };
         let fetches = std::mem::take(&mut *listener.fetches.lock());
@@ -77,7 +79,7 @@ impl Client {
             mapped,
             spans,
             fetches,
-            bytes,
+            bytes: sum.length,
             read_took,
             crc_right,
             failed,
@@ -86,24 +88,16 @@ impl Client {
     }
 }
 
-/// How many bytes were read, and their CRC. No step crosses the end of a span, so the report covers every byte before a span
-/// that cannot be read.
-async fn read(file: &FileReader, spans: &[Span], range: Range<u64>) -> (u64, Result<u32>) {
-    let mut crc = crc32fast::Hasher::new();
-    let mut at = range.start;
-    for span in spans {
-        let end = span.offset.saturating_add(span.size.into()).min(range.end);
-        while at < end {
-            let step = (end - at).min(STEP_BYTES);
-            match file.read_exactly(at, step as usize).await {
-                Ok(bytes) if bytes.is_empty() => break,
-                Ok(bytes) => {
-                    crc.update(&bytes);
-                    at += bytes.len() as u64;
-                }
-                Err(error) => return (at - range.start, Err(error)),
-            }
-        }
+/// The spans that a range touches, and the steps in which it is read. In a file without pieces no step crosses the end of a span, so the
+/// report covers every byte before a span that cannot be read.
+async fn spans_and_steps(resolver: &Resolver, range: Range<u64>) -> Result<(Vec<Span>, Vec<Range<u64>>)> {
+    if resolver.has_pieces().await? {
+        let spans = resolver.spans(range.clone()).await?;
+        return Ok((spans.iter().map(|(_, span)| span.to_wire()).collect(), vec![range]));
     }
-    (at - range.start, Ok(crc.finalize()))
+    let with_step = |span: Span| {
+        let step = span.offset.max(range.start)..span.offset.saturating_add(span.size.into()).min(range.end);
+        (!step.is_empty()).then_some((span, step))
+    };
+    Ok(resolver.reading.client.spans(resolver.reading.file).await?.into_iter().filter_map(with_step).unzip())
 }

@@ -10,6 +10,7 @@ pub(crate) mod probes;
 pub(crate) mod put_many;
 pub(crate) mod read_many;
 pub(crate) mod reader;
+pub(crate) mod resolver;
 pub(crate) mod span_reader;
 pub(crate) mod span_writer;
 pub(crate) mod unpublished;

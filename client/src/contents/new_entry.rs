@@ -215,13 +215,16 @@ impl<'a> NewEntry<'a> {
         })
     }
 
-    /// A copy of the contents of a file of the cluster.
+    /// A copy of the contents of a file of the cluster. It is instant at any size if it [shares them](Directory::would_share).
     pub fn copy_of(mut self, source: &'a FileReader) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
             let (parent, name) = self.target.find().await?;
             self.size_hint = Some(source.size());
             let mut writer = self.writer_in(&parent, &name)?;
-            writer.write_copy(source, &mut self.progress).await?;
+            match parent.would_share(source).await? {
+                true => writer.write_range(source, 0..source.size(), &mut self.progress).await?,
+                false => writer.write_copy(source, &mut self.progress).await?,
+            }
             writer.finish().await
         })
     }

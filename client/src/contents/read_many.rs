@@ -8,8 +8,10 @@
 //! at most [`OPEN_AT_ONCE`] times 16 KiB.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use eggs_client_core::pieces::SpanRange;
 use eggs_client_core::read::{Damage, Fetch, ReadSpan, ReadStep};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::{StreamExt, stream};
@@ -19,7 +21,6 @@ use crate::batches::in_order;
 use crate::contents::put_many::SMALL_FILE_BYTES_MAX;
 use crate::contents::reader::join;
 use crate::error::{ClientError, Result};
-use crate::types::Metadata;
 use crate::{Client, FileReader, View};
 
 /// Files opened by one call.
@@ -115,13 +116,7 @@ impl Client {
     }
 
     fn opened(&self, inode: InodeId, opened: pb::Opened) -> Result<FileReader> {
-        let what = format!("inode {inode}");
-        if let Some(error) = opened.error {
-            return Err(ClientError::from_shard(&error, what));
-        }
-        let attributes = opened.attributes.ok_or_else(|| ClientError::not_found(&what))?;
-        let metadata = Metadata::from_wire(inode, attributes)?;
-        FileReader::new(self, metadata, opened.spans, opened.all_spans, &what)
+        FileReader::new(self, inode, opened, &format!("inode {inode}"), Arc::default())
     }
 
     /// The contents of files of one window.
@@ -145,10 +140,9 @@ impl Client {
         let begin = |file: &Result<FileReader>| {
             let file = file.as_ref().ok().filter(|file| file.size() <= SMALL_FILE_BYTES_MAX)?;
             let first = spans.len();
-            for span in file.known_spans()? {
-                let whole = 0..span.size;
-                let machine = ReadSpan::new(span, whole, self.shared.standing(), self.shared.turn());
-                let mut span = BatchedSpan { file: file.inode(), machine, bytes: None };
+            for SpanRange { file, span, range } in file.known_spans()? {
+                let machine = ReadSpan::new(span, range, self.shared.standing(), self.shared.turn());
+                let mut span = BatchedSpan { file, machine, bytes: None };
                 while let Some(Fetch { id, service, block, offset, length, .. }) = span.poll(self) {
                     fetches.push((spans.len(), id));
                     ranges.push(pb::BlockRange { block_service: service.0, block: block.0, offset, length });

@@ -1,45 +1,37 @@
 //! Reading files: ranges, streams, whole files (CL-1, CL-2, CL-3).
 
 mod ahead;
+mod pieces;
 mod resume;
 pub(crate) mod stream;
 
 use futures_util::future::BoxFuture;
-use std::collections::BTreeMap;
 use std::fs::File;
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
-use eggs_client_core::span::{StoredSpan, check_page};
+use eggs_client_core::pieces::{Catalog, SpanRange};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, ShardError, Time, pb};
-use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::contents::reader::ahead::Ahead;
 use crate::contents::reader::stream::FileStream;
-use crate::contents::span_reader::{Listener, SpanReader, Wanted};
+use crate::contents::resolver::{EXTENTS_MAX, Resolver};
+use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::by_path::check_name;
+use crate::names::by_path::{check_name, optional};
 use crate::names::path::Path;
 use crate::names::view::{DirectoryView, View};
 use crate::names::walk::{Start, Want};
 use crate::types::{Metadata, Span};
 use crate::{Client, Directory};
 
+pub use pieces::Piece;
 pub use resume::Beginning;
-
-/// The most spans that are remembered of one file. These are the latest ones that were used.
-const SPANS_MAX: usize = 2048;
-/// How often a read looks up a span again because its blocks have moved.
-const MOVES_MAX: u32 = 8;
-/// Spans of one `read_at` fetched at the same time.
-const SPANS_IN_FLIGHT: usize = 4;
 
 /// An open file. Files never change, so it always reads the same version, whatever happens to the name.
 #[derive(Debug, Clone)]
@@ -49,9 +41,9 @@ pub struct FileReader {
 
 #[derive(Debug)]
 pub(crate) struct Open {
-    pub reading: SpanReader,
+    resolver: Resolver,
     pub metadata: Metadata,
-    spans: Mutex<BTreeMap<u64, Arc<StoredSpan>>>,
+    grows_from: InodeId,
     ahead: Ahead,
     /// When the file was held for the last time, or opened. `None` if it must be held at once.
     held: Mutex<Option<Instant>>,
@@ -74,10 +66,7 @@ impl Client {
         Box::pin(async move {
             let want = Want { at, attributes: true, spans: true, follow: true, ..Want::default() };
             let walked = self.walk(start, path, want, what).await?;
-            let (spans, all) = (walked.spans, walked.all_spans);
-            let attributes = walked.attributes.ok_or_else(|| ClientError::not_found(what))?;
-            let metadata = Metadata::from_wire(walked.inode, attributes)?;
-            let reader = FileReader::new(self, metadata, spans, all, what)?;
+            let reader = FileReader::new(self, walked.inode, walked.opened(), what, Arc::default())?;
             if !at.is_unset() {
                 // What was there then may have been deleted long ago, and be collected at any moment.
                 *reader.open.held.lock() = None;
@@ -92,7 +81,8 @@ impl Client {
         self.at(Time::ZERO).open_inode(file).await
     }
 
-    /// All spans of a file, which say how it is stored.
+    /// All spans of a file, which say how it is stored. Those of a file with [pieces](Client::pieces) have only the bytes that it does
+    /// not borrow.
     pub async fn spans(&self, file: InodeId) -> Result<Vec<Span>> {
         self.spans_of(file, false).await
     }
@@ -102,7 +92,7 @@ impl Client {
             let mut spans: Vec<Span> = Vec::new();
             let mut offset = 0;
             loop {
-                let page = pb::GetSpans { file: file.0, offset, limit: 256, in_writing, knows_pieces: false };
+                let page = pb::GetSpans { file: file.0, offset, limit: 256, in_writing, knows_pieces: true };
                 let pb::GetSpansReply { spans: page, more, .. } = self.shared.ask_about(file, page).await?;
                 let end = page.last().map(|span| span.offset.saturating_add(span.size.into()));
                 match end {
@@ -154,11 +144,10 @@ impl Directory {
         let path = Path::default().join(check_name(name.as_ref(), &what)?);
         let want = Want { attributes: true, spans: true, ..Want::default() };
         let walked = self.client.walk(&self.start(), path, want, &what).await?;
-        let (spans, all) = (walked.spans, walked.all_spans);
-        let attributes = walked.attributes.ok_or_else(|| ClientError::not_found(&what))?;
+        let attributes = walked.attributes.clone().ok_or_else(|| ClientError::not_found(&what))?;
         let metadata = Metadata::from_wire(walked.inode, attributes)?;
         let reader = match metadata.is_file() {
-            true => FileReader::new(&self.client, metadata.clone(), spans, all, &what).ok(),
+            true => FileReader::new(&self.client, walked.inode, walked.opened(), &what, Arc::default()).ok(),
             false => None,
         };
         Ok((metadata, reader))
@@ -168,11 +157,17 @@ impl Directory {
 impl FileReader {
     pub(crate) fn new(
         client: &Client,
-        metadata: Metadata,
-        spans: Vec<pb::Span>,
-        all: bool,
+        inode: InodeId,
+        opened: pb::Opened,
         what: &str,
+        catalog: Arc<Mutex<Catalog>>,
     ) -> Result<FileReader> {
+        if let Some(error) = &opened.error {
+            return Err(ClientError::from_shard(error, what));
+        }
+        let attributes = opened.attributes.clone().ok_or_else(|| ClientError::not_found(what))?;
+        let grows_from = optional(attributes.grows_from).unwrap_or(inode);
+        let metadata = Metadata::from_wire(inode, attributes)?;
         if metadata.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, what));
         }
@@ -180,26 +175,38 @@ impl FileReader {
             let reason = format_args!("a {special} has no contents");
             return Err(ClientError::refused(Refusal::Invalid, reason, what));
         }
-        let checked = check_page(spans, 0, false, metadata.size, all);
-        let checked = checked.map_err(|error| ClientError::Corrupt {
-            file: metadata.inode,
-            path: what.to_owned(),
-            what: error.to_string(),
-        })?;
-        let spans = checked.into_iter().map(|span| (span.offset, Arc::new(span))).collect();
-        let reading = SpanReader::new(client, metadata.inode, what);
+        let reading = SpanReader::new(client, inode, what);
+        catalog.lock().add_file(inode, opened).map_err(|error| reading.corrupt(error.to_string()))?;
         // What is there now is kept for an hour after it is deleted.
         let held = Mutex::new(Some(Instant::now()));
-        let open = Open { reading, metadata, spans: Mutex::new(spans), ahead: Ahead::default(), held };
+        let open = Open {
+            resolver: Resolver { reading, catalog },
+            metadata,
+            grows_from,
+            ahead: Ahead::default(),
+            held,
+        };
         Ok(FileReader { open: Arc::new(open) })
     }
 
-    /// All its spans, when they came with it.
-    pub(crate) fn known_spans(&self) -> Option<Vec<Arc<StoredSpan>>> {
-        let spans = self.open.spans.lock();
-        let whole = spans.values().next_back().map_or(0, |span| span.end()) == self.size();
-        let first = spans.keys().next().copied().unwrap_or_default();
-        (whole && first == 0).then(|| spans.values().cloned().collect())
+    /// Where all its bytes are, if that came with it and it has no holes.
+    pub(crate) fn known_spans(&self) -> Option<Vec<SpanRange>> {
+        let extents =
+            self.open.resolver.catalog.lock().extents(&[(self.inode(), 0..self.size())], EXTENTS_MAX);
+        let extents = extents.ok().filter(|extents| extents.len() < EXTENTS_MAX)?;
+        extents.iter().map(|extent| extent.stored().cloned()).collect()
+    }
+
+    /// Also holds the file.
+    pub(crate) fn resolver(&self) -> &Resolver {
+        self.open.hold();
+        &self.open.resolver
+    }
+
+    /// The first of a line of versions in which each [only appends](crate::FileWriter::only_appends) to the one before. It may be this
+    /// file. Of two versions of one line, the longer begins with the shorter.
+    pub fn grows_from(&self) -> InodeId {
+        self.open.grows_from
     }
 
     pub fn metadata(&self) -> &Metadata {
@@ -218,13 +225,6 @@ impl FileReader {
     /// for longer needs this. Sends no request if the last one was less than half an hour ago.
     pub fn hold(&self) {
         self.open.hold();
-    }
-
-    /// The same file, with a record of its fetches.
-    pub(crate) fn heard_by(&self, listener: &Arc<Listener>) -> FileReader {
-        let mut open = self.open.twin();
-        open.reading.listener = Some(listener.clone());
-        FileReader { open: Arc::new(open) }
     }
 
     /// Up to `length` bytes at `offset`; fewer only at the end of the file. If reads continue where the last
@@ -247,25 +247,18 @@ impl FileReader {
     /// Nothing but the cells needed.
     pub(crate) async fn read_exactly(&self, offset: u64, length: usize) -> Result<Bytes> {
         let end = offset.saturating_add(length as u64).min(self.size());
-        let mut parts = Vec::new();
-        let mut at = offset;
-        while at < end {
-            let span = self.open.span(at).await?;
-            let to = span.end().min(end);
-            parts.push((span, at..to));
-            at = to;
-        }
-        let reads = futures_util::stream::iter(parts)
-            .map(|(span, range)| async move { self.open.read(&span, range).await });
-        Ok(join(reads.buffered(SPANS_IN_FLIGHT).try_concat().await?))
+        self.resolver().read(offset.min(end)..end).await.map(join)
     }
 
     /// The whole file; `Invalid` if it is longer than `limit`.
     pub fn read_all<'a>(&'a self, limit: u64) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             if self.size() > limit {
-                let words =
-                    format!("{}: {} bytes exceed the limit of {limit}", self.open.reading.what, self.size());
+                let words = format!(
+                    "{}: {} bytes exceed the limit of {limit}",
+                    self.open.resolver.reading.what,
+                    self.size()
+                );
                 return Err(ClientError::Invalid(words));
             }
             let mut stream = self.stream(0);
@@ -316,9 +309,9 @@ impl Open {
     /// The same file, opened once more.
     pub fn twin(&self) -> Open {
         Open {
-            reading: self.reading.clone(),
+            resolver: self.resolver.clone(),
             metadata: self.metadata.clone(),
-            spans: Mutex::new(self.spans.lock().clone()),
+            grows_from: self.grows_from,
             ahead: Ahead::default(),
             held: Mutex::new(*self.held.lock()),
         }
@@ -329,53 +322,21 @@ impl Open {
         let mut held = self.held.lock();
         // Nothing is collected before all hosts are upgraded.
         if held.is_some_and(|held| held.elapsed() < HOLD / 2)
-            || !self.reading.client.shared.map().has_level_past
+            || !self.resolver.reading.client.shared.map().has_level_past
         {
             return;
         }
         *held = Some(Instant::now());
-        let (client, file) = (self.reading.client.clone(), self.metadata.inode);
-        self.reading.client.shared.tasks.spawn(async move {
+        let (client, file) = (self.resolver.reading.client.clone(), self.metadata.inode);
+        self.resolver.reading.client.shared.tasks.spawn(async move {
             if let Err(error) = client.hold_files(&[file]).await {
                 tracing::debug!(%file, %error, "the file is not held, so it may be collected while it is read");
             }
         });
     }
 
-    /// The span that contains `offset`, which is inside the file.
-    pub async fn span(&self, offset: u64) -> Result<Arc<StoredSpan>> {
-        self.hold();
-        let known = {
-            let mut spans = self.spans.lock();
-            if self.reading.moved.swap(false, Ordering::Relaxed) {
-                spans.clear();
-            }
-            spans.range(..=offset).next_back().map(|(_, span)| span.clone())
-        };
-        if let Some(span) = known.filter(|span| offset < span.end()) {
-            return Ok(span);
-        }
-        let (page, more) = self
-            .reading
-            .client
-            .span_page(self.metadata.inode, offset)
-            .await
-            .map_err(|error| error.on(&self.reading.what))?;
-        let corrupt = |what: String| self.corrupt(what);
-        let page = check_page(page, offset, true, self.metadata.size, !more)
-            .map_err(|error| corrupt(error.to_string()))?;
-        let page: Vec<Arc<StoredSpan>> = page.into_iter().map(Arc::new).collect();
-        let first = page.first().cloned().ok_or_else(|| corrupt(format!("no span holds byte {offset}")))?;
-        let mut spans = self.spans.lock();
-        if spans.len() + page.len() > SPANS_MAX {
-            spans.clear();
-        }
-        spans.extend(page.into_iter().map(|span| (span.offset, span)));
-        Ok(first)
-    }
-
     pub fn corrupt(&self, what: String) -> ClientError {
-        self.reading.corrupt(what)
+        self.resolver.reading.corrupt(what)
     }
 
     /// Every cell was checked before. This checks that they are the whole file, in the right order.
@@ -385,29 +346,6 @@ impl Open {
             return Err(self.corrupt(format!("the file's CRC is {found:#010x}, not {expected:#010x}")));
         }
         Ok(())
-    }
-
-    /// `range` is a range of the file, inside the span.
-    pub async fn read(&self, span: &Arc<StoredSpan>, range: Range<u64>) -> Result<Vec<Bytes>> {
-        let (mut span, mut pieces) = (Arc::clone(span), Vec::new());
-        let (mut at, mut moves) = (range.start, 0);
-        loop {
-            let to = span.end().min(range.end);
-            let within = (at - span.offset) as u32..(to - span.offset) as u32;
-            match self.reading.read(&span, Wanted::Bytes(within)).await? {
-                Some(read) => {
-                    pieces.extend(read);
-                    at = to;
-                }
-                None if moves < MOVES_MAX => moves += 1,
-                None => return Err(self.corrupt(format!("the blocks at {at} keep moving"))),
-            }
-            if at >= range.end {
-                return Ok(pieces);
-            }
-            // It may be cut into other spans by now.
-            span = self.span(at).await?;
-        }
     }
 }
 

@@ -82,6 +82,10 @@ impl Listener {
 pub(crate) struct SpanReader {
     pub client: Client,
     pub file: InodeId,
+    /// The file is read for one that borrows from it. So if it is gone, the bytes are elsewhere.
+    pub is_lender: bool,
+    /// Whether the registry is told of bad blocks.
+    pub reports: bool,
     /// The path, for messages.
     pub what: Arc<str>,
     pub listener: Option<Arc<Listener>>,
@@ -117,6 +121,8 @@ impl SpanReader {
         SpanReader {
             client: client.clone(),
             file,
+            is_lender: false,
+            reports: true,
             what: what.into(),
             listener: None,
             moved: Arc::default(),
@@ -185,7 +191,8 @@ impl SpanReader {
     async fn find_out(&self, span: &StoredSpan, missing: &[BadBlock]) -> Result<bool> {
         let Body::Blocks { blocks, .. } = &span.body else { return Ok(false) };
         let page = match self.client.span_page(self.file, span.offset).await {
-            Ok((page, _)) => page,
+            Ok(page) => page.spans,
+            Err(error) if error.is_not_found() && self.is_lender => Vec::new(),
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                 return Err(error.on(&self.what));
             }
@@ -197,9 +204,15 @@ impl SpanReader {
         if moved {
             self.moved.store(true, Ordering::Relaxed);
         } else {
-            missing.iter().for_each(|bad| self.client.shared.report(self.file, bad));
+            missing.iter().for_each(|bad| self.report(bad));
         }
         Ok(moved)
+    }
+
+    fn report(&self, bad: &BadBlock) {
+        if self.reports {
+            self.client.shared.report(self.file, bad);
+        }
     }
 
     async fn read_once(&self, span: &Arc<StoredSpan>, wanted: &Wanted) -> Result<Attempt> {
@@ -224,7 +237,7 @@ impl SpanReader {
                 Some(ReadStep::Report(bad)) if bad.damage == Damage::Missing => missing.push(bad),
                 Some(ReadStep::Report(bad)) => {
                     told.corrupt(&bad);
-                    shared.report(self.file, &bad);
+                    self.report(&bad);
                 }
                 Some(ReadStep::Done(bytes)) => {
                     shared.counters.reconstructions.add(machine.has_reconstructed().into());

@@ -12,23 +12,26 @@ use eggs_client_core::crc::Crc;
 use eggs_client_core::read::{BadBlock, Damage, Fetch, FetchFailure, take_bytes};
 use eggs_client_core::span::{Body, StoredBlock, StoredSpan, check_page};
 use eggs_client_core::verify::{VerifySpan, Wrong};
-use eggs_proto::{BlockId, BlockServiceId, InodeId};
+use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardError, pb};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::sleep;
 
 use crate::Client;
 use crate::error::{ClientError, Result};
+use crate::types::Metadata;
 
 /// Bytes fetched at once of all blocks of a span together.
 const ROUND_BYTES: usize = 16 << 20;
 /// How often to ask a block service that does not answer, with pauses in between.
 const TRIES: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(250);
+/// Borrowers that the report of a lost file names.
+const BORROWERS_NAMED_MAX: u32 = 16;
 
 /// Something wrong with a file.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// The offset of the span; `None` if the finding is about the whole file.
+    /// The offset of the span in the file that has it, which may be a lender; `None` if the finding is about the whole file.
     pub span: Option<u64>,
     /// The index of the block in the span, its block service, and its id; `None` if the finding is about the
     /// whole span.
@@ -72,42 +75,116 @@ impl Client {
                 return Err(ClientError::Invalid(format!("inode {file} is not a file")));
             }
             let mut verified = Verified::default();
-            let spans = check_page(self.spans(file).await?, 0, false, metadata.size, true);
-            let spans = match spans {
-                Ok(spans) => spans,
-                Err(error) => {
-                    verified.lost = true;
-                    verified.note(None, None, "crc", error.to_string());
-                    return Ok(verified);
+            let checked = match self.pieces(file).await {
+                Ok(pieces) if pieces.is_empty() => {
+                    self.verify_plain(&metadata, report, &mut verified, progress).await
                 }
+                Ok(_) => self.verify_pieces(file, report, &mut verified, progress).await,
+                Err(error) => Err(error),
             };
-            let mut sum = Crc::default();
-            for span in spans {
-                sum = sum.then(Crc::new(span.crc, span.size.into()));
-                let span = Arc::new(span);
-                verified.spans += 1;
-                match &span.body {
-                    Body::Zeros if span.crc != Crc::of_zeros(span.size.into()).value => {
-                        verified.note(Some(&span), None, "crc", "its CRC does not match zeros".to_owned());
-                    }
-                    Body::Inline(bytes) if crc32fast::hash(bytes) != span.crc => {
-                        verified.lost = true;
-                        verified.note(Some(&span), None, "crc", "its inline bytes are corrupt".to_owned());
-                    }
-                    Body::Zeros | Body::Inline(_) => {}
-                    Body::Blocks { .. } => self.verify_span(file, &span, report, &mut verified).await,
+            match checked {
+                Ok(Some(found)) if Some(found) != metadata.crc => {
+                    let expected = metadata.crc.unwrap_or_default();
+                    let words =
+                        format!("the file's CRC is {expected:#010x}, that of its spans {found:#010x}");
+                    verified.note(None, None, "crc", words);
                 }
-                verified.bytes = span.end();
-                progress(verified.bytes);
+                Ok(_) => {}
+                Err(ClientError::Corrupt { what, .. }) => verified.lose("crc", what),
+                Err(ClientError::DataLost { missing, .. }) => verified.lose("lost", missing),
+                Err(error) if error.is_lender_gone() => {
+                    verified.lose("lost", ShardError::NoLender.to_string());
+                }
+                Err(error) => return Err(error),
             }
-            if Some(sum.value) != metadata.crc {
-                let expected = metadata.crc.unwrap_or_default();
-                let words =
-                    format!("the file's CRC is {expected:#010x}, that of its spans {:#010x}", sum.value);
-                verified.note(None, None, "crc", words);
+            if verified.lost {
+                self.name_borrowers(file, &mut verified).await;
             }
             Ok(verified)
         })
+    }
+
+    /// Returns the CRC of the contents, if it is known.
+    async fn verify_plain(
+        &self,
+        metadata: &Metadata,
+        report: bool,
+        verified: &mut Verified,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Option<u32>> {
+        let spans = check_page(self.spans(metadata.inode).await?, 0, false, metadata.size, true);
+        let Ok(spans) = spans.inspect_err(|error| verified.lose("crc", error.to_string())) else {
+            return Ok(None);
+        };
+        let mut sum = Crc::default();
+        for span in spans {
+            sum = sum.then(Crc::new(span.crc, span.size.into()));
+            self.verify_any_span(metadata.inode, &Arc::new(span), report, verified).await;
+            verified.bytes = sum.length;
+            progress(verified.bytes);
+        }
+        Ok(Some(sum.value))
+    }
+
+    /// Verifies every span from which the file takes bytes. Then it reads the file, which shows whether its pieces lead to the right ones.
+    async fn verify_pieces(
+        &self,
+        file: InodeId,
+        report: bool,
+        verified: &mut Verified,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Option<u32>> {
+        let reader = self.open_inode(file).await?;
+        let (mut resolver, size) = (reader.resolver().clone(), reader.size());
+        for (owner, span) in resolver.spans(0..size).await? {
+            let known = verified.findings.len();
+            self.verify_any_span(owner, &span, report, verified).await;
+            for finding in verified.findings[known..].iter_mut().filter(|_| owner != file) {
+                finding.message += &format!(" (borrowed from inode {owner})");
+            }
+            verified.bytes = size.min(verified.bytes + u64::from(span.size));
+            progress(verified.bytes);
+        }
+        verified.bytes = size;
+        progress(size);
+        if verified.lost {
+            return Ok(None);
+        }
+        resolver.reading.reports = report;
+        let mut sum = Crc::default();
+        resolver.read_sum(0..size, &mut sum).await.map(|()| Some(sum.value))
+    }
+
+    /// Notes which files may have lost bytes with this one. Shards of earlier versions refuse the question.
+    async fn name_borrowers(&self, file: InodeId, verified: &mut Verified) {
+        let request = pb::ListLoans { lender: file.0, after_borrower: 0, limit: BORROWERS_NAMED_MAX };
+        let loans = self.shared.ask_about(file, request).await.unwrap_or_default();
+        let mut names = Vec::from_iter(loans.borrowers.iter().map(|&borrower| InodeId(borrower).to_string()));
+        names.extend(loans.more.then(|| "and more".to_owned()));
+        if !names.is_empty() {
+            verified.lose("lost", format!("other files borrow from it: inode {}", names.join(", ")));
+        }
+    }
+
+    async fn verify_any_span(
+        &self,
+        file: InodeId,
+        span: &Arc<StoredSpan>,
+        report: bool,
+        verified: &mut Verified,
+    ) {
+        verified.spans += 1;
+        match &span.body {
+            Body::Zeros if span.crc != Crc::of_zeros(span.size.into()).value => {
+                verified.note(Some(span), None, "crc", "its CRC does not match zeros".to_owned());
+            }
+            Body::Inline(bytes) if crc32fast::hash(bytes) != span.crc => {
+                verified.lost = true;
+                verified.note(Some(span), None, "crc", "its inline bytes are corrupt".to_owned());
+            }
+            Body::Zeros | Body::Inline(_) => {}
+            Body::Blocks { .. } => self.verify_span(file, span, report, verified).await,
+        }
     }
 
     pub(crate) async fn verify_span(
@@ -200,6 +277,11 @@ impl Client {
 }
 
 impl Verified {
+    fn lose(&mut self, kind: &'static str, message: String) {
+        self.lost = true;
+        self.note(None, None, kind, message);
+    }
+
     fn note(
         &mut self,
         span: Option<&StoredSpan>,

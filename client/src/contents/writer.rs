@@ -1,5 +1,6 @@
 //! Writing files: from memory, from a stream, from a file of this host.
 
+mod compose;
 mod publish;
 mod resume;
 
@@ -10,12 +11,14 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
+use eggs_client_core::pieces::INLINE_CHANGE_BYTES_MAX;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::contents::eden::{EdenFile, Prepared, Spare};
 use crate::contents::local_file::{Found, blocking, read_span};
+use crate::contents::writer::compose::Composer;
 use crate::error::{ClientError, Result};
 use crate::link::lease::Fence;
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
@@ -33,6 +36,8 @@ const ENCODE_HERE_MAX: usize = 128 << 10;
 /// Writes a file from front to back. The file gets its name in [`FileWriter::finish`]. If the writer is
 /// dropped before, there is no file.
 ///
+/// Beside new bytes, it takes holes ([`FileWriter::write_zeros`]) and ranges of other files ([`FileWriter::write_range`]).
+///
 /// There is no time limit: the cluster keeps what was written while the writer exists and the runtime on
 /// which it was made runs.
 ///
@@ -46,6 +51,7 @@ pub struct FileWriter {
     buffer: BytesMut,
     spare: Spare,
     eden: EdenFile,
+    composer: Composer,
     failed: bool,
     /// A request to make the file at once was not answered.
     may_be_put: bool,
@@ -54,7 +60,11 @@ pub struct FileWriter {
 impl FileWriter {
     pub(crate) fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
         let (name, what) = directory.checked(name)?;
-        Ok(FileWriter { name, ..FileWriter::nameless(directory, what, options) })
+        Ok(FileWriter {
+            name,
+            composer: Composer::new(directory),
+            ..FileWriter::nameless(directory, what, options)
+        })
     }
 
     /// Of contents that will get no name but take the place of others.
@@ -69,6 +79,7 @@ impl FileWriter {
             buffer: BytesMut::new(),
             spare: Spare::default(),
             eden,
+            composer: Composer::default(),
             failed: false,
             may_be_put: false,
         }
@@ -99,6 +110,11 @@ impl FileWriter {
 
     fn span_max(&self) -> usize {
         self.directory.rules.span_bytes_max() as usize
+    }
+
+    fn inline_bytes_max(&self) -> usize {
+        let by_policy = self.directory.rules.inline_bytes_max() as usize;
+        if self.composer.is_planned() { by_policy.min(INLINE_CHANGE_BYTES_MAX) } else { by_policy }
     }
 
     /// Bytes that still fit the span being filled.
@@ -169,7 +185,7 @@ impl FileWriter {
 
     /// The number of bytes taken in.
     pub fn written(&self) -> u64 {
-        self.eden.size() + self.buffer.len() as u64
+        self.composer.size(self.eden.size() + self.buffer.len() as u64)
     }
 
     /// The path, for messages.
@@ -185,12 +201,13 @@ impl FileWriter {
     }
 
     async fn flush_if_full(&mut self) -> Result<()> {
-        self.check()?;
+        self.check_room(0)?;
         if self.room() > 0 { Ok(()) } else { self.flush().await }
     }
 
     async fn flush(&mut self) -> Result<()> {
         self.failed = true;
+        self.composer.hold_sources();
         let span = std::mem::take(&mut self.buffer);
         let prepared = self.prepare(span).await?;
         self.eden.push(prepared, &mut self.spare).await?;
@@ -200,6 +217,10 @@ impl FileWriter {
 
     async fn prepare(&mut self, span: BytesMut) -> Result<Prepared> {
         let rules = self.directory.rules.clone();
+        if (self.inline_bytes_max() + 1..=rules.inline_bytes_max() as usize).contains(&span.len()) {
+            let storage = rules.never_inline(span.len() as u32).map_err(ClientError::protocol)?;
+            return Prepared::blocks(span, storage, &mut self.spare);
+        }
         if span.len() <= ENCODE_HERE_MAX {
             return Prepared::new(span, &rules, &mut self.spare);
         }
@@ -211,21 +232,7 @@ impl FileWriter {
 
     /// Makes everything durable and gives the file its name.
     pub fn finish(mut self) -> BoxFuture<'static, Result<Published>> {
-        Box::pin(async move {
-            self.check()?;
-            let inline = self.directory.rules.inline_bytes_max() as usize;
-            if !self.eden.has_begun() && self.buffer.len() <= inline {
-                let (contents, more) = (std::mem::take(&mut self.buffer).freeze(), self.eden.more);
-                return self
-                    .directory
-                    .put_inline(self.name, contents, &self.options, more, self.eden.fence.as_ref())
-                    .await;
-            }
-            if !self.buffer.is_empty() {
-                self.flush().await?;
-            }
-            self.eden.link(&self.name, self.options.replace, 0).await
-        })
+        Box::pin(async move { self.link(self.options.replace, InodeId::NULL).await })
     }
 
     /// Gives the file up. Dropping the writer does so too, in the background.
@@ -244,7 +251,7 @@ impl FileWriter {
         progress: &'a mut (dyn FnMut(u64) + Send),
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            self.check()?;
+            self.check_room(0)?;
             // What is read from its beginning may be a pipe.
             if self.written() > 0 {
                 let sought = source.seek(SeekFrom::Start(self.written()));

@@ -321,7 +321,7 @@ impl Client {
     ) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
             let what = format!("inode {link}");
-            let spans = if all { spans } else { self.span_page(link, 0).await?.0 };
+            let spans = if all { spans } else { self.span_page(link, 0).await?.spans };
             let size = spans.first().map_or(0, |span| u64::from(span.size));
             let spans = check_page(spans, 0, false, size, true).map_err(ClientError::protocol)?;
             match &spans[..] {
@@ -337,11 +337,11 @@ impl Client {
         })
     }
 
-    /// A page of a file's spans from the one that holds `offset`, and whether there are more.
-    pub(crate) async fn span_page(&self, file: InodeId, offset: u64) -> Result<(Vec<pb::Span>, bool)> {
+    /// A page of a file's spans from the one that holds `offset`.
+    pub(crate) async fn span_page(&self, file: InodeId, offset: u64) -> Result<pb::GetSpansReply> {
         let request =
-            pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false, knows_pieces: false };
-        self.shared.ask_about(file, request).await.map(|page| (page.spans, page.more))
+            pb::GetSpans { file: file.0, offset, limit: 256, in_writing: false, knows_pieces: true };
+        self.shared.ask_about(file, request).await
     }
 
     /// Changes mode, owner, times or extended attributes. A link at the end is not followed.

@@ -61,6 +61,7 @@ pub(crate) struct Walked {
     pub attributes: Option<pb::Attributes>,
     pub spans: Vec<pb::Span>,
     pub all_spans: bool,
+    pub composed: Option<pb::Composed>,
     /// The policies of the directories on the way, without the defaults. Nearer ones win.
     pub policies: Policies,
     /// With [`Want::as_far`]: the names that are missing.
@@ -88,6 +89,11 @@ impl Start {
 }
 
 impl Walked {
+    pub fn opened(self) -> pb::Opened {
+        let Walked { attributes, spans, all_spans, composed, .. } = self;
+        pb::Opened { attributes, spans, all_spans, composed, error: None }
+    }
+
     pub fn resolved(self, what: &str) -> Result<Resolved> {
         let attributes = self.attributes.ok_or_else(|| ClientError::not_found(what))?;
         Ok(Resolved {
@@ -235,7 +241,7 @@ impl Client {
             }
             walked.policies = policy::inherit(reply.policies.unwrap_or_default(), &walked.policies);
             (walked.attributes, walked.spans) = (reply.attributes, reply.spans);
-            walked.all_spans = reply.all_spans;
+            (walked.all_spans, walked.composed) = (reply.all_spans, reply.composed);
             if reply.locked_by != 0 {
                 moves.fate(self, reply.locked_by).await?;
                 continue;

@@ -34,7 +34,14 @@ impl Trees {
             let transfer = Transfer::new(&Run::new(self));
             let view = self.client.at(options.at).with_whole_trees();
             let (replace, exactly) = (options.replace(), options.preserve);
-            let copier = Arc::new(CopyTree { transfer, view, replace, exactly, keeps_access_times: exactly });
+            let copier = Arc::new(CopyTree {
+                transfer,
+                view,
+                replace,
+                exactly,
+                keeps_access_times: exactly,
+                shares: !options.no_share,
+            });
             let result = copy(&copier, from, to, options.recursive).await;
             copier.transfer.finish(result)
         })
@@ -50,6 +57,8 @@ pub(crate) struct CopyTree {
     /// Copies keep owners and modification times. Otherwise they belong to the user who copies.
     exactly: bool,
     keeps_access_times: bool,
+    /// Copies may borrow the bytes of their originals.
+    shares: bool,
 }
 
 pub(crate) struct Node {
@@ -117,7 +126,14 @@ async fn is_same_file(client: &Client, one: &ClusterPath, other: &ClusterPath) -
 impl CopyTree {
     /// Makes copies that keep owners and modification times.
     pub(crate) fn exact(transfer: Transfer, view: &View, replace: Replace) -> CopyTree {
-        CopyTree { transfer, view: view.clone(), replace, exactly: true, keeps_access_times: false }
+        CopyTree {
+            transfer,
+            view: view.clone(),
+            replace,
+            exactly: true,
+            keeps_access_times: false,
+            shares: true,
+        }
     }
 
     /// Copies an entry of the past, with everything in it, into a directory under its own name. `path` is the path of the entry.
@@ -187,7 +203,10 @@ impl CopyTree {
             more: self.more(Some(file.metadata())),
             share: 1.0,
         };
-        sending.run().await?;
+        match self.shares && into.would_share(file).await.about(from)? {
+            true => sending.borrow(file).await?,
+            false => sending.run().await?,
+        }
         self.transfer.copied(file.size());
         Ok(())
     }

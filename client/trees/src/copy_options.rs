@@ -17,6 +17,8 @@ options! {
         no_clobber: bool,
         /// Within the cluster, also keeps owners, groups, access lists, and modification and access times.
         preserve: bool,
+        /// Within the cluster, stores all bytes again, also where the policy `share` lets copies borrow them.
+        no_share: bool,
         /// Reads sources in the cluster as they were at this time. An unset time is the present.
         at: Time,
     }

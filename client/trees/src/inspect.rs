@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use eggs_client::{DirectoryPolicies, Explanation, FetchEnd, Metadata, Span, View};
+use eggs_client::{DirectoryPolicies, Explanation, FetchEnd, Metadata, Piece, Span, View};
 use eggs_proto::{InodeType, policy};
 use futures_util::future::BoxFuture;
 
@@ -15,6 +15,8 @@ use crate::{About, ClusterPath, Disks, Error, Result, Trees};
 pub struct Inspection {
     pub metadata: Metadata,
     pub details: Details,
+    /// Of a file that shares contents.
+    pub pieces: Vec<Piece>,
 }
 
 /// What only one kind of inode has.
@@ -37,12 +39,14 @@ impl Trees {
             if path.means_directory() && !metadata.is_directory() {
                 return Err(Error::refused(path, "not a directory"));
             }
+            let mut pieces = Vec::new();
             let details = match metadata.kind {
                 InodeType::Directory => Details::Directory(Box::new(DirectoryPolicies {
                     own: metadata.policies.clone().unwrap_or_default(),
                     effective: policy::inherit(resolved.policies, &policy::defaults()),
                 })),
                 InodeType::File => {
+                    pieces = client.pieces(resolved.inode).await.about(path)?;
                     let spans = client.spans(resolved.inode).await.about(path)?;
                     let disks = match spans.iter().any(|span| span.blocks.is_some()) {
                         true => Disks::of(client.cluster_map().await.about(path)?),
@@ -54,7 +58,7 @@ impl Trees {
                     Details::Symlink(client.read_link_inode(resolved.inode).await.about(path)?)
                 }
             };
-            Ok(Inspection { metadata, details })
+            Ok(Inspection { metadata, details, pieces })
         })
     }
 }

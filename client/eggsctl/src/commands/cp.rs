@@ -15,6 +15,9 @@ use crate::progress;
 /// Copies into DST if that is a directory, else to exactly DST. Keeps permissions and the extended attributes of users,
 /// and with -p also times and owners. With --at, an old version can be copied to its own name.
 ///
+/// Where the policy `share` is on, a copy borrows the bytes of its original: it is instant and takes no space, and either
+/// file can be changed or removed. Bytes are stored again if the policies of DST ask for another layout.
+///
 /// If it is interrupted, run the same command again within an hour: files of 64 MiB or more continue where they
 /// stopped. If it has made the directory DST, add -T, because SRC would be copied into DST the second time.
 #[derive(Debug, Args)]
@@ -31,6 +34,9 @@ pub struct Cp {
     /// Copy to exactly DST, even if it is a directory: then the contents of SRC are added to it
     #[arg(short = 'T', long)]
     no_target_directory: bool,
+    /// Whether copies may borrow bytes; "never" gives them blocks of their own
+    #[arg(long, value_name = "WHEN", value_parser = ["auto", "never"], default_value = "auto")]
+    reflink: String,
     #[command(flatten)]
     at: AtArg,
     /// What to copy, and where to
@@ -49,6 +55,7 @@ impl Cp {
             .recursive(self.recursive)
             .no_clobber(self.no_clobber)
             .preserve(self.preserve)
+            .no_share(self.reflink == "never")
             .at(view.time());
         // The next run would find the directory that this one makes, and copy into it.
         let needs_flag = self.recursive && !into && !self.no_target_directory;

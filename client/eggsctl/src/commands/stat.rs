@@ -1,7 +1,7 @@
 //! `stat`: prints everything about an inode: the policies of a directory, how a file is stored.
 
 use clap::Args;
-use eggs_client::{Metadata, Span, View};
+use eggs_client::{Metadata, Piece, Span, View};
 use eggs_proto::policy::{class_name, layout_name};
 use eggs_proto::{BlockServiceId, InodeType};
 use eggs_trees::path::escape;
@@ -13,13 +13,14 @@ use crate::cli::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
-use crate::spans::{disk_words, json_span};
+use crate::spans::{disk_words, json_piece, json_span, piece_line};
 
 /// Print everything about files and directories
 ///
 /// Prints inode, type and modification time; of directories also the parent, the shard and the policies; of files the size, the
 /// CRCs, and the spans with their blocks, each with its disk. A span with two blocks on one disk or in one failure
 /// domain is marked "crowded", or "exposed" if it would be lost with that domain. Symbolic links are not followed.
+/// A file that shares contents also has pieces: ranges of other files, of its own spans, or holes.
 #[derive(Debug, Args)]
 pub struct Stat {
     #[command(flatten)]
@@ -37,6 +38,7 @@ struct Description {
     path: ClusterPath,
     metadata: Metadata,
     details: Details,
+    pieces: Vec<Piece>,
     /// How long it is kept, if it is not there any more.
     kept: Option<String>,
     /// It is as it was at an instant.
@@ -71,13 +73,13 @@ impl Stat {
 }
 
 async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Description> {
-    let Inspection { metadata, details, .. } = trees.inspect(view, path).await?;
+    let Inspection { metadata, details, pieces, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
     let kept = match is_past {
         true => trees.kept_until(path, view.time()).await?.map(kept_words),
         false => None,
     };
-    Ok(Description { path: path.clone(), metadata, details, kept, is_past })
+    Ok(Description { path: path.clone(), metadata, details, pieces, kept, is_past })
 }
 
 fn kept_words(kept: KeptUntil) -> String {
@@ -132,6 +134,7 @@ fn text(found: &Description) -> String {
             }
         }
         Details::File(spans, disks) => {
+            lines.extend(found.pieces.iter().map(|piece| piece_line(metadata.inode, piece)));
             lines.push(format!("spans={}", spans.len()));
             lines.extend(spans.iter().flat_map(|span| span_lines(span, disks)));
         }
@@ -205,6 +208,10 @@ fn json(found: &Description) -> Value {
         }
         Details::File(spans, disks) => {
             document["size"] = metadata.size.into();
+            if !found.pieces.is_empty() {
+                document["pieces"] =
+                    found.pieces.iter().map(|piece| json_piece(metadata.inode, piece)).collect();
+            }
             document["spans"] = spans.iter().map(|span| json_span(span, disks)).collect();
         }
         Details::Symlink(target) => {
@@ -250,6 +257,7 @@ mod tests {
                 is_later: false,
             },
             details,
+            pieces: Vec::new(),
             kept: None,
         }
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Span};
+use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Piece, Span};
 use eggs_proto::Time;
 use eggs_proto::policy::{class_name, layout_name as layout};
 use eggs_trees::{About, ClusterPath, Disks, glob, rebuilt_blocks};
@@ -14,7 +14,7 @@ use crate::cli::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, extend, json_crc, size, with_path};
-use crate::spans::{disk_words, json_block, json_span};
+use crate::spans::{disk_words, json_block, json_piece, json_span, piece_line};
 
 /// Read a file and explain how that went
 ///
@@ -59,13 +59,17 @@ impl Why {
     async fn explain(&self, client: &Client, path: &ClusterPath, is_pattern: bool, out: &Out) -> Outcome {
         let length = self.length.unwrap_or(u64::MAX);
         let mut told = client.explain(path.as_bytes(), self.offset, length).await.about(path)?;
+        let mut pieces = client.pieces(told.metadata.inode).await.about(path)?;
+        pieces.retain(|piece| {
+            piece.offset < self.offset.saturating_add(length) && self.offset < piece.offset + piece.size
+        });
         let disks = Disks::of(std::mem::take(&mut told.map));
         let failed = told.failed.take().map(|error| failure(path, error));
         if failed.is_some() {
             out.fail();
         }
         if self.json.json {
-            let mut document = self.document(path, &told, &disks);
+            let mut document = self.document(path, &told, &pieces, &disks);
             document["error"] = json!(failed.as_ref().map(Failure::reason));
             match is_pattern {
                 true => out.json_row(&document)?,
@@ -73,14 +77,14 @@ impl Why {
             }
         } else {
             out.named_line("", path.as_bytes(), None, b"")?;
-            for line in self.lines(&told, failed.is_some(), &disks) {
+            for line in self.lines(&told, &pieces, failed.is_some(), &disks) {
                 out.line(line)?;
             }
         }
         failed.map_or(Ok(()), Err)
     }
 
-    fn lines(&self, told: &Explanation, failed: bool, disks: &Disks) -> Vec<String> {
+    fn lines(&self, told: &Explanation, pieces: &[Piece], failed: bool, disks: &Disks) -> Vec<String> {
         let found = &told.metadata;
         let mut lines = vec![
             format!(
@@ -95,8 +99,9 @@ impl Why {
             let host = hop.host.as_deref().map(|host| format!(" ({host})")).unwrap_or_default();
             format!("  {} at {}{host}: {}", hop.group, hop.address, ms(hop.took))
         }));
+        lines.extend(pieces.iter().map(|piece| piece_line(found.inode, piece)));
         for span in &told.spans {
-            lines.extend(self.span_lines(told, span, disks));
+            lines.extend(self.span_lines(told, pieces, span, disks));
         }
         let seconds = told.read_took.as_secs_f64();
         let rate = if seconds > 0.0 { told.bytes as f64 / 1e6 / seconds } else { 0.0 };
@@ -110,7 +115,7 @@ impl Why {
         lines
     }
 
-    fn span_lines(&self, told: &Explanation, span: &Span, disks: &Disks) -> Vec<String> {
+    fn span_lines(&self, told: &Explanation, pieces: &[Piece], span: &Span, disks: &Disks) -> Vec<String> {
         let mut first = format!(
             "span at {}: {} {}, CRC {:#010x}",
             span.offset,
@@ -141,7 +146,7 @@ impl Why {
                 end_words(fetch)
             ));
         }
-        let rebuilt = rebuilt_blocks(told, self.offset, span);
+        let rebuilt = self.rebuilt(told, pieces, span);
         if !rebuilt.is_empty() {
             let rebuilt: Vec<String> = rebuilt.iter().map(usize::to_string).collect();
             lines.push(format!("  rebuilt from the others: data blocks {}", rebuilt.join(", ")));
@@ -149,12 +154,24 @@ impl Why {
         lines
     }
 
-    fn document(&self, path: &ClusterPath, told: &Explanation, disks: &Disks) -> Value {
+    /// Of a file with pieces it is not known which cells were needed, so only blocks count that were asked for in vain.
+    fn rebuilt(&self, told: &Explanation, pieces: &[Piece], span: &Span) -> Vec<usize> {
+        if pieces.is_empty() {
+            return rebuilt_blocks(told, self.offset, span);
+        }
+        let data = span.blocks.as_ref().map(|blocks| blocks.data as usize).filter(|&data| data > 1);
+        let has_failed = |&index: &usize| {
+            of_span(told, span).any(|fetch| fetch.index == index && fetch.end != FetchEnd::Came)
+        };
+        (0..data.unwrap_or(0)).filter(has_failed).collect()
+    }
+
+    fn document(&self, path: &ClusterPath, told: &Explanation, pieces: &[Piece], disks: &Disks) -> Value {
         let spans = told.spans.iter().map(|span| {
             let mut document = json_span(span, disks);
             document["fetches"] = of_span(told, span).map(|fetch| json_fetch(fetch, disks)).collect();
             if span.blocks.is_some() {
-                document["rebuilt"] = json!(rebuilt_blocks(told, self.offset, span));
+                document["rebuilt"] = json!(self.rebuilt(told, pieces, span));
             }
             document
         });
@@ -176,6 +193,7 @@ impl Why {
                 "hops": told.resolved.iter().map(hop).collect::<Vec<_>>(),
             },
             "map": { "hops": told.mapped.iter().map(hop).collect::<Vec<_>>() },
+            "pieces": pieces.iter().map(|piece| json_piece(told.metadata.inode, piece)).collect::<Vec<_>>(),
             "spans": spans.collect::<Vec<_>>(),
             "read": {
                 "offset": self.offset,
@@ -189,8 +207,9 @@ impl Why {
 }
 
 fn of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
-    let offset = span.offset;
-    told.fetches.iter().filter(move |fetch| fetch.span == offset)
+    // Spans of different lenders can have the same offset.
+    let blocks = Vec::from_iter(span.blocks.iter().flat_map(|all| &all.blocks).map(|block| block.block));
+    told.fetches.iter().filter(move |fetch| blocks.contains(&fetch.block.0))
 }
 
 fn end_words(fetch: &FetchTold) -> String {

@@ -5,7 +5,8 @@ use std::io::{Seek as _, SeekFrom};
 use std::sync::Arc;
 
 use eggs_client_core::crc::Crc;
-use eggs_client_core::span::StoredSpan;
+use eggs_client_core::pieces::Extent;
+use eggs_proto::policy::DEFAULT_SPAN_BYTES;
 use futures_util::future::BoxFuture;
 
 use super::FileReader;
@@ -28,7 +29,15 @@ impl Beginning {
 impl FileReader {
     /// The least that [`FileReader::beginning_in`] can find, in bytes: the first span.
     pub async fn beginning_bytes_min(&self) -> Result<u64> {
-        Ok(self.open.span(0).await?.end())
+        self.span_end(0).await
+    }
+
+    /// Where the span with this byte ends. Pieces can have any length, so a file with pieces counts as cut in the usual way.
+    async fn span_end(&self, offset: u64) -> Result<u64> {
+        if self.resolver().has_pieces().await? {
+            return Ok(self.size().min(offset.saturating_add(DEFAULT_SPAN_BYTES.into())));
+        }
+        Ok(offset + self.resolver().extents(offset..self.size(), 1).await?.first().map_or(0, Extent::length))
     }
 
     /// How much of this file `local` has, in whole spans. With `as_written` the caller vouches that `local` was written from front
@@ -38,12 +47,8 @@ impl FileReader {
             let opened = local.try_clone().and_then(|local| Ok((local.metadata()?.len(), Arc::new(local))));
             let (length, local) = opened.map_err(|error| self.on_output(error))?;
             if as_written {
-                let (sum, last) = self.whole_spans(length, None).await?;
-                let is_right = match last {
-                    Some(last) => has_span(&local, last).await?,
-                    None => true,
-                };
-                if is_right {
+                let (sum, before_last) = self.whole_spans(length, None).await?;
+                if has_span(&local, before_last, sum).await? {
                     return Ok(Beginning { sum });
                 }
             }
@@ -52,29 +57,24 @@ impl FileReader {
         })
     }
 
-    /// The spans that end within `length` bytes, all together, and the last of them. With `compare`: up to the first that is not
+    /// The spans that end within `length` bytes, all together, and without the last one. With `compare`: up to the first that is not
     /// in that file.
-    async fn whole_spans(
-        &self,
-        length: u64,
-        compare: Option<&Arc<File>>,
-    ) -> Result<(Crc, Option<Arc<StoredSpan>>)> {
-        let (mut sum, mut last) = (Crc::default(), None);
+    async fn whole_spans(&self, length: u64, compare: Option<&Arc<File>>) -> Result<(Crc, Crc)> {
+        let (mut sum, mut before_last) = (Crc::default(), Crc::default());
         while sum.length < length.min(self.size()) {
-            let span = self.open.span(sum.length).await?;
-            // Stored another way since the one before was looked up, the file may be cut elsewhere.
-            if span.offset != sum.length || span.end() > length {
+            let end = self.span_end(sum.length).await?;
+            if end > length {
                 break;
             }
+            let next = self.resolver().sum(end).await?;
             if let Some(local) = compare
-                && !has_span(local, span.clone()).await?
+                && !has_span(local, sum, next).await?
             {
                 break;
             }
-            sum = sum.then(Crc::new(span.crc, span.size.into()));
-            last = Some(span);
+            (before_last, sum) = (sum, next);
         }
-        Ok((sum, last))
+        Ok((sum, before_last))
     }
 
     /// Cuts `output` after `beginning` and appends the rest of the file. At the end it compares the CRC of the whole file.
@@ -112,7 +112,7 @@ impl FileReader {
     }
 
     pub(super) fn on_output(&self, error: std::io::Error) -> ClientError {
-        ClientError::local(format_args!("output of {}", self.open.reading.what), error)
+        ClientError::local(format_args!("output of {}", self.open.resolver.reading.what), error)
     }
 }
 
@@ -125,9 +125,11 @@ fn cut_at(file: &mut File, end: u64) -> std::io::Result<()> {
     file.seek(SeekFrom::Start(end)).map(drop)
 }
 
-/// False also when the span cannot be read.
-async fn has_span(local: &Arc<File>, span: Arc<StoredSpan>) -> Result<bool> {
-    let local = local.clone();
-    blocking(move || local_file::crc_at(&local, span.offset, span.size).is_ok_and(|crc| crc == span.crc))
-        .await
+/// Whether `local` has the bytes between two positions of the file. False also when they cannot be read.
+async fn has_span(local: &Arc<File>, from: Crc, to: Crc) -> Result<bool> {
+    let (local, span) = (local.clone(), to.after(from));
+    blocking(move || {
+        local_file::crc_at(&local, from.length, span.length as u32).is_ok_and(|crc| crc == span.value)
+    })
+    .await
 }

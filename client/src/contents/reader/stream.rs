@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client_core::span::{Body, StoredSpan};
+use eggs_client_core::pieces::{Extent, SpanRange};
+use eggs_client_core::span::Body;
 use futures_util::future::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -36,7 +37,7 @@ impl FileStream {
     pub(crate) fn new(open: Arc<Open>, offset: u64) -> FileStream {
         FileStream {
             scheduled: offset,
-            window: open.reading.client.shared.options.read_ahead.max(1),
+            window: open.resolver.reading.client.shared.options.read_ahead.max(1),
             in_flight: VecDeque::new(),
             ready: VecDeque::new(),
             crc: (offset == 0).then(crc32fast::Hasher::new),
@@ -96,7 +97,7 @@ impl FileStream {
         };
         let failed = |error: tokio::task::JoinError| self.open.corrupt(error.to_string());
         let pieces = segment.await.map_err(failed)??;
-        let most = self.open.reading.client.shared.options.read_ahead.max(1);
+        let most = self.open.resolver.reading.client.shared.options.read_ahead.max(1);
         self.window = self.window.saturating_mul(2).min(most);
         // Before the consumer works on these, more are on their way.
         self.schedule().await?;
@@ -111,25 +112,34 @@ impl FileStream {
         while self.scheduled < size
             && self.in_flight.iter().map(|(length, _)| length).sum::<u64>() < self.window
         {
-            let span = self.open.span(self.scheduled).await?;
-            let end = segment_end(&span, self.scheduled, self.window.min(SEGMENT_BYTES));
+            self.open.hold();
+            let end = self.scheduled + self.segment_bytes().await?;
             let range = self.scheduled..end;
             let open = self.open.clone();
-            let read = async move { open.read(&span, range).await };
+            let read = async move { open.resolver.read(range).await };
             self.in_flight.push_back((end - self.scheduled, AbortOnDropHandle::new(tokio::spawn(read))));
             self.scheduled = end;
         }
         Ok(())
     }
-}
 
-/// Where a segment that begins at `from` ends: after whole stripes, so that no cell is fetched twice.
-fn segment_end(span: &StoredSpan, from: u64, length: u64) -> u64 {
-    let Body::Blocks { layout, .. } = &span.body else {
-        return span.end().min(from + length);
-    };
-    let stripe = layout.stripe_size() as u64;
-    let stripes = (length / stripe).max(1);
-    let first = (from - span.offset) / stripe;
-    (span.offset + (first + stripes) * stripe).min(span.end())
+    /// The length of the next segment. It ends after whole stripes, so that no cell is fetched twice.
+    async fn segment_bytes(&self) -> Result<u64> {
+        let (resolver, size) = (&self.open.resolver, self.open.metadata.size);
+        let wanted = self.window.min(SEGMENT_BYTES);
+        let first = resolver.extents(self.scheduled..size, 1).await?.swap_remove(0);
+        if first.length() < wanted && resolver.has_pieces().await? {
+            // Short pieces share cells with their neighbours.
+            return Ok(wanted.min(size - self.scheduled));
+        }
+        if let Extent::Stored(SpanRange { span, range, .. }) = &first
+            && let Body::Blocks { layout, .. } = &span.body
+        {
+            let stripe = layout.stripe_size() as u64;
+            return Ok(first
+                .length()
+                .min((wanted / stripe).max(1) * stripe - u64::from(range.start) % stripe));
+        }
+        Ok(first.length().min(wanted))
+    }
 }

@@ -40,18 +40,36 @@ impl FileWriter {
     /// contents, and you can call this again unless [`FileWriter::has_failed`].
     pub fn publish(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         Box::pin(async move {
-            self.check()?;
             if !self.directory.client.shared.map().has_level_past {
                 let reason = "a host of an earlier version would replace whatever has the name";
                 return Err(ClientError::refused(Refusal::Other, reason, &self.what));
             }
-            let inline = self.directory.rules.inline_bytes_max() as usize;
-            if !self.eden.has_begun() && self.buffer.len() <= inline {
-                return self.put(expected).await;
-            }
-            self.send_all().await?;
-            self.eden.link(&self.name, Replace::File, expected.0).await
+            self.link(Replace::File, expected).await
         })
+    }
+
+    /// Says whether the file begins with all bytes of the version that [`FileWriter::publish`] replaces. If so, mounts let readers of that
+    /// version follow ([`crate::FileReader::grows_from`]).
+    pub fn only_appends(&mut self, appends: bool) {
+        self.eden.appends = appends;
+    }
+
+    /// Gives the file its name. `expected`: what the name must lead to; null: whatever.
+    pub(super) async fn link(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
+        self.check()?;
+        loop {
+            self.send_pieces().await?;
+            let linked = if !self.eden.has_begun() && self.buffer.len() <= self.inline_bytes_max() {
+                self.put(replace, expected).await
+            } else {
+                self.send_all().await?;
+                self.eden.link(&self.name, replace, expected.0).await
+            };
+            match linked {
+                Err(error) => self.fall_back(error)?,
+                published => return published,
+            }
+        }
     }
 
     /// Makes everything durable under a name that is deleted in the same instant. No reader sees it there, but it can be read by
@@ -64,8 +82,14 @@ impl FileWriter {
         Box::pin(async move {
             self.check()?;
             check_name(&name, &self.what)?;
-            self.send_all().await?;
-            self.eden.bury(&name).await
+            loop {
+                self.send_pieces().await?;
+                self.send_all().await?;
+                match self.eden.bury(&name).await {
+                    Err(error) => self.fall_back(error)?,
+                    buried => return buried,
+                }
+            }
         })
     }
 
@@ -85,11 +109,21 @@ impl FileWriter {
     }
 
     /// Makes a small file with one request.
-    async fn put(&mut self, expected: InodeId) -> Result<Published> {
-        let (sum, contents) = (Crc::of(&self.buffer), Bytes::copy_from_slice(&self.buffer));
+    async fn put(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
+        let (sum, pieces) = self.eden.last_pieces.clone().unzip();
+        let (sum, contents) =
+            (sum.unwrap_or_else(|| Crc::of(&self.buffer)), Bytes::copy_from_slice(&self.buffer));
         let file = self.directory.put_small(self.name.clone(), contents, &self.options);
-        let (more, replace) = (self.eden.more.with_name.clone(), Replace::File.to_wire());
-        let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected: expected.0, ..file });
+        let (more, replace) = (self.eden.more.with_name.clone(), replace.to_wire());
+        let appends = self.eden.appends && !expected.is_null();
+        let op = write_op::Op::PutSmall(pb::PutSmall {
+            more,
+            replace,
+            expected: expected.0,
+            pieces,
+            appends,
+            ..file
+        });
         let may_be_put = std::mem::replace(&mut self.may_be_put, true);
         let result = self
             .directory
@@ -106,8 +140,9 @@ impl FileWriter {
         };
         self.may_be_put = false;
         let published = published?;
-        self.directory.client.give_afterwards(published.inode, self.eden.more.afterwards.clone()).await?;
-        Ok(published)
+        let given =
+            self.directory.client.give_afterwards(published.inode, self.eden.more.afterwards.clone()).await;
+        given.map(|()| published).map_err(|error| error.on(&self.what))
     }
 
     /// What the name leads to, if that is what an unanswered request has put there.

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
 
 use bytes::BytesMut;
-use eggs_client_core::crc::Crc;
 use futures_util::future::BoxFuture;
 
 use super::FileWriter;
@@ -17,12 +16,15 @@ use crate::{Client, Directory, FileReader};
 
 impl FileWriter {
     /// Begins the file on the cluster now. When this writer is dropped, or its process is killed, the cluster keeps what was
-    /// written for an hour, and [`Directory::resume`] continues it.
+    /// written for an hour, and [`Directory::resume`] continues it. Such a file borrows nothing.
     pub fn leave(&mut self) -> BoxFuture<'_, Result<Unfinished>> {
-        Box::pin(self.eden.leave())
+        Box::pin(async move {
+            self.stay_plain()?;
+            self.eden.leave().await
+        })
     }
 
-    /// Copies the contents of another file of the cluster. `progress` gets the bytes taken in so far.
+    /// Stores the contents of another file of the cluster again. `progress` gets the bytes taken in so far.
     pub async fn write_copy(
         &mut self,
         source: &FileReader,
@@ -40,10 +42,11 @@ impl FileWriter {
         source: &FileReader,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
+        self.stay_plain()?;
         let before = self.written();
         self.append(source.stream(before), progress).await?;
         // A stream from the beginning has compared the CRC itself.
-        if before > 0 && source.metadata().crc != Some(self.crc()) {
+        if before > 0 && source.metadata().crc != Some(self.own_sum().value) {
             self.failed = true;
             return Err(changed(&self.what));
         }
@@ -70,11 +73,6 @@ impl FileWriter {
             }
             progress(self.written());
         }
-    }
-
-    /// The CRC of all bytes taken in.
-    fn crc(&self) -> u32 {
-        self.eden.sum().then(Crc::of(&self.buffer)).value
     }
 
     /// Writes the blocks of the span in progress again. `span` is what the source has there now.
@@ -106,6 +104,7 @@ impl Directory {
         options: &CreateOptions,
     ) -> Result<FileWriter> {
         let mut writer = FileWriter::new(self, name.as_ref(), options)?;
+        writer.stay_plain()?;
         let Some(in_progress) = writer.eden.resume(unfinished).await? else { return Ok(writer) };
         let on_source = {
             let what = writer.what.clone();
@@ -136,6 +135,7 @@ impl Directory {
         options: &CreateOptions,
     ) -> Result<FileWriter> {
         let mut writer = FileWriter::new(self, name.as_ref(), options)?;
+        writer.stay_plain()?;
         let Some(in_progress) = writer.eden.resume(unfinished).await? else { return Ok(writer) };
         let span = source.read_part(writer.eden.size(), in_progress.sum.length as usize).await?;
         writer.write_again(span.into(), &in_progress).await?;

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use super::{RESUMED_BYTES_MIN, Transfer, Underway, can_continue};
 use crate::local::notes::{Begun, Identity, Note};
 use crate::local::read::LocalFile;
-use crate::{Error, Event, Restart, Result};
+use crate::{About, Error, Event, Restart, Result};
 
 /// What a copy is made from.
 pub(crate) enum Original<'a> {
@@ -70,6 +70,16 @@ impl Sending<'_> {
                 Ok(result) => result,
                 Err(error) => Err(self.error(error).await),
             }
+        })
+    }
+
+    /// Makes a copy that borrows the bytes of its original. That takes no time, so there is nothing to resume.
+    pub(crate) fn borrow<'a>(&'a self, original: &'a FileReader) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let mut count = self.transfer.progress.counter(0, self.share);
+            let mut writer = self.create().await.about(self.to)?;
+            writer.write_range(original, 0..original.size(), &mut count).await.about(self.to)?;
+            writer.finish().await.map(drop).about(self.to)
         })
     }
 

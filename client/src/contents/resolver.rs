@@ -1,0 +1,277 @@
+//! Finds and reads the bytes of files, in their own spans or through their pieces: fetches what a [`Catalog`] needs, and asks again
+//! if blocks have moved or a lender is gone.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::{Bytes, BytesMut};
+use eggs_client_core::crc::Crc;
+use eggs_client_core::pieces::{Catalog, Extent, Lack, Need, PieceError, SpanRange, reads};
+use eggs_client_core::span::StoredSpan;
+use eggs_proto::limits::PAGE_ENTRIES_MAX;
+use eggs_proto::{InodeId, ShardError, ShardId, pb};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+
+use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::error::{ClientError, Result};
+
+/// How often a read begins again because its bytes have moved.
+const MOVES_MAX: u32 = 8;
+/// Requests to shards, or reads of spans, that one call makes at the same time.
+const IN_FLIGHT: usize = 8;
+/// Extents that are looked up at once.
+pub(crate) const EXTENTS_MAX: usize = 256;
+/// Bytes that a caller reads at once if it does not keep them.
+pub(crate) const BATCH_BYTES: u64 = 8 << 20;
+
+/// Ranges of files that are still to be read.
+pub(crate) type Ranges = VecDeque<(InodeId, Range<u64>)>;
+
+/// A part of what was read.
+#[derive(Debug)]
+pub(crate) enum Chunk {
+    Bytes(Bytes),
+    Hole(u64),
+}
+
+/// Reads for one open file. Later versions of that file may share its catalog.
+#[derive(Debug, Clone)]
+pub(crate) struct Resolver {
+    pub reading: SpanReader,
+    pub catalog: Arc<Mutex<Catalog>>,
+}
+
+enum Setback {
+    /// The catalog is out of date. The error is for the case that this does not end.
+    Stale(ClientError),
+    Failed(ClientError),
+}
+
+type Attempt<T = ()> = Result<T, Setback>;
+
+impl Resolver {
+    /// Puts a question to the catalog until it has all that it needs.
+    pub async fn ask<T>(&self, mut question: impl FnMut(&mut Catalog) -> Result<T, Lack>) -> Result<T> {
+        if self.reading.moved.swap(false, Ordering::Relaxed) {
+            self.catalog.lock().forget();
+        }
+        self.catalog.lock().trim();
+        let mut moves = 0;
+        loop {
+            let needs = match question(&mut self.catalog.lock()) {
+                Ok(answer) => return Ok(answer),
+                Err(Lack::Corrupt(error)) => return Err(self.reading.corrupt(error.to_string())),
+                Err(Lack::Needs(needs)) => needs,
+            };
+            if let Err(setback) = self.supply(needs).await {
+                self.recover(setback, &mut moves)?;
+            }
+        }
+    }
+
+    /// The first extents of a range of the open file.
+    pub async fn extents(&self, range: Range<u64>, limit: usize) -> Result<Vec<Extent>> {
+        let ranges = [(self.reading.file, range)];
+        self.ask(|catalog| catalog.extents(&ranges, limit)).await
+    }
+
+    /// The CRC of the first `length` bytes of the open file.
+    pub async fn sum(&self, length: u64) -> Result<Crc> {
+        self.ask(|catalog| catalog.sum(self.reading.file, length)).await
+    }
+
+    /// The spans of any files that store a range of the open file, each once, in the order of their first use.
+    pub async fn spans(&self, mut range: Range<u64>) -> Result<Vec<(InodeId, Arc<StoredSpan>)>> {
+        let (mut spans, mut seen) = (Vec::new(), BTreeSet::new());
+        while !range.is_empty() {
+            for extent in self.extents(range.clone(), EXTENTS_MAX).await? {
+                range.start += extent.length();
+                if let Extent::Stored(SpanRange { file, span, .. }) = extent
+                    && seen.insert((file, span.offset))
+                {
+                    spans.push((file, span));
+                }
+            }
+        }
+        Ok(spans)
+    }
+
+    /// Reads a range of the open file, and adds its bytes to `sum` as they come.
+    pub async fn read_sum(&self, range: Range<u64>, sum: &mut Crc) -> Result<()> {
+        let mut ranges = Ranges::from([(self.reading.file, range)]);
+        while !ranges.is_empty() {
+            for chunk in self.read_some(&mut ranges, BATCH_BYTES).await? {
+                *sum = sum.then(match chunk {
+                    Chunk::Bytes(bytes) => Crc::of(&bytes),
+                    Chunk::Hole(length) => Crc::of_zeros(length),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn has_pieces(&self) -> Result<bool> {
+        Ok(!self.ask(|catalog| catalog.pieces(self.reading.file)).await?.is_empty())
+    }
+
+    /// A range inside the open file.
+    pub async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
+        let (mut ranges, mut read) = (Ranges::from([(self.reading.file, range)]), Vec::new());
+        while !ranges.is_empty() {
+            read.extend(self.read_some(&mut ranges, u64::MAX).await?.into_iter().map(|chunk| match chunk {
+                Chunk::Bytes(bytes) => bytes,
+                Chunk::Hole(length) => BytesMut::zeroed(length as usize).freeze(),
+            }));
+        }
+        Ok(read)
+    }
+
+    /// Reads the beginning of `ranges`, with at most `bytes_max` beside holes, and takes it off them.
+    pub fn read_some<'a>(
+        &'a self,
+        ranges: &'a mut Ranges,
+        bytes_max: u64,
+    ) -> BoxFuture<'a, Result<Vec<Chunk>>> {
+        Box::pin(async move {
+            let mut moves = 0;
+            loop {
+                let mut extents =
+                    self.ask(|catalog| catalog.extents(ranges.make_contiguous(), EXTENTS_MAX)).await?;
+                shorten(&mut extents, bytes_max);
+                match self.fetch(&extents).await {
+                    Ok(chunks) => {
+                        advance(ranges, extents.iter().map(Extent::length).sum());
+                        return Ok(chunks);
+                    }
+                    Err(setback) => self.recover(setback, &mut moves)?,
+                }
+            }
+        })
+    }
+
+    fn recover(&self, setback: Setback, moves: &mut u32) -> Result<()> {
+        *moves += 1;
+        match setback {
+            Setback::Stale(_) if *moves <= MOVES_MAX => self.catalog.lock().forget(),
+            Setback::Stale(error) | Setback::Failed(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, extents: &[Extent]) -> Attempt<Vec<Chunk>> {
+        let mut contents = vec![Vec::new(); extents.len()];
+        let fetches =
+            stream::iter(reads(extents)).map(|read| async move { (self.read_span(&read.bytes).await, read) });
+        let mut fetches = fetches.buffer_unordered(IN_FLIGHT);
+        while let Some((bytes, read)) = fetches.next().await {
+            read.distribute(&bytes?, &mut contents);
+        }
+        let mut chunks = Vec::new();
+        for (extent, bytes) in extents.iter().zip(contents) {
+            match extent {
+                Extent::Hole(length) => chunks.push(Chunk::Hole(*length)),
+                Extent::Stored(_) => chunks.extend(bytes.into_iter().map(Chunk::Bytes)),
+            }
+        }
+        Ok(chunks)
+    }
+
+    async fn read_span(&self, bytes: &SpanRange) -> Attempt<Vec<Bytes>> {
+        let is_lender = bytes.file != self.reading.file;
+        let reading = SpanReader { file: bytes.file, is_lender, ..self.reading.clone() };
+        let read = reading.read(&bytes.span, Wanted::Bytes(bytes.range.clone())).await;
+        let moving = || reading.corrupt(format!("the blocks at {} keep moving", bytes.span.offset));
+        read.map_err(Setback::Failed)?.ok_or_else(|| Setback::Stale(moving()))
+    }
+
+    fn supply(&self, needs: Vec<Need>) -> BoxFuture<'_, Attempt> {
+        let (mut unopened, mut requests) = (BTreeMap::<ShardId, Vec<u64>>::new(), Vec::new());
+        for need in needs {
+            match need {
+                Need::File(file) => unopened.entry(file.shard()).or_default().push(file.0),
+                Need::Pieces { file, offset } => requests.push(self.get_pieces(file, offset).boxed()),
+                Need::Spans { file, offset } => requests.push(self.get_spans(file, offset).boxed()),
+                Need::Cell(cell) => requests.push(Box::pin(async move {
+                    let bytes = self.read_span(&cell.bytes).await?.concat();
+                    self.catalog.lock().add_cell(cell, &bytes);
+                    Ok(())
+                })),
+            }
+        }
+        requests.extend(unopened.into_iter().map(|(shard, files)| self.open(shard, files).boxed()));
+        stream::iter(requests).buffer_unordered(IN_FLIGHT).try_collect().boxed()
+    }
+
+    /// Opens as many of the files as one reply has room for.
+    async fn open(&self, shard: ShardId, files: Vec<u64>) -> Attempt {
+        let page = self.reading.client.open_page(shard, &files).await;
+        let page = page.map_err(|error| Setback::Failed(error.on(&self.reading.what)))?;
+        for (file, opened) in files.into_iter().map(InodeId).zip(page) {
+            match (&opened.error, &opened.attributes) {
+                (Some(error), _) => return Err(self.refused(file, ClientError::from_shard(error, file))),
+                (None, None) => return Err(self.refused(file, ClientError::not_found(file))),
+                (None, Some(_)) => {
+                    self.catalog.lock().add_file(file, opened).map_err(|error| self.unusable(&error))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_pieces(&self, file: InodeId, offset: u64) -> Attempt {
+        let request = pb::GetPieces { file: file.0, offset, limit: PAGE_ENTRIES_MAX };
+        let page = self.reading.client.shared.ask_about(file, request).await;
+        let page = page.map_err(|error| self.refused(file, error))?;
+        self.catalog.lock().add_pieces(file, offset, &page).map_err(|error| self.unusable(&error))
+    }
+
+    async fn get_spans(&self, file: InodeId, offset: u64) -> Attempt {
+        let page =
+            self.reading.client.span_page(file, offset).await.map_err(|error| self.refused(file, error))?;
+        self.catalog.lock().add_spans(file, offset, page).map_err(|error| self.unusable(&error))
+    }
+
+    /// A lender can go once its borrower is restriped.
+    fn refused(&self, file: InodeId, error: ClientError) -> Setback {
+        match error.is_not_found() && file != self.reading.file {
+            true => Setback::Stale(ClientError::of(ShardError::NoLender, &self.reading.what)),
+            false => Setback::Failed(error.on(&self.reading.what)),
+        }
+    }
+
+    fn unusable(&self, error: &PieceError) -> Setback {
+        let corrupt = self.reading.corrupt(error.to_string());
+        if matches!(error, PieceError::Restriped(_)) {
+            Setback::Stale(corrupt)
+        } else {
+            Setback::Failed(corrupt)
+        }
+    }
+}
+
+/// Ends the extents after `bytes` that are stored.
+fn shorten(extents: &mut Vec<Extent>, mut bytes: u64) {
+    extents.retain_mut(|extent| {
+        let has_room = bytes > 0;
+        if let Extent::Stored(SpanRange { range, .. }) = extent {
+            let length = bytes.min(range.len() as u64);
+            (range.end, bytes) = (range.start + length as u32, bytes - length);
+        }
+        has_room
+    });
+}
+
+fn advance(ranges: &mut Ranges, mut bytes: u64) {
+    while let Some((_, first)) = ranges.front_mut() {
+        let Some(rest) = bytes.checked_sub(first.end - first.start) else {
+            first.start += bytes;
+            return;
+        };
+        bytes = rest;
+        ranges.pop_front();
+    }
+}

@@ -1,0 +1,306 @@
+//! Files that are composed of new bytes, holes and ranges of other files. `eggs_client_core::pieces` decides what is borrowed.
+//!
+//! New bytes go into the file's own spans as they come. Holes and ranges are only noted, and become pieces when the file ends.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use eggs_client_core::crc::Crc;
+use eggs_client_core::pieces::{Catalog, LenderGone, Lending, LendingStep, Recipe};
+use eggs_proto::{InodeId, ShardError, policy};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::FileWriter;
+use crate::Directory;
+use crate::contents::eden::Prepared;
+use crate::contents::reader::FileReader;
+use crate::contents::resolver::{BATCH_BYTES, Chunk, Ranges, Resolver};
+use crate::contents::span_reader::SpanReader;
+use crate::error::{ClientError, Result};
+use crate::types::Published;
+
+/// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored instead.
+const ZERO_SPAN_BYTES_MIN: usize = 64 << 10;
+/// A whole file of up to this size is copied about as fast as it is borrowed, and its copy is read faster.
+const COPIED_FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// What a writer knows of the bytes that are not in its own spans.
+#[derive(Debug, Default)]
+pub(super) struct Composer {
+    stage: Stage,
+    /// Bytes of holes and ranges in the recipe.
+    noted: u64,
+    /// A beginning of the own spans, so that no byte is summed twice.
+    summed: Crc,
+    /// The files that the recipe names.
+    sources: BTreeMap<InodeId, FileReader>,
+    /// That of the first of them.
+    catalog: Option<Arc<Mutex<Catalog>>>,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    /// The file gets no pieces.
+    #[default]
+    Plain,
+    Noting(Box<Recipe>),
+    /// The copies of the plan are being appended to the own spans. If that is interrupted, the file cannot be finished.
+    Copying,
+    Lending(Box<Lending>),
+}
+
+impl Composer {
+    pub fn new(directory: &Directory) -> Composer {
+        let stage = if directory.shares_contents() { Stage::Noting(Box::default()) } else { Stage::Plain };
+        Composer { stage, ..Composer::default() }
+    }
+
+    /// The size of the file, if its own spans have `own` bytes.
+    pub fn size(&self, own: u64) -> u64 {
+        match &self.stage {
+            Stage::Lending(lending) => lending.sum().length,
+            _ => own + self.noted,
+        }
+    }
+
+    /// Whether the file has ended, and has pieces.
+    pub fn is_planned(&self) -> bool {
+        matches!(self.stage, Stage::Lending(_))
+    }
+
+    /// No loan keeps the sources before the file ends.
+    pub fn hold_sources(&self) {
+        self.sources.values().for_each(FileReader::hold);
+    }
+}
+
+/// # Shared contents
+impl Directory {
+    /// Whether files here may borrow bytes of others, as the policy `share` says. If so, a change costs what was changed.
+    pub fn shares_contents(&self) -> bool {
+        policy::shares(&self.policies)
+    }
+
+    /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, or stored by other policies.
+    pub fn would_share<'a>(&'a self, source: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
+    }
+
+    async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
+        let resolver = source.resolver();
+        Ok(self.shares_contents()
+            && source.metadata().is_file()
+            && resolver.reading.client.cluster_id() == self.client.cluster_id()
+            && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
+    }
+}
+
+impl FileWriter {
+    /// Takes in `length` zeros. Unless they are few, they are a hole and take no space.
+    ///
+    /// # Errors
+    /// After an error, the file cannot be finished.
+    pub fn write_zeros(&mut self, length: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.check_room(length)?;
+            if self.note(length, |recipe, own| recipe.zeros(own, length)) {
+                return Ok(());
+            }
+            if length < ZERO_SPAN_BYTES_MIN.min(self.span_max()) as u64 {
+                return self.write(&vec![0; length as usize]).await;
+            }
+            if !self.buffer.is_empty() {
+                self.flush().await?;
+            }
+            self.failed = true;
+            for offset in (0..length).step_by(self.span_max()) {
+                let span = Prepared::zeros((length - offset).min(self.span_max() as u64) as usize)?;
+                self.eden.push(span, &mut self.spare).await?;
+            }
+            self.failed = false;
+            Ok(())
+        })
+    }
+
+    /// Takes in a range of another file, which must not be purged before this one has its name. The bytes are borrowed if
+    /// [the directory allows it](Directory::shares_contents) and `source` is stored as its policies ask. Otherwise they are copied.
+    /// `progress` gets the bytes taken in so far.
+    ///
+    /// # Errors
+    /// `Invalid`: the range is not inside `source`. After other errors, the file cannot be finished.
+    pub fn write_range<'a>(
+        &'a mut self,
+        source: &'a FileReader,
+        range: Range<u64>,
+        progress: &'a mut (dyn FnMut(u64) + Send),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (file, size) = (source.inode(), source.size());
+            let Some(length) = range.end.checked_sub(range.start).filter(|_| range.end <= size) else {
+                return Err(ClientError::Invalid(format!(
+                    "{}: a source of {size} bytes has no range {range:?}",
+                    self.what
+                )));
+            };
+            self.check_room(length)?;
+            self.failed = true;
+            let may_borrow =
+                self.composer.sources.contains_key(&file) || self.directory.may_borrow(source).await?;
+            self.failed = false;
+            if may_borrow && self.note(length, |recipe, own| recipe.borrow(own, file, size, range.clone())) {
+                self.composer.sources.insert(file, source.clone());
+                self.composer.catalog.get_or_insert_with(|| source.resolver().catalog.clone());
+                progress(self.written());
+                return Ok(());
+            }
+            let mut ranges = Ranges::from([(file, range)]);
+            while !ranges.is_empty() {
+                self.copy_some(source.resolver(), &mut ranges).await.inspect_err(|_| self.failed = true)?;
+                progress(self.written());
+            }
+            Ok(())
+        })
+    }
+
+    /// Opens the file that this writer has published. The reader knows what the readers of its sources knew, so a line of versions
+    /// does not look its lenders up again and again.
+    pub fn reader(&self, published: &Published) -> BoxFuture<'static, Result<FileReader>> {
+        let (client, what, file) = (self.directory.client.clone(), self.what.clone(), published.inode);
+        let catalog = self.resolver().catalog;
+        Box::pin(async move {
+            let opened = client.open_page(file.shard(), &[file.0]).await?.swap_remove(0);
+            FileReader::new(&client, file, opened, &what, catalog)
+        })
+    }
+
+    /// Keeps the file from getting pieces, because its spans must tell how far it is.
+    pub(super) fn stay_plain(&mut self) -> Result<()> {
+        if self.composer.noted > 0 {
+            return Err(ClientError::Invalid(format!(
+                "{}: a file with borrowed ranges or holes cannot be resumed",
+                self.what
+            )));
+        }
+        self.composer.stage = Stage::Plain;
+        Ok(())
+    }
+
+    /// Whether `length` more bytes can be taken in.
+    pub(super) fn check_room(&self, length: u64) -> Result<()> {
+        self.check()?;
+        if self.composer.is_planned() {
+            return Err(ClientError::Invalid(format!("{}: its publication has begun", self.what)));
+        }
+        let size = i64::try_from(self.written().saturating_add(length));
+        size.map(drop).map_err(|_| ClientError::of(ShardError::TooLarge, &self.what))
+    }
+
+    /// The size and CRC of the own spans, with the one that is being filled.
+    pub(super) fn own_sum(&mut self) -> Crc {
+        let (sent, summed) = (self.eden.sum(), &mut self.composer.summed);
+        let known = if summed.length > sent.length { *summed } else { sent };
+        *summed = known.then(Crc::of(&self.buffer[(known.length - sent.length) as usize..]));
+        *summed
+    }
+
+    /// Whether the recipe has taken `length` bytes.
+    fn note(&mut self, length: u64, add: impl FnOnce(&mut Recipe, Crc) -> bool) -> bool {
+        let own = self.own_sum();
+        let Stage::Noting(recipe) = &mut self.composer.stage else { return false };
+        let is_noted = add(recipe, own);
+        self.composer.noted += if is_noted { length } else { 0 };
+        is_noted
+    }
+
+    /// To it, all files are lenders.
+    fn resolver(&self) -> Resolver {
+        let reading = SpanReader::new(&self.directory.client, InodeId::NULL, &self.what);
+        Resolver { reading, catalog: self.composer.catalog.clone().unwrap_or_default() }
+    }
+
+    async fn copy_some(&mut self, resolver: &Resolver, ranges: &mut Ranges) -> Result<()> {
+        for chunk in resolver.read_some(ranges, BATCH_BYTES).await? {
+            match chunk {
+                Chunk::Bytes(bytes) => self.write(&bytes).await?,
+                Chunk::Hole(length) => self.write_zeros(length).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the file: decides on its pieces, and copies what it does not borrow.
+    async fn plan(&mut self) -> Result<()> {
+        let (own, resolver) = (self.own_sum(), self.resolver());
+        let Stage::Noting(recipe) = &mut self.composer.stage else { return Ok(()) };
+        let plan = resolver.ask(|catalog| recipe.plan(own, catalog)).await?;
+        self.composer.stage = Stage::Copying;
+        let (mut copies, mut copied) = (Ranges::from(plan.copies().to_vec()), Ok(()));
+        while copied.is_ok() && !copies.is_empty() {
+            copied = self.copy_some(&resolver, &mut copies).await;
+        }
+        if !copied.as_ref().is_err_and(ClientError::is_lender_gone) {
+            copied.clone()?;
+            plan.check(self.own_sum()).map_err(|error| resolver.reading.corrupt(error.to_string()))?;
+        }
+        match plan.plain(&self.buffer) {
+            Some(contents) => (self.buffer, self.composer) = (contents, Composer::default()),
+            None => {
+                self.composer.stage =
+                    Stage::Lending(Box::new(Lending::new(plan, self.directory.inode.shard())));
+            }
+        }
+        copied.or_else(|error| self.fall_back(error))
+    }
+
+    /// Sends all that a file with pieces needs before the request that gives it a name.
+    pub(super) fn send_pieces(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.composer.noted == 0 {
+                return Ok(());
+            }
+            let planned = self.plan().await;
+            self.failed |= matches!(self.composer.stage, Stage::Copying);
+            planned.and(self.check())?;
+            while self.composer.is_planned() && self.eden.last_pieces.is_none() {
+                self.take_step().await.or_else(|error| self.fall_back(error))?;
+            }
+            Ok(())
+        })
+    }
+
+    async fn take_step(&mut self) -> Result<()> {
+        let Stage::Lending(lending) = &mut self.composer.stage else { return Ok(()) };
+        match lending.step() {
+            LendingStep::List(lenders) => self.eden.list(lenders).await.map(|()| lending.listed()),
+            LendingStep::Lend(shard, lenders) => {
+                let lent = lending.lent(&lenders, self.eden.lend(shard, &lenders).await?);
+                lent.map_err(|LenderGone| ClientError::of(ShardError::NoLender, &self.what))
+            }
+            LendingStep::Add(_) if !self.buffer.is_empty() => self.flush().await,
+            LendingStep::Add(pieces) => {
+                // Without an answer it is not known which pieces the shard has.
+                self.failed = true;
+                let added = self.eden.add(pieces).await;
+                self.failed = added.as_ref().is_err_and(|error| !error.is_lender_gone());
+                added.map(|()| lending.added())
+            }
+            LendingStep::Link(pieces) => {
+                self.eden.last_pieces = Some((lending.sum(), pieces));
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the error, unless it says that a lender is gone and the file can do without that one.
+    pub(super) fn fall_back(&mut self, error: ClientError) -> Result<()> {
+        let (Stage::Lending(lending), true) = (&mut self.composer.stage, error.is_lender_gone()) else {
+            return Err(error);
+        };
+        self.failed |= lending.refused().is_err();
+        self.eden.last_pieces = None;
+        self.resolver().catalog.lock().forget();
+        if self.failed { Err(error) } else { Ok(()) }
+    }
+}
