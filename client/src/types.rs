@@ -115,6 +115,9 @@ impl std::fmt::Debug for ClusterSecret {
     }
 }
 
+/// The extended attribute by which [`Metadata`] has the number of names. It is not stored.
+const LINKS: &[u8] = b"eggs.links";
+
 /// Attributes of an inode.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Metadata {
@@ -141,7 +144,7 @@ pub struct Metadata {
     pub gid: u32,
     /// CRC-32 (ISO-HDLC) of the whole contents of a file.
     pub crc: Option<u32>,
-    /// For directories: the directory that owns it. Null if it was removed; the root owns itself.
+    /// For directories: the directory that owns it. Null if it was removed; the root owns itself. See also [`Metadata::anchor`].
     pub parent: Option<InodeId>,
     pub xattrs: Vec<(Bytes, Bytes)>,
     /// For directories: the policies that are set on it, without the inherited ones
@@ -155,11 +158,17 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Checks that the answer is about `inode`. An answer about another inode is an error.
+    /// Checks that the answer is about `inode`. An answer about another inode is an error. A link gives way to its version.
     pub(crate) fn from_wire(inode: InodeId, wire: pb::Attributes) -> Result<Metadata, crate::ClientError> {
         let kind = inode.kind().filter(|_| InodeId(wire.inode) == inode);
         let kind = kind.ok_or_else(|| crate::ClientError::other_reply("attributes"))?;
         let directory = kind == InodeType::Directory;
+        let inode = wire.linked.map_or(inode, |linked| InodeId(linked.version));
+        let mut xattrs: Vec<_> = wire.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
+        if let Some(linked) = wire.linked {
+            let place = xattrs.partition_point(|(name, _)| &name[..] < LINKS);
+            xattrs.insert(place, (Bytes::from_static(LINKS), linked.names.to_string().into()));
+        }
         Ok(Metadata {
             inode,
             kind,
@@ -174,12 +183,33 @@ impl Metadata {
             uid: wire.uid,
             gid: wire.gid,
             crc: wire.crc,
-            parent: wire.parent.filter(|_| directory).map(InodeId),
-            xattrs: wire.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect(),
+            parent: wire
+                .parent
+                .filter(|_| directory)
+                .or(wire.linked.map(|linked| linked.anchor))
+                .map(InodeId),
+            xattrs,
             policies: if directory { Some(wire.policies.unwrap_or_default()) } else { None },
             device: Device(wire.device),
             is_later: wire.later,
         })
+    }
+
+    /// For a file that has or had hard links: an id that all its names and versions share.
+    pub fn anchor(&self) -> Option<InodeId> {
+        self.parent.filter(|parent| parent.is_anchor())
+    }
+
+    /// How many names a file with hard links has; 1 for everything else. For an instant in the past, names that were made or deleted at
+    /// other times count too. `xattrs` has this number as `eggs.links`.
+    pub fn links(&self) -> u32 {
+        let found = self.anchor().and_then(|_| self.xattrs.iter().find(|(name, _)| name == LINKS));
+        found.and_then(|(_, links)| std::str::from_utf8(links).ok()?.parse().ok()).unwrap_or(1)
+    }
+
+    /// The extended attributes that are stored.
+    pub fn stored_xattrs(&self) -> Vec<(Bytes, Bytes)> {
+        self.xattrs.iter().filter(|(name, _)| name != LINKS).cloned().collect()
     }
 
     pub fn is_directory(&self) -> bool {

@@ -205,7 +205,9 @@ async fn page(
         for together in directories.chunks(PLACES_TOGETHER).take_while(|_| !round.is_stopped()) {
             for &directory in together {
                 let places = known.of(&round, directory, together).await.map_err(why)?;
-                below.extend(places.is_below(directory, InodeId(job.directory)).then_some(directory));
+                // The names of an anchor may be anywhere.
+                let is_below = directory.is_anchor() || places.is_below(directory, InodeId(job.directory));
+                below.extend(is_below.then_some(directory));
             }
         }
         let looked = round.look_at(below, &mut gone).await;

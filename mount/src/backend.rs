@@ -2,6 +2,7 @@
 
 mod dead;
 pub(crate) mod errors;
+mod link;
 mod past;
 pub(crate) mod space;
 
@@ -13,7 +14,7 @@ use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
     Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace, file_time,
 };
-use eggs_mount_core::attributes::Changes;
+use eggs_mount_core::attributes::{Changes, Links};
 use eggs_mount_core::names::TRUSTED_FOR;
 use eggs_mount_core::request::{Listed, NameInDir, New, Owner, Page, Renaming, When};
 use eggs_mount_core::{Answer, Attributes, Call, Errno, HandleId, InodeInfo, Question, Request, View};
@@ -64,8 +65,9 @@ pub(crate) fn found(metadata: Metadata) -> InodeInfo {
         changed_at: known(metadata.changed_at),
         born_at: known(metadata.born_at),
         device: metadata.device,
+        links: metadata.anchor().map(|anchor| Links { anchor, names: metadata.links() }),
     };
-    InodeInfo { attributes, xattrs: metadata.xattrs }
+    InodeInfo { attributes, xattrs: metadata.stored_xattrs() }
 }
 
 /// Whether an error says that a path cannot be followed to a directory.
@@ -362,6 +364,7 @@ impl Mount {
                 }
                 done()
             }
+            Call::Link { node, from, known, to } => self.hard_link(*node, from, *known, to).await?,
             Call::Remove { place, is_directory } => Answer::Changed(self.remove(place, *is_directory).await?),
             Call::Rename { from, known, to, how } => {
                 Answer::Changed(self.rename((from, *known), to, *how).await?)

@@ -159,6 +159,7 @@ impl Mount {
             | Call::Truncate { .. }
             | Call::Follow { .. }
             | Call::GiveName { .. }
+            | Call::Link { .. }
             | Call::Remove { .. }
             | Call::Rename { .. }
             | Call::SetAttributes { .. }

@@ -73,8 +73,10 @@ impl Cluster {
         let mut versions = self.directory(place.directory)?.versions(&place.name).await?;
         for _ in 0..VERSIONS_MAX {
             let Some(version) = versions.next().await? else { break };
-            if version.metadata.is_some_and(|metadata| metadata.identity == identity) {
-                return Ok(version.went);
+            if let Some(metadata) = version.metadata.filter(|metadata| metadata.identity == identity) {
+                let anchored =
+                    |directory| Went::To(OtherName { directory, name: eggs_proto::names::ANCHORED.into() });
+                return Ok(metadata.anchor().map(anchored).or(version.went));
             }
         }
         Ok(None)

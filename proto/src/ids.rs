@@ -60,6 +60,8 @@ pub struct InodeId(pub u64);
 const COUNTER_BITS: u32 = 49;
 const SHARD_AT: u32 = 53;
 const TYPE_AT: u32 = 61;
+/// Links and anchors have this where special files have their type.
+const FOR_LINKS: u64 = 15 << COUNTER_BITS;
 
 impl InodeId {
     pub const NULL: InodeId = InodeId(0);
@@ -95,6 +97,22 @@ impl InodeId {
     pub fn special_file(self) -> Option<SpecialFile> {
         let special = SpecialFile::from_number(((self.0 >> COUNTER_BITS) & 15) as u32);
         special.filter(|_| self.kind() == Some(InodeType::File))
+    }
+
+    /// The id that a link has in the place of this one of a file or symlink, or an anchor in the place of that of a directory.
+    #[must_use]
+    pub fn for_links(self) -> InodeId {
+        InodeId(self.0 | FOR_LINKS)
+    }
+
+    /// Whether it stands for one name of a file with hard links. Entries of the dead map lead to such inodes.
+    pub fn is_link(self) -> bool {
+        self == self.for_links() && !self.is_directory()
+    }
+
+    /// Whether it is the hidden directory that has the versions of a file with hard links.
+    pub fn is_anchor(self) -> bool {
+        self == self.for_links() && self.is_directory()
     }
 
     /// The type as `stat` prints it.

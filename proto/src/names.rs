@@ -1,9 +1,20 @@
 //! Names of directory entries, those of mounts, and those of users.
 
+use crate::ids::InodeId;
 use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 
 /// The end of the name under which `publish` removes the old tree.
 pub const REPLACED: &[u8] = b".replaced-by-publish";
+
+/// The name of a file in its anchor.
+pub const ANCHORED: &[u8] = b"file";
+/// How the names of stubs begin.
+pub const STUB: &str = "link-";
+
+/// The name of the dead entry in an anchor that owns a link until that has its name on another shard.
+pub fn stub(link: InodeId) -> String {
+    format!("{STUB}{link}")
+}
 
 /// Why a name cannot be one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

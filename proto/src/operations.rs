@@ -74,6 +74,8 @@ macro_rules! shard_writes {
                 Rename         WRITER       CHANGE_DIRECTORIES  refused  rename::apply(&op);
                 Exchange       WRITER       CHANGE_DIRECTORIES  refused  exchange::apply(&op);
                 Unlink         WRITER       CHANGE_DIRECTORIES  works    unlink::apply(&op);
+                HardLink       WRITER       CHANGE_DIRECTORIES  refused  hard_link::apply(&op);
+                MarkLink       WRITER       CHANGE_DIRECTORIES  works    hard_link::mark(&op);
                 SetAttributes  WRITER       WRITE               refused  set_attributes::apply(op);
                 SetPolicy      of_its_kind  of_its_kind         refused  set_policy::apply(op);
                 SetRetention   ADMIN        KEEP_PAST           works    set_retention::apply(&op);

@@ -40,6 +40,7 @@ fn object(op: &write_op::Op) -> Object {
         Op::Rename(op) => audit::entry(op.directory, &op.old_name),
         Op::Exchange(op) => audit::entry(op.directory, &op.name),
         Op::Unlink(op) => audit::entry(op.directory, &op.name),
+        Op::HardLink(op) => audit::entry(op.new_directory, &op.new_name),
         Op::Undelete(op) => audit::entry(op.directory, &op.name),
         Op::Purge(op) => audit::entry(op.directory, &op.name),
         Op::LocalMkdir(op) => audit::path(op.parent, &op.names),

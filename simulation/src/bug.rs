@@ -1,6 +1,7 @@
 //! Bugs put in on purpose, to see that the checkers find them. None touches the cores' code: a bug is
 //! a store, a shell, a table or a network that does not do what it should.
 
+mod links;
 mod local;
 
 use std::borrow::Cow;
@@ -198,6 +199,8 @@ bugs! {
     EarlyCommands = "early-commands", seed 1;
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", seed 1 of Leases;
+    /// An anchor goes with its last living name.
+    AnchorGoesEarly = "anchor-goes-early", seed 1 of Links;
     /// A mount gives a lock back before it publishes.
     UnlockFirst = "unlock-first", seed 1 of Locks;
     /// A mount grants a lock without moving the file to its newest version.
@@ -380,6 +383,9 @@ fn spoil_before<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Res
         tx.put(key, pb::DeadEdgeRow { came_from: None, ..row }.encode_to_vec())
     };
     match (bug, op) {
+        (Bug::AnchorGoesEarly, Op::Purge(_) | Op::PurgeFile(_) | Op::Collect(_)) => {
+            links::count_only_names(tx)
+        }
         (Bug::NoTransactionCheck, op) => forget_step(tx, op),
         (Bug::SwapBlindly, Op::SwapBlocks(swap)) => bless_swap(tx, swap),
         (Bug::OwnerFirst, Op::PurgeDeadEdge(op)) => forget_older_name(op.directory, &op.name, op.died_at),

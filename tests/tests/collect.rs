@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 /// The count of some ten thousand names pauses for up to nine times as long as each of its requests took.
 const COUNT_LIMIT: Duration = Duration::from_secs(180);
 
-fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
+pub(crate) fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
     ctl.run_with(["put", "-", path], contents).ok();
 }
 
@@ -24,7 +24,7 @@ fn dead(ctl: &Ctl, directory: &str) -> Vec<String> {
 }
 
 /// After all that was done, and before all that will be.
-fn now(up: &Up) -> u64 {
+pub(crate) fn now(up: &Up) -> u64 {
     runtime().block_on(async {
         let client = up.client().await;
         client.resolve("/").await.unwrap();
@@ -32,7 +32,7 @@ fn now(up: &Up) -> u64 {
     })
 }
 
-fn blocks(up: &Up) -> usize {
+pub(crate) fn blocks(up: &Up) -> usize {
     let disks = std::fs::read_dir(up.data().join("disks")).unwrap();
     disks.map(|disk| stored_blocks(&disk.unwrap().path()).len()).sum()
 }

@@ -212,24 +212,6 @@ fn deep_trees_are_copied_in_within_and_out() {
     up.stop();
 }
 
-/// They are counted, and said once.
-#[test]
-fn hard_links_are_said_not_to_be_kept() {
-    let folder = scratch();
-    let tree = folder.path().join("tree");
-    fs::create_dir_all(tree.join("below")).unwrap();
-    for name in ["one", "other"] {
-        fs::write(tree.join(name), name).unwrap();
-        fs::hard_link(tree.join(name), tree.join("below").join(name)).unwrap();
-    }
-    let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    let put = ctl.run(["put", "-r", "tree", "/tree"]).code(0);
-    put.says(&["not kept", "hard links of 4 files"]);
-    assert_eq!(ctl.ok("cat /tree/below/one").stdout, b"one");
-    up.stop();
-}
-
 /// Whoever has lost too many blocks is named, and waited for once.
 #[test]
 fn what_is_whole_comes_out_of_a_folder_with_lost_files() {

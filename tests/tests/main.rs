@@ -33,6 +33,7 @@ mod keeping_up;
 mod late_blocks;
 mod lifecycle;
 mod limits;
+mod links;
 mod month;
 mod mount;
 mod mounts;

@@ -4,6 +4,7 @@ mod crowd;
 mod ends;
 mod kills;
 mod large;
+mod links;
 mod locks;
 mod metrics;
 mod model;

@@ -141,6 +141,8 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
             fs::hard_link(&contents, tree.join(format!("{directory}/{name}"))).unwrap();
         }
     }
+    // So that each name is copied.
+    cluster.up.ctl().ok("policy set / share=off");
     let mut put = cluster.put(&["-r", "tree", "/tree"]);
     wait_until_writing(&client, &runtime, 4 << 20);
     put.signal(Signal::TERM);

@@ -35,6 +35,44 @@ pub struct Said {
 #[derive(Debug, Clone, Default)]
 pub struct Places {
     known: BTreeMap<InodeId, Option<DirectoryPlaces>>,
+    /// What anchors go by. While it is unknown, they keep everything.
+    pub longest: Option<Longest>,
+}
+
+/// The most that some policies keep. The names of a file with hard links may be anywhere, so its old versions follow all policies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Longest {
+    keep: u64,
+    versions: u64,
+}
+
+impl Longest {
+    pub fn of(places: &[DirectoryPlaces], now: Time) -> Longest {
+        let most = |word: Word| {
+            places
+                .iter()
+                .filter_map(|place| {
+                    if place.keeps_all || (place.directory == InodeId::ROOT.0 && inherits(place, word, now)) {
+                        return Some(word.unsaid());
+                    }
+                    let retention = place.retention.as_ref()?;
+                    let before = retention
+                        .before
+                        .iter()
+                        .filter(|former| former.until > now.0)
+                        .map(|former| former.kept);
+                    before.chain([retention.kept]).filter_map(|kept| word.of(&kept?)).max()
+                })
+                .max()
+                .unwrap_or(0)
+        };
+        Longest { keep: most(Word::Keep), versions: most(Word::Versions) }
+    }
+
+    #[must_use]
+    pub fn and(self, other: Longest) -> Longest {
+        Longest { keep: self.keep.max(other.keep), versions: self.versions.max(other.versions) }
+    }
 }
 
 /// A directory on the way up, and until when the way counts.
@@ -148,6 +186,20 @@ impl Places {
 
     /// The rule for the dead entries of a directory. Nothing may be [`missing`](Places::missing) for it.
     pub fn rule(&self, directory: InodeId, pins: &[Pin], grace_ns: u64) -> Rule {
+        // An anchor says something itself only when its last link is gone.
+        let says =
+            |place: &Option<DirectoryPlaces>| place.as_ref().is_some_and(|place| place.retention.is_some());
+        if directory.is_anchor() && !self.known.get(&directory).is_some_and(says) {
+            let all = Longest { keep: Word::Keep.unsaid(), versions: Word::Versions.unsaid() };
+            let (longest, said) =
+                (self.longest.unwrap_or(all), |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }]);
+            return Rule {
+                keep: said(longest.keep),
+                versions: said(longest.versions),
+                pins: pins.to_vec(),
+                grace_ns,
+            };
+        }
         // What a former place has kept it keeps for as long as if the directory had stayed …
         let keep = self.said(directory, Word::Keep, &kept_after);
         // … in as many versions. The directory's own `keep` holds for what it had there, too.

@@ -4,6 +4,7 @@ pub(crate) mod blocks;
 pub(crate) mod blocks_many;
 pub(crate) mod eden;
 pub(crate) mod explain;
+pub(crate) mod hard_link;
 pub(crate) mod local_file;
 pub(crate) mod new_entry;
 pub(crate) mod probes;

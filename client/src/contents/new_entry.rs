@@ -253,6 +253,16 @@ impl<'a> NewEntry<'a> {
         })
     }
 
+    /// Another name for what has `name` in `directory`, as with link(2). Of the options, only [`replace`](Self::replace) counts. See
+    /// [`Client::hard_link`].
+    pub fn hard_link(self, directory: &'a Directory, name: impl AsRef<[u8]>) -> BoxFuture<'a, Result<Made>> {
+        let name = Bytes::copy_from_slice(name.as_ref());
+        Box::pin(async move {
+            let (parent, new_name) = self.target.find().await?;
+            directory.link_to((&name, None), &parent, &new_name, self.replace).await
+        })
+    }
+
     /// A pipe, socket or device, as with mknod(2). `device` counts for devices only.
     ///
     /// # Errors

@@ -24,6 +24,7 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::link::ask::{Patience, hopeless, within};
 use crate::link::connection::Shared;
 use crate::link::login::Login;
+use crate::link::marks;
 use crate::link::peer::Peer;
 use crate::link::requests::{CrossdirRequest, RegistryRequest, ShardRead};
 use crate::metrics::Kind;
@@ -152,6 +153,18 @@ impl Shared {
 
     /// As [`Shared::shard_write`], but a refusal is the answer.
     pub async fn shard_write_once(
+        self: &Arc<Self>,
+        shard: ShardId,
+        ops: Vec<write_op::Op>,
+        patience: Patience,
+    ) -> Result<Vec<pb::WriteResult>> {
+        let replaces: Vec<bool> = ops.iter().map(marks::replaces).collect();
+        let results = self.send_write(shard, ops, patience).await?;
+        self.mark_links(shard, marks::of(&replaces, &results)).await;
+        Ok(results)
+    }
+
+    pub(super) async fn send_write(
         self: &Arc<Self>,
         shard: ShardId,
         ops: Vec<write_op::Op>,

@@ -9,6 +9,7 @@ pub(crate) mod hops;
 pub(crate) mod lease;
 pub(crate) mod login;
 pub(crate) mod map;
+pub(crate) mod marks;
 pub(crate) mod passes;
 pub(crate) mod peer;
 pub(crate) mod placings;

@@ -121,8 +121,15 @@ impl Client {
         Box::pin(async move {
             let mut inherited = policy::Inherited::by(inode);
             while let Some(here) = inherited.missing() {
-                let metadata = self.stat_inode(here).await?;
-                let Some(parent) = metadata.parent else {
+                let metadata = match self.stat_inode(here).await {
+                    // An anchor outlives the directory from which it inherits.
+                    Err(error) if error.is_not_found() && inode.is_anchor() && here != inode => {
+                        inherited.add(&Policies::default(), InodeId::ROOT);
+                        continue;
+                    }
+                    found => found?,
+                };
+                let Some(parent) = metadata.parent.filter(|_| here.is_directory()) else {
                     let what = format_args!("inode {here}");
                     return Err(ClientError::of(ShardError::NotDirectory, what));
                 };

@@ -33,6 +33,7 @@ pub struct Listing {
     locked_are_there: bool,
     only_near: bool,
     only_settled: bool,
+    keeps_links: bool,
     /// How many names may have been there at the instant of the listing, but have lost their versions of then; and the
     /// first of them.
     unknown: (u64, Bytes),
@@ -71,6 +72,7 @@ impl Listing {
             locked_are_there: false,
             only_near: false,
             only_settled: false,
+            keeps_links: false,
             unknown: (0, Bytes::new()),
             removals: None,
             ahead: None,
@@ -103,6 +105,13 @@ impl Listing {
         Listing { only_settled: true, ..self }
     }
 
+    /// The target of a hard link is the link, as in the dead map, and not the version that it leads to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_links(self) -> Listing {
+        Listing { keeps_links: true, ..self }
+    }
+
     /// Of the deaths of one name ([`ListOptions::after`]), those after this one too.
     #[must_use]
     pub(crate) fn after_death(self, died_at: Time) -> Listing {
@@ -121,7 +130,7 @@ impl Listing {
     pub fn into_listed_ahead(self) -> Vec<(InodeId, Vec<Entry>)> {
         let complete = |entry| {
             let Listed { entry, locked_by, .. } = listed(entry).ok()?;
-            (locked_by == 0 && entry.metadata.is_some()).then_some(entry)
+            (locked_by == 0).then_some(Entry { target: entry.metadata.as_ref()?.inode, ..entry })
         };
         let whole = |pb::ListedAhead { directory, entries }| {
             Some((InodeId(directory), entries.into_iter().map(complete).collect::<Option<_>>()?))
@@ -264,9 +273,7 @@ impl Listing {
                 let entry = entry.filter(|entry| !entry.placeholder || self.options.at.is_unset());
                 page.extend(entry.map(listed).transpose()?);
             }
-            if self.options.attributes && !self.only_near {
-                self.complete(&mut page).await?;
-            }
+            self.complete(&mut page).await?;
             Ok(page)
         })
     }
@@ -339,12 +346,19 @@ impl Listing {
         }))
     }
 
-    /// Attributes the page came without: of inodes of other shards, and of what was exchanged.
+    /// Attributes the page came without: of inodes of other shards, and of what was exchanged. Living hard links give way to
+    /// their versions.
     async fn complete(&self, page: &mut [Listed]) -> Result<()> {
+        let keeps_links = self.keeps_links || self.options.dead;
+        let passes_links = !keeps_links && !self.only_settled && !self.locked_are_there;
+        let is_wanted = |target: InodeId| {
+            (self.options.attributes && !self.only_near) || (passes_links && target.is_link())
+        };
         let missing: Vec<(usize, InodeId)> = page
             .iter()
             .enumerate()
             .filter_map(|(n, Listed { entry, .. })| entry.metadata.is_none().then_some((n, entry.target)))
+            .filter(|(_, target)| is_wanted(*target))
             .collect();
         let then = &self.client.at(self.options.at);
         let stats = missing.into_iter().map(|(n, target)| async move { (n, then.stat_inode(target).await) });
@@ -352,6 +366,9 @@ impl Listing {
         while let Some((n, metadata)) = stats.next().await {
             // Gone since, or collected: listed without.
             page[n].entry.metadata = if_found(metadata)?;
+        }
+        for Listed { entry, .. } in page.iter_mut().filter(|_| !keeps_links) {
+            entry.target = entry.metadata.as_ref().map_or(entry.target, |version| version.inode);
         }
         Ok(())
     }

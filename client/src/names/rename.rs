@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
+use crate::link::marks::mark;
 use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
 use crate::names::path::Path;
 use crate::names::walk::{Start, Want};
@@ -52,13 +53,13 @@ impl Client {
                     (NewParent::Is(directory), Some(known)) => ((start.inode, known), *directory),
                     (NewParent::Is(directory), None) => {
                         let old = self.walk(start, from, want, words.from).await?;
-                        ((old.directory, old.inode), *directory)
+                        ((old.directory, old.target()), *directory)
                     }
                     (NewParent::At(path), _) => {
                         let root = Start::root();
                         let new = (&root, path.clone(), Want { follow: true, ..want }, words.to);
                         let (old, new) = self.walk_both((start, from, want, words.from), new).await?;
-                        ((old.directory, old.inode), new.inode)
+                        ((old.directory, old.target()), new.inode)
                     }
                 };
                 check_directory(new_directory, &words.to)?;
@@ -82,6 +83,14 @@ impl Client {
                     let reply = self.shared.transact(op, words.from).await.map_err(|error| words.say(error));
                     reply.map(|reply| Moved { replaced: optional(reply.replaced), at: None })
                 };
+                if let Ok(Moved { replaced: Some(replaced), at: None }) = moved {
+                    self.shared
+                        .mark_links(
+                            new_directory.shard(),
+                            vec![mark(replaced.0, false, self.shared.heard().0)],
+                        )
+                        .await;
+                }
                 if more_tries == 0 || !is_changed(&moved) {
                     return moved;
                 }
@@ -145,7 +154,8 @@ impl Client {
                     if expected.is_some() {
                         self.wait_for_upgrade("exchange the names whatever they lead to", &what).await?;
                     }
-                    let (target, other_target) = expected.map_or((0, 0), |(one, other)| (one.0, other.0));
+                    let (target, other_target) =
+                        expected.map_or((0, 0), |_| (first.target().0, second.target().0));
                     let op =
                         pb::Exchange { directory: first.directory.0, name, other_name, target, other_target };
                     let result = self.shared.write_one(first.directory, write_op::Op::Exchange(op)).await?;
@@ -154,13 +164,13 @@ impl Client {
                 let op = pb::ExchangeAcross {
                     directory: first.directory.0,
                     name: name.clone(),
-                    target: first.inode.0,
+                    target: first.target().0,
                     other_directory: second.directory.0,
                     other_name: other_name.clone(),
-                    other_target: second.inode.0,
+                    other_target: second.target().0,
                 };
                 let are_files = !first.inode.is_directory() && !second.inode.is_directory();
-                let exchanged = if first.inode == second.inode {
+                let exchanged = if first.target() == second.target() {
                     // It was moved from the one to the other between the two looks.
                     Err(ClientError::of(ShardError::Changed, &what))
                 } else if are_files

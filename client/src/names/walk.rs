@@ -43,6 +43,7 @@ impl Want {
             at: self.at.0,
             want_attributes: self.attributes || self.spans,
             want_spans: self.spans,
+            knows_links: true,
             ..pb::Walk::default()
         }
     }
@@ -55,6 +56,8 @@ type Way<'a> = (&'a Start, Path, Want, &'a str);
 #[derive(Debug, Default)]
 pub(crate) struct Walked {
     pub inode: InodeId,
+    /// If the last name is a hard link: the link, which has led to `inode`.
+    pub link: Option<InodeId>,
     /// The directory of the last edge; null if there was none.
     pub directory: InodeId,
     pub created_at: Time,
@@ -89,6 +92,21 @@ impl Start {
 }
 
 impl Walked {
+    /// What the last edge leads to, for requests that change it.
+    pub fn target(&self) -> InodeId {
+        self.link.unwrap_or(self.inode)
+    }
+
+    /// Goes on from a hard link to its version. False: the reply has not said which that is.
+    fn pass_hard_link(&mut self) -> bool {
+        let Some(pb::Attributes { inode, linked: Some(linked), .. }) = &mut self.attributes else {
+            return false;
+        };
+        *inode = linked.version;
+        self.link = Some(std::mem::replace(&mut self.inode, InodeId(*inode)));
+        true
+    }
+
     pub fn opened(self) -> pb::Opened {
         let Walked { attributes, spans, all_spans, composed, .. } = self;
         pb::Opened { attributes, spans, all_spans, composed, error: None }
@@ -245,6 +263,13 @@ impl Client {
             if reply.locked_by != 0 {
                 moves.fate(self, reply.locked_by).await?;
                 continue;
+            }
+            if walked.inode.is_link() && !walked.pass_hard_link() {
+                match (asked_at == walked.inode, want.at.is_unset()) {
+                    (false, _) => continue,
+                    (true, true) => return Err(ClientError::not_found(what)),
+                    (true, false) => return Err(ClientError::collected(0, what)),
+                }
             }
             if walked.inode.is_symlink() && (consumed < path.names.len() || want.follow) {
                 return Ok((walked, consumed));

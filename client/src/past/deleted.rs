@@ -10,6 +10,7 @@ use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
+use crate::link::marks::mark;
 use crate::names::by_path::{check_directory, check_name, done, link_reply};
 use crate::names::listing::Listing;
 use crate::names::path::Path;
@@ -167,7 +168,10 @@ impl Client {
                 new_directory: directory.0,
                 new_name,
             };
-            self.shared.transact(op, &what).await.map(|reply| Time(reply.created_at))
+            let reply = self.shared.transact(op, &what).await;
+            let marks = reply.iter().map(|reply| mark(death.target.0, true, reply.created_at)).collect();
+            self.shared.mark_links(directory.shard(), marks).await;
+            reply.map(|reply| Time(reply.created_at))
         };
         undeleted.map_err(|error| not_there(error, &what))
     }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::error::Result;
@@ -97,6 +98,8 @@ pub struct Versions {
     /// Target and beginning of the version that was returned last.
     newer: Option<(InodeId, Time)>,
     back: Back,
+    /// While a hard link had the name: what is left of that time, and the versions in its anchor.
+    linked: Option<Box<(Version, Versions)>>,
 }
 
 /// # Versions
@@ -136,11 +139,12 @@ impl View {
         // The shortest name that begins with it comes first.
         let options =
             ListOptions { prefix: name.clone(), attributes: true, page: 1, ..ListOptions::default() };
-        let mut living = match Listing::new(client, directory, options, what.clone()).fetch_listed().await {
-            // Nothing lives in a directory that was deleted.
-            Err(error) if error.is_not_found() && !self.time().is_unset() => Vec::new(),
-            living => living?,
-        };
+        let mut living =
+            match Listing::new(client, directory, options, what.clone()).with_links().fetch_listed().await {
+                // Nothing lives in a directory that was deleted.
+                Err(error) if error.is_not_found() && !self.time().is_unset() => Vec::new(),
+                living => living?,
+            };
         living.retain(|listed| listed.entry.name == name);
         // What dies meanwhile is not seen twice.
         let newest = living.first().map_or_else(|| client.now(), |living| living.entry.created_at);
@@ -150,6 +154,7 @@ impl View {
             what,
             ready: living.into(),
             newer: None,
+            linked: None,
             back: Back { before: newest.next().0, step: u64::MAX },
         })
     }
@@ -163,6 +168,45 @@ impl Versions {
 
     /// The next older version; `None` after the first that there was.
     pub async fn next(&mut self) -> Result<Option<Version>> {
+        loop {
+            if let Some(version) = self.next_behind_link().await? {
+                return Ok(Some(version));
+            }
+            let Some(version) = self.next_entry().await? else { return Ok(None) };
+            let anchor = version.metadata.as_ref().and_then(Metadata::anchor);
+            let Some(directory) = anchor.filter(|_| version.target.is_link()) else {
+                return Ok(Some(version));
+            };
+            let anchored = Bytes::from_static(ANCHORED);
+            let behind =
+                self.client.at(Time::ZERO).versions_in(directory, anchored, self.what.to_string()).await?;
+            self.linked = Some(Box::new((version, behind)));
+        }
+    }
+
+    /// The next version that the hard link has led to. The newest has the link as its target if that is dead, for [`Client::undelete`].
+    async fn next_behind_link(&mut self) -> Result<Option<Version>> {
+        while let Some((link, behind)) = self.linked.as_deref_mut() {
+            let Some(Version { target, created_at, metadata, .. }) = behind.next_entry().await? else {
+                // The older ones were collected.
+                return Ok(self.linked.take().map(|linked| Version { metadata: None, ..linked.0 }));
+            };
+            if link.died_at.is_some_and(|died_at| died_at <= created_at) {
+                continue;
+            }
+            let version =
+                Version { target: if link.owned { link.target } else { target }, metadata, ..link.clone() };
+            if created_at <= link.created_at {
+                self.linked = None;
+                return Ok(Some(version));
+            }
+            (link.died_at, link.went, link.owned) = (Some(created_at), Some(Went::Replaced), false);
+            return Ok(Some(Version { created_at, came: Came::Replaced, ..version }));
+        }
+        Ok(None)
+    }
+
+    async fn next_entry(&mut self) -> Result<Option<Version>> {
         // The version before says how one came.
         while self.ready.len() < 2 && !self.back.is_over() {
             match self.read().await? {
@@ -223,6 +267,7 @@ impl Versions {
 fn came(listed: &Listed, here: &OtherName, older: Option<(InodeId, Option<Time>)>) -> Came {
     match (listed.came_from.as_ref().map(OtherName::of), older) {
         (Some(from), _) if from == *here => Came::Undeleted,
+        (Some(from), _) if from.directory.is_anchor() => Came::Created,
         (Some(from), _) => Came::From(from),
         (None, Some((target, _))) if target == listed.entry.target => Came::Undeleted,
         (None, Some((_, died_at))) if died_at == Some(listed.entry.created_at) => Came::Replaced,
@@ -234,6 +279,7 @@ fn came(listed: &Listed, here: &OtherName, older: Option<(InodeId, Option<Time>)
 fn went(listed: &Listed, newer: Option<(InodeId, Time)>) -> Option<Went> {
     let died_at = listed.entry.died_at?;
     Some(match (&listed.went_to, newer) {
+        (Some(to), _) if InodeId(to.directory).is_anchor() => Went::Replaced,
         (Some(to), _) => Went::To(OtherName::of(to)),
         (None, Some((_, created_at))) if created_at == died_at => Went::Replaced,
         (None, Some((target, _))) if target == listed.entry.target => Went::Deleted,

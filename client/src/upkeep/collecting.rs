@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use eggs_client_core::retention::Longest;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, Time, pb};
@@ -14,6 +15,7 @@ use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
+use crate::link::marks::mark;
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Requests for places that are under way at the same time. The directories of snapshots may be on all shards.
@@ -82,6 +84,40 @@ impl Upkeep {
             reply if reply.looked_at == 0 || reply.looked_at > after.0 => Ok(reply),
             _ => Err(ClientError::other_reply("directories")),
         }
+    }
+
+    /// The most that any policy of the cluster keeps at this time. This asks all shards.
+    pub fn longest_kept(&self, now: Time) -> BoxFuture<'_, Result<Longest>> {
+        Box::pin(async move {
+            let of_shard = |shard| async move {
+                let (mut longest, mut after) = (Longest::default(), InodeId::NULL);
+                loop {
+                    let page = self.directories_of_shard(shard, after, false).await?;
+                    (longest, after) =
+                        (longest.and(Longest::of(&page.directories, now)), InodeId(page.looked_at));
+                    if after.is_null() {
+                        return Ok::<_, ClientError>(longest);
+                    }
+                }
+            };
+            // A root without a policy is not listed, and keeps everything.
+            let mut longest = Longest::of(&self.places(&[InodeId::ROOT]).await?, now);
+            let mut shards = stream::iter(ShardId::all()).map(of_shard).buffer_unordered(PLACES_IN_FLIGHT);
+            while let Some(found) = shards.next().await {
+                longest = longest.and(found?);
+            }
+            Ok(longest)
+        })
+    }
+
+    /// Tells the shards of the hard links among a directory's dead entries that these names are dead. A client may have ended before it did.
+    pub async fn mark_dead_links(&self, directory: InodeId, entries: &[pb::Entry]) {
+        let marks = entries
+            .iter()
+            .filter(|entry| entry.owned)
+            .map(|entry| mark(entry.target, false, entry.died_at))
+            .collect();
+        self.client.shared.mark_links(directory.shard(), marks).await;
     }
 
     /// One shard of each host that leads shards.

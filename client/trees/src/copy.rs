@@ -13,6 +13,7 @@ use crate::path::behind_links;
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
+use crate::transfer::hard_links::{CopyName, FileId};
 use crate::transfer::sending::{Original, Sending};
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{
@@ -54,7 +55,7 @@ pub(crate) struct CopyTree {
     /// Where the originals are. Copies are made in the present.
     view: View,
     replace: Replace,
-    /// Copies keep owners and modification times. Otherwise they belong to the user who copies.
+    /// Copies keep owners, modification times and hard links. Otherwise they belong to the user who copies.
     exactly: bool,
     keeps_access_times: bool,
     /// Copies may borrow the bytes of their originals.
@@ -286,8 +287,12 @@ impl CopyTree {
         into: &Directory,
         entries: Vec<Entry>,
     ) -> Result<bool> {
-        let copy =
-            |entry: Entry| self.copy_entry(source, from.join(&entry.name), to.join(&entry.name), into, entry);
+        let copy = |entry: Entry| {
+            let original = FileId::of_entry(&entry).filter(|_| self.exactly);
+            let name = (CopyName::in_cluster(into, &entry.name), self.replace);
+            let copy = self.copy_entry(source, from.join(&entry.name), to.join(&entry.name), into, entry);
+            self.transfer.copy_or_link((original, 0), name, Box::pin(copy))
+        };
         self.transfer.run.each(entries, copy).await
     }
 }

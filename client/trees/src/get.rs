@@ -21,6 +21,7 @@ use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
 use crate::run::Run;
 use crate::transfer::Transfer;
+use crate::transfer::hard_links::FileId;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
 use files::{Downloader, Listed};
@@ -71,7 +72,14 @@ async fn get(
         progress.expect_bytes(file.size());
         let _room = budget.room(file.size()).await;
         match is_directory {
-            true => downloader.fetch(&path, file, local).await,
+            true => {
+                let (original, to) =
+                    ((FileId::of(file.metadata()), file.size()), downloader.copy_name(local.clone()));
+                downloader
+                    .transfer
+                    .copy_or_link(original, to, Box::pin(downloader.fetch(&path, file, local)))
+                    .await
+            }
             false => downloader.fetch_exactly(&path, file, local).await,
         }
     };

@@ -95,6 +95,12 @@ impl Progress {
         self.counts.bytes_total.fetch_add(bytes, Relaxed);
     }
 
+    /// Bytes that were expected need not be copied.
+    pub(crate) fn expect_fewer_bytes(&self, bytes: u64) {
+        let _ =
+            self.counts.bytes_total.fetch_update(Relaxed, Relaxed, |total| Some(total.saturating_sub(bytes)));
+    }
+
     /// A clone whose [`Progress::copying`] delays work that counts more bytes per second than this.
     pub(crate) fn limited(&self, bytes_per_second: u64) -> Progress {
         Progress { limit: Some(Arc::new((bytes_per_second, Mutex::new(Instant::now())))), ..self.clone() }

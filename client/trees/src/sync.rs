@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use crate::local::write::is_root;
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::{ClusterPath, Copied, Error, Hint, Operation, Result, TreePath, Trees, walk};
+use crate::{ClusterPath, Copied, Error, Hint, NotKept, Operation, Result, TreePath, Trees, walk};
 use copier::Copier;
-use ends::Location;
+use ends::{Location, ReadEnd};
 use options::SyncOptions;
 use visit::{Node, SyncTree};
 
@@ -135,6 +135,11 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     if syncer.in_the_way.load(Relaxed) {
         let copied = transfer.summary().files;
         syncer.summary.lock().same_files = 0;
+        // These are counted again, too.
+        match root.from {
+            ReadEnd::Local(_) => transfer.summary().not_kept = NotKept::default(),
+            ReadEnd::Cluster(..) => transfer.summary().not_kept.hard_links = 0,
+        }
         walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
         // The files that were copied before count as the same now.
         let mut summary = syncer.summary.lock();

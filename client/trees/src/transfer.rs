@@ -1,6 +1,7 @@
 //! What all copies have in common: what they count, how much is in flight at once, and how interrupted ones continue.
 
 pub(crate) mod destination;
+pub(crate) mod hard_links;
 pub(crate) mod sending;
 
 use std::fmt::Display;
@@ -31,6 +32,7 @@ pub(crate) struct Transfer {
     pub(crate) progress: Progress,
     pub(crate) budget: Budget,
     summary: Arc<Mutex<Copied>>,
+    hard_links: Arc<hard_links::HardLinks>,
 }
 
 impl Transfer {
@@ -40,6 +42,7 @@ impl Transfer {
             progress: run.progress().clone(),
             budget: Budget::new(),
             summary: Arc::default(),
+            hard_links: Arc::default(),
         }
     }
 

@@ -207,6 +207,9 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
         // The copy is complete.
         return Ok((inode, None));
     };
+    if death.target.is_link() && !at.is_unset() {
+        tree.check_unwritten(&client.at(at).stat(path).await.about(path)?, &path.into()).await?;
+    }
     // This must be known before the directory is back, because its own deletion is the end of the removal.
     let contents = match at.is_unset() {
         false => Some(UndeletedContents::AsOf(at)),

@@ -659,6 +659,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
         Some(
             Wire::Eden(_)
             | Wire::Lend(_)
+            | Wire::HardLink(_)
             | Wire::Numbers(_)
             | Wire::Lease(_)
             | Wire::Lock(_)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use eggs_client_core::retention::{Rule, pin_ends};
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
-use eggs_proto::pb::{Entry, Pin, TransactionInfo};
+use eggs_proto::pb::{Attributes, Entry, Pin, TransactionInfo};
 use eggs_proto::retention::ALL_VERSIONS;
 use eggs_proto::{InodeId, Time};
 
@@ -220,7 +220,15 @@ fn slim(mut entry: Entry) -> Entry {
 /// The bytes that the entry's file stores itself; 0 if it owns no file, or if the size is not known.
 pub fn size(entry: &Entry) -> u64 {
     let owns_file = entry.owned && !InodeId(entry.target).is_directory();
-    entry.attributes.as_ref().filter(|_| owns_file).map_or(0, |file| file.own_size.unwrap_or(file.size))
+    // The space of a file with hard links is not freed while it has a name.
+    let stays = |found: &Attributes| {
+        InodeId(entry.target).is_link() && found.linked.is_some_and(|linked| linked.names > 0)
+    };
+    entry
+        .attributes
+        .as_ref()
+        .filter(|found| owns_file && !stays(found))
+        .map_or(0, |file| file.own_size.unwrap_or(file.size))
 }
 
 /// Whether collection must wait for a transaction that has been under way for half the grace. It may have moved a

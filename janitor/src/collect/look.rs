@@ -113,7 +113,9 @@ impl<'a> Look<'a> {
             let removal =
                 self.remove(full, effort, false).inspect(|_| is_removing.store(false, Ordering::Relaxed));
             let (removed, read) = join(removal, read(&mut entries, limit, &is_removing)).await;
-            for entry in removed.and(read)? {
+            let read = removed.and(read)?;
+            context.upkeep.mark_dead_links(self.directory, &read).await;
+            for entry in read {
                 self.seen += 1;
                 due.extend(self.visit.entry(entry).into_iter().filter_map(goes));
             }

@@ -8,10 +8,10 @@ use eggs_client::ClientError;
 use eggs_client::upkeep::Keepers;
 use eggs_janitor_core::collect::{self, Sum};
 use eggs_janitor_core::descent::{Descent, Left};
-use eggs_janitor_core::places::{Places, Rule};
+use eggs_janitor_core::places::{Longest, Places, Rule};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::look::Look;
 use super::pace::{effort, rest};
@@ -69,6 +69,8 @@ pub(super) struct Round<'a> {
     pub level: u32,
     job: Option<&'a pb::Job>,
     stopped: AtomicBool,
+    /// Read when the first anchor is looked at.
+    longest: OnceCell<Longest>,
 }
 
 impl<'a> Round<'a> {
@@ -86,6 +88,7 @@ impl<'a> Round<'a> {
             level,
             job: None,
             stopped: AtomicBool::new(false),
+            longest: OnceCell::new(),
         })
     }
 
@@ -111,6 +114,10 @@ impl<'a> Round<'a> {
 
     /// Asks the shards for all places that decide about a directory.
     pub async fn learn(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
+        if directory.is_anchor() {
+            places.longest =
+                Some(*self.longest.get_or_try_init(|| self.context.upkeep.longest_kept(self.now)).await?);
+        }
         loop {
             let missing = places.missing(directory);
             if missing.is_empty() {

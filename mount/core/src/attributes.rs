@@ -1,7 +1,10 @@
 //! What is known of a file, directory or link.
 
 use bytes::Bytes;
+use eggs_proto::names::ANCHORED;
 use eggs_proto::{Device, InodeId, InodeType, Time};
+
+use crate::request::NameInDir;
 
 /// Stands for the version of a file that has none yet. It is the id of a regular file, but no shard gives out the counter 0.
 pub const UNPUBLISHED: InodeId = InodeId(1 << 61);
@@ -34,6 +37,22 @@ pub struct Attributes {
     pub changed_at: Time,
     pub born_at: Time,
     pub device: Device,
+    /// `None`: it never had more than one name.
+    pub links: Option<Links>,
+}
+
+/// The hard links of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Links {
+    pub anchor: InodeId,
+    pub names: u32,
+}
+
+impl Links {
+    /// The name under which the file's versions are published.
+    pub fn place(self) -> NameInDir {
+        NameInDir { directory: self.anchor, name: Bytes::from_static(ANCHORED) }
+    }
 }
 
 impl Attributes {

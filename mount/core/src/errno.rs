@@ -28,6 +28,7 @@ errnos! {
     ACCESS 13 "EACCES",
     BUSY 16 "EBUSY",
     EXIST 17 "EEXIST",
+    XDEV 18 "EXDEV",
     NOTDIR 20 "ENOTDIR",
     ISDIR 21 "EISDIR",
     INVAL 22 "EINVAL",

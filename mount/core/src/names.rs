@@ -17,6 +17,7 @@ mod attributes;
 mod dot_eggs;
 mod following;
 mod inherited;
+mod link;
 mod listing;
 mod locked;
 mod lookup;
@@ -238,7 +239,7 @@ impl Names {
             Request::Link { node, parent, name } if self.is_unnamed(*node) => {
                 Ok(Next::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
             }
-            Request::Link { .. } => Err(Errno::PERM),
+            Request::Link { node, parent, name } => self.link(*node, *parent, name),
             Request::Truncate { node, .. } => self.truncate(*node),
             Request::OpenDirectory { node } => self.open_directory(*node),
             Request::List { handle, wanted } => self.list(*handle, *wanted),
@@ -262,6 +263,7 @@ impl Names {
             Request::Make { parent, .. } => {
                 Ok(Next::Reply(Reply::Entry(self.made(*parent, question, answer)?)))
             }
+            Request::Link { parent, .. } => self.have_linked(*parent, question, answer),
             Request::Remove { parent, .. } => self.have_removed(*parent, question, answer),
             Request::Rename { from, to, .. } => self.have_renamed((from.0, to.0), question, answer),
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => {
@@ -273,7 +275,6 @@ impl Names {
             Request::Open { node, how } => self.have_opened(*node, *how, question, answer),
             Request::Create { parent, how, .. } => self.have_created(*parent, *how, question, answer),
             Request::CreateUnnamed { .. } => self.have_created_unnamed(question, answer),
-            Request::Link { .. } => Err(Errno::IO),
             Request::Truncate { node, .. } => self.have_truncated(*node, question, answer),
             Request::List { handle, wanted } => self.have_listed(*handle, *wanted, question, answer),
             // These are answered at once.
@@ -331,7 +332,9 @@ impl Names {
         let believed = if is_written { Duration::ZERO } else { believed };
         let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
         // 1 for a directory says that its subdirectories are not counted.
-        Shown { node, generation, attributes, links: u32::from(!removed), believed }
+        let least = u32::from(self.nodes.get(node).is_some_and(|node| node.view != View::Now));
+        let links = attributes.links.map_or(u32::from(!removed), |links| links.names.max(least));
+        Shown { node, generation, attributes, links, believed }
     }
 
     /// The path of a node below the mountpoint, for people.

@@ -262,6 +262,8 @@ pub enum Call {
     MakeEggs { place: NameInDir, mode: u32, owner: Owner },
     /// Answers `Made`.
     Make { place: NameInDir, what: New, mode: u32, owner: Owner },
+    /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`.
+    Link { node: NodeId, from: NameInDir, known: (InodeId, u64), to: NameInDir },
     /// Answers `Changed`.
     Remove { place: NameInDir, is_directory: bool },
     /// `known`: what has the old name, as far as is known here. Answers `Changed`.
@@ -296,6 +298,8 @@ pub enum Answer {
         at: Time,
         is_exact: bool,
     },
+    /// The file that has got another name, and when.
+    Linked(InodeInfo, Option<Time>),
     /// Names were removed or renamed. When exactly their directories changed, if that is known.
     Changed(Option<Time>),
     /// About when it was done.

@@ -377,6 +377,7 @@ impl Task {
         Upload {
             shared: Arc::clone(&self.shared),
             place: self.place.clone(),
+            anchored: self.mount.upgrade().and_then(|mount| mount.names().anchored(self.node)),
             given: VersionAttributes { new, more },
             sources: Sources { reads_ahead: true, ..self.sources.clone() },
             moved: self.moved.clone(),

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::{
-    AttributeChanges, ClientError, Death, FileWriter, MoreAttributes, NewAttributes, Refusal, Replace,
+    AttributeChanges, ClientError, Death, Directory, FileWriter, MoreAttributes, NewAttributes, Refusal,
+    Replace,
 };
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::UNPUBLISHED;
@@ -16,6 +17,7 @@ use eggs_mount_core::file::publish::{Publication, Version};
 use eggs_mount_core::file::{Event, Newest};
 use eggs_mount_core::request::NameInDir;
 use eggs_proto::limits::NAME_BYTES_MAX;
+use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
@@ -76,6 +78,8 @@ pub(super) struct Stream {
 pub(super) struct Upload {
     pub shared: Arc<Shared>,
     pub place: NameInDir,
+    /// Where a file with hard links is published. Its `place` is one of its names, which may be gone.
+    pub anchored: Option<NameInDir>,
     pub given: VersionAttributes,
     pub sources: Sources,
     pub moved: Activity,
@@ -102,6 +106,20 @@ impl Upload {
         String::from_utf8_lossy(&self.place.name)
     }
 
+    /// Where the version is published, with the policies of the name by which the file was opened.
+    async fn destination(&self) -> Result<(Directory, &Bytes), ClientError> {
+        let named = self.shared.directory(self.place.directory).await;
+        let Some(anchored) = &self.anchored else { return Ok((named?, &self.place.name)) };
+        let named = match named {
+            Err(error) if error.is_not_found() => self.shared.directory(InodeId::ROOT).await?,
+            named => named?,
+        };
+        Ok((
+            self.shared.client.directory_with(anchored.directory, named.policies().clone(), "")?,
+            &anchored.name,
+        ))
+    }
+
     /// Writes a whole file that has no name yet. `room`: that of a stream. Any other file waits for its own.
     pub async fn write(&self, plan: &Plan, room: Option<OwnedSemaphorePermit>) -> Result<Stream, Failure> {
         let is_while_written = room.is_some();
@@ -109,9 +127,9 @@ impl Upload {
             Some(room) => room,
             None => self.shared.room(plan.size(), &self.moved).await?,
         };
-        let directory = self.shared.directory(self.place.directory).await?;
+        let (directory, name) = self.destination().await?;
         let replace = if self.sources.base.inode == UNPUBLISHED { Replace::Refuse } else { Replace::File };
-        let new = directory.make(&self.place.name).replace(replace).size_hint(plan.size());
+        let new = directory.make(name).replace(replace).size_hint(plan.size());
         let writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         let mut stream = Stream { writer, given: self.given.clone(), is_while_written, _room: room };
@@ -275,8 +293,24 @@ impl Upload {
     /// What the name leads to now.
     async fn newest(&self) -> Event {
         loop {
-            let found =
-                async { self.shared.directory(self.place.directory).await?.lookup(&self.place.name).await };
+            let found = async {
+                let (directory, name) = self.destination().await?;
+                match directory.lookup(name).await {
+                    Ok(found) if found.metadata.identity == self.given.more.identity => Ok(found),
+                    // Another host may have linked the file before it took this name away.
+                    found => match self
+                        .shared
+                        .client
+                        .stat_inode(self.sources.base.inode)
+                        .await
+                        .ok()
+                        .and_then(|base| base.anchor())
+                    {
+                        Some(anchor) => self.shared.client.names_in(anchor, "")?.lookup(ANCHORED).await,
+                        None => found,
+                    },
+                }
+            };
             return match found.await {
                 Ok(found) => {
                     let version = Version { inode: found.inode, size: found.metadata.size };
@@ -306,6 +340,8 @@ impl Upload {
     pub async fn bury_all(mut self, contents: Contents, mut stream: Option<Stream>, path: String) {
         let (Contents::Plan(plan) | Contents::Stream(plan)) = &contents;
         let (place, mut directory) = (self.place.clone(), &path[..]);
+        // People look for it beside the name that they know.
+        self.anchored = None;
         let mut upwards = path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]);
         let buried = loop {
             if plan.copied() > BURIED_COPY_MAX {

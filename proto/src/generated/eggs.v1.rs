@@ -90,6 +90,9 @@ pub struct Attributes {
     /// When the inode was made.
     #[prost(fixed64, tag = "12")]
     pub created_at: u64,
+    /// Set for a file with hard links. If `inode` is a link, all other fields are those of the version that it leads to.
+    #[prost(message, optional, tag = "110")]
+    pub linked: ::core::option::Option<Linked>,
     /// The same for all versions of a file that was saved over; 0: the inode stands for itself.
     #[prost(fixed64, tag = "13")]
     pub identity: u64,
@@ -119,6 +122,17 @@ pub struct Attributes {
     /// too often to be known.
     #[prost(bool, tag = "18")]
     pub later: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Linked {
+    #[prost(fixed64, tag = "1")]
+    pub version: u64,
+    /// The hidden directory in which the versions are published.
+    #[prost(fixed64, tag = "2")]
+    pub anchor: u64,
+    /// Living names. For an instant in the past, deleted names count too.
+    #[prost(uint32, tag = "3")]
+    pub names: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendedAttribute {
@@ -568,6 +582,9 @@ pub struct Walk {
     /// Add its first spans, when it is a file.
     #[prost(bool, tag = "5")]
     pub want_spans: bool,
+    /// Also if it is a link: then they are those of `Attributes.linked.version`.
+    #[prost(bool, tag = "110")]
+    pub knows_links: bool,
     /// Moves whose outcome the asker knows (ResolveMove): what they lock is there, or is not there any more.
     #[prost(fixed64, repeated, tag = "6")]
     pub not_moved: ::prost::alloc::vec::Vec<u64>,
@@ -1595,7 +1612,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 90, 91, 92, 93, 94, 95, 96, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 90, 91, 92, 93, 94, 95, 96, 70, 71"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1729,6 +1746,10 @@ pub mod write_op {
         LocalMove(super::LocalMove),
         #[prost(message, tag = "63")]
         LocalExchange(super::LocalExchange),
+        #[prost(message, tag = "110")]
+        HardLink(super::HardLink),
+        #[prost(message, tag = "111")]
+        MarkLink(super::MarkLink),
         /// Leases, locks and keys.
         #[prost(message, tag = "90")]
         TakeLease(super::TakeLease),
@@ -1757,7 +1778,10 @@ pub struct WriteResult {
     /// The instant at which it happened.
     #[prost(fixed64, tag = "15")]
     pub time: u64,
-    #[prost(oneof = "write_result::Result", tags = "1, 2, 3, 4, 5, 80, 6, 7, 90, 91")]
+    #[prost(
+        oneof = "write_result::Result",
+        tags = "1, 2, 3, 110, 4, 5, 80, 6, 7, 90, 91"
+    )]
     pub result: ::core::option::Option<write_result::Result>,
 }
 /// Nested message and enum types in `WriteResult`.
@@ -1770,6 +1794,8 @@ pub mod write_result {
         Eden(super::EdenReply),
         #[prost(message, tag = "3")]
         Link(super::LinkReply),
+        #[prost(message, tag = "110")]
+        HardLink(super::HardLinkReply),
         #[prost(message, tag = "4")]
         Done(super::Done),
         #[prost(message, tag = "5")]
@@ -2060,7 +2086,46 @@ pub struct Exchange {
     #[prost(fixed64, tag = "5")]
     pub other_target: u64,
 }
-/// Files and symlinks.
+/// Gives a file of this shard another name. From level 3 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HardLink {
+    /// Anything but a directory. Unless it has an anchor, it must have this name, on this shard.
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub name: ::prost::bytes::Bytes,
+    /// If this is of another shard, the link only gets a dead entry in the anchor (`eggs_proto::names::stub`), which dies at the instant of
+    /// the result. The caller undeletes that with UndeleteInode, or gives it up with MarkLink.
+    #[prost(fixed64, tag = "4")]
+    pub new_directory: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub new_name: ::prost::bytes::Bytes,
+    #[prost(enumeration = "Replace", tag = "6")]
+    pub replace: i32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HardLinkReply {
+    #[prost(fixed64, tag = "1")]
+    pub link: u64,
+    #[prost(fixed64, tag = "2")]
+    pub anchor: u64,
+    /// As in LinkReply.
+    #[prost(fixed64, tag = "3")]
+    pub replaced: u64,
+}
+/// A link of this shard has got or lost a name on another one. It may be repeated, and come late. From level 3 on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkLink {
+    #[prost(fixed64, tag = "1")]
+    pub link: u64,
+    #[prost(bool, tag = "2")]
+    pub named: bool,
+    #[prost(fixed64, tag = "3")]
+    pub at: u64,
+}
+/// Files and symlinks. For a hard link the answer is link, with only `replaced`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unlink {
     #[prost(fixed64, tag = "1")]
@@ -6914,6 +6979,11 @@ pub struct DirectoryRow {
     /// The last death that was removed from the past, of whatever name.
     #[prost(fixed64, tag = "16")]
     pub removed_until: u64,
+    /// Of an anchor: its links, and those of them that have a living name. Its `owner` is where the newest link was made.
+    #[prost(uint32, tag = "110")]
+    pub links: u32,
+    #[prost(uint32, tag = "111")]
+    pub named_links: u32,
 }
 /// L
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6987,6 +7057,12 @@ pub struct FileRow {
     /// Every block was found right; 0: not looked at yet.
     #[prost(fixed64, tag = "10")]
     pub scrubbed_at: u64,
+    /// Of a link, and of the versions that it leads to.
+    #[prost(fixed64, tag = "110")]
+    pub anchor: u64,
+    /// Of a link: it had a living name at `changed_at`.
+    #[prost(bool, tag = "111")]
+    pub named: bool,
     /// These as in Attributes.
     #[prost(fixed64, tag = "11")]
     pub identity: u64,

@@ -4,6 +4,7 @@
 //! pages of a check may be seconds apart on a shard that serves.
 
 mod leases;
+mod links;
 mod loans;
 mod shapes;
 
@@ -204,7 +205,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
     }
 
     fn directory(&mut self, id: InodeId, value: Bytes) -> Result<(), TableError> {
-        self.reply.directories += 1;
+        self.reply.directories += u64::from(!id.is_anchor());
         let Some(row) = self.decode::<pb::DirectoryRow>(format_args!("directory {id}"), value) else {
             return Ok(());
         };
@@ -212,7 +213,9 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             self.find(1, format_args!("directory {id} has the id of a file"));
             return Ok(());
         }
-        if row.owner == 0 {
+        if id.is_anchor() {
+            self.anchor(id, &row)?;
+        } else if row.owner == 0 {
             self.reply.removed_directories += 1;
         } else {
             self.reply.living_directories.push(id.0);
@@ -386,6 +389,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if self.exists(&schema::eden_key(id))? {
             self.find(6, format_args!("file {id} is published and in writing"));
         }
+        self.link(id, &row)?;
         if id.special_file().is_some() && row.size > 0 {
             self.find(7, format_args!("special file {id} has contents"));
         }

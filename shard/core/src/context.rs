@@ -180,7 +180,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             Some(row) if row.transaction != 0 && row.transaction != transaction.0 => {
                 Err(ShardError::Locked.with(format_args!("directory {id} is being removed")).into())
             }
-            Some(row) if row.owner != 0 => Ok((id, row)),
+            Some(row) if row.owner != 0 && !id.is_anchor() => Ok((id, row)),
             _ => Err(ShardError::NotFound.with(format_args!("directory {id}")).into()),
         }
     }
@@ -230,7 +230,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     }
 
     /// The first entry that dies in a directory calls the collector. Returns whether that has changed the row.
-    fn call_collector(&mut self, id: InodeId, row: &mut pb::DirectoryRow) -> Result<bool, TableError> {
+    pub fn call_collector(&mut self, id: InodeId, row: &mut pb::DirectoryRow) -> Result<bool, TableError> {
         let calls = std::mem::take(&mut self.has_buried) && row.visit == 0;
         if calls {
             self.plan_visit(id, row, self.time)?;

@@ -62,6 +62,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 
     /// The past keeps it; its target lives elsewhere now.
     pub fn disown(&mut self, death: Death<'_>, row: &pb::DeadEdgeRow) -> Result<(), TableError> {
+        if death.directory.is_anchor() {
+            // It is a stub, which no instant shows.
+            self.tx.delete(death.key())?;
+            return self.tidy_anchor(death.directory);
+        }
         self.put(death.key(), &pb::DeadEdgeRow { owned: false, transaction: 0, ..row.clone() })
     }
 

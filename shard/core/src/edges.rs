@@ -47,6 +47,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             (pb::Replace::Refuse, ..) | (_, true, true) => Some(ShardError::Exists),
             (_, false, true) => Some(ShardError::IsDirectory),
             (_, true, false) => Some(ShardError::NotDirectory),
+            // Only a regular file has versions.
+            _ if directory.is_anchor() && !(target.is_file() && InodeId(old.target).is_file()) => {
+                Some(ShardError::Exists)
+            }
             (_, false, false) => None,
         };
         if let Some(refusal) = refusal {
@@ -87,7 +91,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 
     /// Writes a new living edge.
     fn give(&mut self, directory: InodeId, name: &[u8], row: &pb::EdgeRow) -> Result<(), TableError> {
-        if row.came_from.is_some() {
+        if InodeId(row.target).is_link() {
+            self.mark_link(InodeId(row.target), true, Time(row.created_at))?;
+        } else if row.came_from.is_some() {
             self.renamed(InodeId(row.target))?;
         }
         self.put(schema::living_key(directory, name), row)
@@ -146,6 +152,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if old.placeholder {
             // No dead edge will own its file, so that goes now, unless it lives on under another name.
             return if owned { purge_file::purge(self, InodeId(old.target)) } else { Ok(()) };
+        }
+        if owned {
+            self.mark_link(InodeId(old.target), false, died_at)?;
         }
         let row = pb::DeadEdgeRow {
             target: old.target,

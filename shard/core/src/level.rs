@@ -88,6 +88,7 @@ fn take_level_3(op: &mut Op) -> Addition {
             );
         }
         Op::CountSpans(_) => return Addition::All("counting spans"),
+        Op::HardLink(_) | Op::MarkLink(_) => return Addition::All("hard links"),
         Op::CertifyEarly(_) => return Addition::All("certifying early"),
         _ => {}
     }
@@ -171,6 +172,8 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::AbandonEden(_)
         | Op::Rename(_)
         | Op::Unlink(_)
+        | Op::HardLink(_)
+        | Op::MarkLink(_)
         | Op::ExpireEden(_)
         | Op::DiscardDirectory(_)
         | Op::LockDirectory(_)

@@ -69,6 +69,8 @@
 //! - **LE-2** Nothing is written under an ended lease: a fenced publication happens before its lock has another holder, or never.
 //! - **LE-3** Conflicting locks never exist together. The numbers of grants and of keys only rise.
 //! - **LE-4** Every lock, and every key with a lifetime, has a lease that lists it. The directory of a key exists. M counts them all.
+//! - **LN-4** All names of a file with hard links lead to the same version. Its anchor counts its links, and stays until the last of them
+//!   is purged.
 //!
 //! What the collector may remove is said by GC-1 to GC-9 in `janitor/core`. This crate checks what one shard can see of them
 //! (`removal`, `ops/collect`).
@@ -84,6 +86,7 @@ mod edges;
 mod garbage;
 pub mod leases;
 pub mod level;
+mod links;
 pub mod list;
 mod list_ahead;
 mod loans;

@@ -111,7 +111,7 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
             return Ok(false);
         }
         let target = InodeId(entry.target);
-        if self.op.want_attributes && target.shard() == self.shard {
+        if (self.op.want_attributes || target.is_link()) && target.shard() == self.shard {
             entry.attributes = attributes(self.view, target, Time(self.op.at))?;
         }
         self.bytes += entry.encoded_len();

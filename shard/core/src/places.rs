@@ -72,6 +72,12 @@ pub(crate) fn list_policies<T: Table + ?Sized>(
 }
 
 fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
+    if directory.is_anchor() {
+        // It is in no place. Nothing keeps the versions of one that has no links.
+        let kept = Some(pb::Kept { keep_ns: Some(0), ..Default::default() });
+        let retention = (row.links == 0).then(|| pb::Retention { kept, ..Default::default() });
+        return pb::DirectoryPlaces { directory: directory.0, retention, ..Default::default() };
+    }
     let own = row.policies.unwrap_or_default();
     pb::DirectoryPlaces {
         directory: directory.0,

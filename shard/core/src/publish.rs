@@ -12,6 +12,7 @@ struct Line {
     identity: u64,
     /// 0: when its inode was made.
     born_at: u64,
+    anchor: u64,
 }
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
@@ -41,6 +42,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             identity: if identity == file.0 { 0 } else { identity },
             changed_at: self.changed_at(),
             born_at: more.born_at.unwrap_or(continued),
+            anchor: line.anchor,
             ..Default::default()
         })
     }
@@ -59,9 +61,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 
     /// What `file` continues: the regular file that it replaces, or nothing.
     fn line(&self, file: InodeId, replaced: Option<&pb::EdgeRow>) -> Result<Line, TableError> {
-        let before = replaced.map(|edge| InodeId(edge.target)).filter(|before| before.is_file());
+        let before =
+            replaced.map(|edge| InodeId(edge.target)).filter(|before| before.is_file() && !before.is_link());
         let Some(before) = before.filter(|_| self.has_past() && file.is_file()) else {
-            return Ok(Line { identity: file.0, born_at: 0 });
+            return Ok(Line { identity: file.0, born_at: 0, anchor: 0 });
         };
         let row: Option<pb::FileRow> = match before.shard() == self.shard {
             true => schema::get(&*self.tx, &schema::file_key(before))?,
@@ -69,7 +72,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         };
         let row = row.unwrap_or_default();
         let identity = if row.identity == 0 { before.0 } else { row.identity };
-        Ok(Line { identity, born_at: if row.born_at == 0 { row.created_at } else { row.born_at } })
+        let born_at = if row.born_at == 0 { row.created_at } else { row.born_at };
+        Ok(Line { identity, born_at, anchor: row.anchor })
     }
 }
 

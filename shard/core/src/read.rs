@@ -12,7 +12,7 @@ use crate::context::{Stop, local, next_inode, read_meta};
 use crate::eden::{overdue, placed_blocks};
 use crate::ops::expire_eden;
 use crate::schema::{self, Key};
-use crate::{check, past, pieces};
+use crate::{check, links, past, pieces};
 
 /// A page ends when its entries have this many bytes, so that a reply fits a message with room for
 /// the last entry.
@@ -123,7 +123,7 @@ pub(crate) fn attributes<T: Table + ?Sized>(
         let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(inode))?;
         row.map(|row| of_file(inode, row))
     };
-    now.map(|now| past::at(view, now, at)).transpose()
+    now.map_or(Ok(None), |now| links::attributes(view, past::at(view, now, at)?, at))
 }
 
 /// With the modification time of an instant, since there are no rows of former ones; the rest is of now.
@@ -149,6 +149,7 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         own_size: None,
         nameless: false,
         device: 0,
+        linked: None,
         later: false,
     }
 }
@@ -175,6 +176,7 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         own_size: row.composition.map(|sums| sums.own_size),
         nameless: row.nameless,
         device: row.device,
+        linked: (row.anchor != 0).then_some(pb::Linked { version: inode.0, anchor: row.anchor, names: 0 }),
         later: false,
     }
 }
@@ -207,7 +209,7 @@ fn get_spans<T: Table + ?Sized>(
     view: &T,
     op: &pb::GetSpans,
 ) -> Result<pb::GetSpansReply, Stop> {
-    let file = local(shard, op.file)?;
+    let file = links::check_no_link(local(shard, op.file)?)?;
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(format_args!("inode {file}")).into());
     }
@@ -242,7 +244,7 @@ fn open_many<T: Table + ?Sized>(
 ) -> Result<pb::OpenManyReply, Stop> {
     let (mut reply, mut total) = (pb::OpenManyReply::default(), 0);
     for &inode in op.inodes.iter().take(PAGE_ENTRIES_MAX as usize) {
-        let opened = match local(shard, inode) {
+        let opened = match local(shard, inode).and_then(links::check_no_link) {
             Ok(inode) => open(view, inode)?,
             Err(error) => pb::Opened { error: Some(error), ..Default::default() },
         };
@@ -269,7 +271,7 @@ pub(crate) fn first_contents<T: Table + ?Sized>(
     view: &T,
     attributes: &pb::Attributes,
 ) -> Result<pb::Opened, TableError> {
-    let inode = InodeId(attributes.inode);
+    let inode = InodeId(attributes.linked.map_or(attributes.inode, |linked| linked.version));
     let (spans, more) = match attributes.own_size.unwrap_or(attributes.size) {
         0 => (Vec::new(), false),
         _ => spans(view, inode, 0, PAGE_ENTRIES_MAX as usize, FIRST_SPANS_BYTES)?,

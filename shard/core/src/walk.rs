@@ -180,17 +180,20 @@ fn describe<T: Table + ?Sized>(
         }
         return Ok(());
     }
-    if inode.is_directory() || !(walk.want_attributes || walk.want_spans) {
+    // Only its attributes say where a link leads.
+    let want_attributes = walk.want_attributes || inode.is_link();
+    if inode.is_directory() || !(want_attributes || walk.want_spans) {
         return Ok(());
     }
     let attributes = read::attributes(view, inode, Time(walk.at))?;
     if walk.want_spans
+        && (walk.knows_links || !inode.is_link())
         && let Some(attributes) = &attributes
     {
         let first = read::first_contents(view, attributes)?;
         (reply.spans, reply.all_spans, reply.composed) = (first.spans, first.all_spans, first.composed);
     }
-    if walk.want_attributes {
+    if want_attributes {
         reply.attributes = attributes;
     }
     Ok(())

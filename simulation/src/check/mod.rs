@@ -27,6 +27,7 @@ pub(crate) mod facts;
 pub(crate) mod kept;
 pub(crate) mod late_blocks;
 pub(crate) mod linear;
+pub(crate) mod links;
 pub(crate) mod looks;
 pub(crate) mod past;
 pub(crate) mod placeholders;
@@ -52,6 +53,9 @@ use facts::Facts;
 
 /// All checks; what is wrong, in words.
 pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
+    if world.cluster.workload == crate::WorkloadKind::Links {
+        return of_links(world);
+    }
     let mut wrong = Vec::new();
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|error| vec![error])?;
@@ -85,6 +89,27 @@ pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
     if wrong.is_empty() {
         rebuild(world, &mut wrong);
     }
+    wrong.extend(world.common.history.borrow().failures.iter().cloned());
+    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+}
+
+/// The checks of the workload `links`.
+fn of_links(world: &mut World) -> Result<(), Vec<String>> {
+    let mut wrong = Vec::new();
+    links::check(world, false, &mut wrong);
+    // The collector may purge a last link only after the first silence.
+    for _ in 0..3 {
+        world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
+        wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
+    }
+    links::check(world, true, &mut wrong);
+    let mut facts = Facts::read(world).map_err(|error| vec![error])?;
+    facts.files.retain(|file, _| !file.is_link());
+    world.report.files = facts.files.len();
+    audit(world, &facts, &mut wrong);
+    repaired::check(world, &facts, &mut wrong);
+    replicas::check(world, &mut wrong);
+    rebuild(world, &mut wrong);
     wrong.extend(world.common.history.borrow().failures.iter().cloned());
     if wrong.is_empty() { Ok(()) } else { Err(wrong) }
 }

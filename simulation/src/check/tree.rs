@@ -127,7 +127,7 @@ fn climbs_to_root(facts: &Facts, mut directory: InodeId) -> Option<()> {
     None
 }
 
-fn fsck(world: &World, wrong: &mut Vec<String>) {
+pub(super) fn fsck(world: &World, wrong: &mut Vec<String>) {
     for shard in world.cluster.shards() {
         let Some(view) = world.shard_host(shard).and_then(|host| host.view(shard)) else {
             wrong.push(format!("shard {shard} is not led"));

@@ -172,6 +172,8 @@ impl Collector {
         {
             self.tell_visited(pb::Visited { directory: moved.0, next: 0, over }, round.until).await?;
         }
+        // Old versions of linked files go as early as they can.
+        places.longest = Some(Default::default());
         let rule = places.rule(directory, &round.pins, round.grace_ns);
         let order = pb::Removal {
             pinned: instants(&round.pins),

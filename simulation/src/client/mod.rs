@@ -13,6 +13,7 @@ mod crossing;
 pub(crate) mod files;
 pub(crate) mod janitor;
 mod keeping;
+mod linking;
 mod looking;
 mod mounting;
 mod moving;

@@ -66,6 +66,8 @@ pub(crate) struct Common {
     pub collected: Cell<u64>,
     /// What the coordinator is doing, for others to disturb it.
     pub traps: RefCell<Vec<Trap>>,
+    /// By anchor: the last save that was acknowledged.
+    pub saved: RefCell<BTreeMap<u64, u32>>,
     /// How many names traps have used.
     pub trap_names: Cell<u32>,
     /// Passes of users that were removed.
@@ -122,6 +124,9 @@ impl Workload {
     }
 
     pub(super) async fn one(&self) {
+        if self.port().cluster.workload == crate::WorkloadKind::Links {
+            return self.one_of_links().await;
+        }
         let has_locks = self.calls.map.borrow().level >= eggs_proto::limits::LEVEL_PLACEHOLDERS;
         if self.port().cluster.workload == crate::WorkloadKind::Locks && has_locks && self.port().chance(5) {
             return super::mounting::run(self.clone()).await;

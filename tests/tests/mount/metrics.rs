@@ -15,6 +15,7 @@ fn a_mount_counts_requests_errors_and_bytes() {
     let contents = bytes(9_000_000, 3);
     fs::write(folder.path().join("large"), &contents).unwrap();
     ctl.ok("put large /large");
+    ctl.ok("policy set / share=off");
     let address = reserve_port();
     let options = ["--metrics", &address.to_string()];
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);

@@ -1,4 +1,4 @@
-//! `ln -s`: symbolic links.
+//! `ln`: hard and symbolic links.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -12,16 +12,16 @@ use crate::context::{Context, create_options};
 use crate::destination::is_directory;
 use crate::failure::{Failure, Outcome};
 
-/// Create a symbolic link
+/// Create a hard or symbolic link
 #[derive(Debug, Args)]
 pub struct Ln {
-    /// Create a symbolic link; hard links are not supported
-    #[arg(short, long, required = true)]
+    /// Create a symbolic link instead of a hard link
+    #[arg(short, long)]
     symbolic: bool,
     /// Replace a file or link of that name
     #[arg(short, long)]
     force: bool,
-    /// The path that the link leads to; it need not exist
+    /// The path that the link leads to; that of a symbolic link need not exist
     #[arg(value_name = "TARGET")]
     target: OsString,
     /// The link; in a directory it gets the name of TARGET
@@ -41,6 +41,14 @@ impl Ln {
             path = path.join(name);
         }
         let replace = if self.force { Replace::File } else { Replace::Refuse };
+        if !self.symbolic {
+            let target = ClusterPath::typed(&self.target)
+                .map_err(|error| Failure::refused(self.target.display(), error))?;
+            let name = target.name().ok_or_else(|| Failure::refused(&target, "is a directory"))?;
+            let directory = client.directory(target.parent()).await.about(&target)?;
+            client.make(path.as_bytes()).replace(replace).hard_link(&directory, name).await?;
+            return Ok(());
+        }
         let options = create_options(0o777, None, replace);
         client.symlink(path.as_bytes(), target, &options).await.about(&path)?;
         Ok(())

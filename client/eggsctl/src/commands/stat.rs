@@ -110,6 +110,9 @@ fn text(found: &Description) -> String {
         (InodeType::Directory, None) => {}
         _ => lines.push(format!("size={}", metadata.size)),
     }
+    if let Some(anchor) = metadata.anchor() {
+        lines.extend([format!("links={}", metadata.links()), format!("anchor={anchor}")]);
+    }
     if let Some(kept) = &found.kept {
         lines.push(format!("kept={kept}"));
     }
@@ -123,7 +126,7 @@ fn text(found: &Description) -> String {
     if let Some([major, minor]) = device(metadata) {
         lines.push(format!("device={major}:{minor}"));
     }
-    for (name, value) in known(metadata, &metadata.xattrs).into_iter().flatten() {
+    for (name, value) in known(metadata, &metadata.stored_xattrs()).into_iter().flatten() {
         lines.push(format!("xattr.{}={}", escape(name), escape(value)));
     }
     match &found.details {
@@ -185,11 +188,14 @@ fn json(found: &Description) -> Value {
         "mode": known(metadata, octal(metadata.mode)),
         "uid": known(metadata, metadata.uid),
         "gid": known(metadata, metadata.gid),
-        "xattrs": known(metadata, &metadata.xattrs).map(|xattrs| xattrs.iter().map(|(name, value)| json!({
+        "xattrs": known(metadata, metadata.stored_xattrs()).map(|xattrs| xattrs.iter().map(|(name, value)| json!({
             "name_hex": hex(name),
             "value_hex": hex(value),
         })).collect::<Vec<_>>()),
     });
+    if let Some(anchor) = metadata.anchor() {
+        extend(&mut document, json!({ "links": metadata.links(), "anchor": anchor.to_string() }));
+    }
     if let Some(kept) = &found.kept {
         document["kept"] = kept.as_str().into();
     }

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 
 use super::{FileWriter, published};
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::names::by_path::{check_name, done};
+use crate::names::by_path::{check_name, done, is_changed};
 use crate::types::{CreateOptions, Death, Published, Replace};
 use crate::{Client, Directory};
 
@@ -39,6 +39,21 @@ impl FileWriter {
     /// file there. After `Unreachable` the file may have its name; the next call finds out. After any error the writer still has all
     /// contents, and you can call this again unless [`FileWriter::has_failed`].
     pub fn publish(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
+        Box::pin(async move {
+            let published = self.publish_over(expected).await;
+            // A new file replaces a hard link. A version of the linked file must not.
+            let is_version = self.eden.more.with_name.as_ref().is_some_and(|more| more.identity != 0);
+            if is_changed(&published)
+                && !is_version
+                && let Some(link) = self.directory.link_of(&self.name, expected).await?
+            {
+                return self.publish_over(link).await;
+            }
+            published
+        })
+    }
+
+    fn publish_over(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         Box::pin(async move {
             if !self.directory.client.shared.map().has_level_past {
                 let reason = "a host of an earlier version would replace whatever has the name";
@@ -180,6 +195,14 @@ impl Directory {
     /// `Changed`: it leads to something else.
     pub async fn unlink_expected(&self, name: impl AsRef<[u8]>, expected: InodeId) -> Result<()> {
         let (name, what) = self.checked(name.as_ref())?;
-        done(self.client.shared.write_one(self.inode, self.unlinking(name, expected)).await?, &what)
+        let unlink =
+            |expected| self.client.shared.write_one(self.inode, self.unlinking(name.clone(), expected));
+        let unlinked = done(unlink(expected).await?, &what);
+        if is_changed(&unlinked)
+            && let Some(link) = self.link_of(&name, expected).await?
+        {
+            return done(unlink(link).await?, &what);
+        }
+        unlinked
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use eggs_client::{Entry, FileReader, Metadata, ReadFile, SMALL_FILE_BYTES_MAX, View};
+use eggs_client::{Entry, FileReader, Metadata, ReadFile, Replace, SMALL_FILE_BYTES_MAX, View};
 use eggs_proto::{InodeId, SpecialFile};
 use tokio::task::JoinHandle;
 
@@ -15,6 +15,7 @@ use super::large::{fetch_error, fetch_resumable};
 use crate::local::behind_links;
 use crate::local::partial::Partial;
 use crate::local::write::{Attributes, check_replaceable, make_link, make_special_file};
+use crate::transfer::hard_links::{CopyName, FileId};
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
 use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk};
 
@@ -59,12 +60,23 @@ impl Downloader {
         let size = |entry: &Entry| entry.metadata.as_ref().map(|found| found.size);
         self.transfer.progress.expect_bytes(entries.iter().filter_map(size).sum());
         let is_small = |entry: &Entry| {
-            entry.target.is_file() && size(entry).is_some_and(|size| size <= SMALL_FILE_BYTES_MAX)
+            entry.target.is_file()
+                && FileId::of_entry(entry).is_none()
+                && size(entry).is_some_and(|size| size <= SMALL_FILE_BYTES_MAX)
         };
         let (small, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_small);
         let mut broken = !small.is_empty() && self.get_small(listed, small).await?;
-        broken |= self.transfer.run.each(others, |entry| self.get_entry(listed, entry)).await?;
+        let get = |entry: Entry| {
+            let original = (FileId::of_entry(&entry), size(&entry).unwrap_or(0));
+            let to = self.copy_name(listed.local.join(OsStr::from_bytes(&entry.name)));
+            self.transfer.copy_or_link(original, to, Box::pin(self.get_entry(listed, entry)))
+        };
+        broken |= self.transfer.run.each(others, get).await?;
         Ok(broken)
+    }
+
+    pub(crate) fn copy_name(&self, local: PathBuf) -> (CopyName, Replace) {
+        (CopyName::Local(local), if self.no_clobber { Replace::Refuse } else { Replace::File })
     }
 
     async fn get_entry(&self, listed: Listed<'_>, entry: Entry) -> Result {

@@ -109,6 +109,13 @@ impl Partial {
         Ok(partial)
     }
 
+    /// The same for another name of the file at `first`.
+    pub(crate) fn create_hard_link(local: &Path, first: &Path) -> io::Result<Partial> {
+        let partial = Partial::beside(local, false);
+        fs::hard_link(first, &partial.path)?;
+        Ok(partial)
+    }
+
     /// The same for a pipe, socket or device.
     pub(crate) fn create_special(local: &Path, special: SpecialFile, device: Device) -> io::Result<Partial> {
         let partial = Partial::beside(local, false);

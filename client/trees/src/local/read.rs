@@ -51,7 +51,7 @@ impl LocalFile {
 /// What a copy in the cluster lacks of a file. `has_xattrs`: it gets all extended attributes.
 pub(crate) fn not_kept(file: &Metadata, has_xattrs: bool) -> NotKept {
     NotKept {
-        hard_links: (!file.is_dir() && file.nlink() > 1).into(),
+        hard_links: 0,
         xattrs: (!has_xattrs).into(),
         access: 0,
         times: (!SECONDS.contains(&file.mtime())).into(),

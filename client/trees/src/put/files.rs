@@ -8,9 +8,11 @@ use bytes::Bytes;
 use eggs_client::{
     CreateOptions, Directory, NewAttributes, Replace, SMALL_FILE_BYTES_MAX, SmallFile, file_time,
 };
+use futures_util::FutureExt as _;
 
 use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
+use crate::transfer::hard_links::{CopyName, FileId};
 use crate::transfer::sending::{Original, Sending, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
@@ -38,14 +40,27 @@ impl Uploader {
     ) -> Result<bool> {
         // A file in a batch has one span.
         let (run, limit) = (&self.transfer.run, span_bytes_max(directory).min(SMALL_FILE_BYTES_MAX));
-        let (files, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.metadata.is_file());
+        let is_plain =
+            |file: &LocalFile| file.metadata.is_file() && FileId::of_local(&file.metadata).is_none();
+        let (files, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_plain);
         let (small, large): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| file.metadata.len() <= limit);
         let mut broken =
             run.each(batches(small), |batch| self.put_batch(directory, path, batch, limit)).await?;
-        broken |= run.each(others, |other| self.put_other(directory, path, other)).await?;
+        broken |= run.each(others, |other| self.put_or_link(directory, path, other)).await?;
         broken |= run.each(large, |file| self.put_large(directory, path, file)).await?;
         Ok(broken)
+    }
+
+    /// Anything but a directory, which may have several names.
+    async fn put_or_link(&self, directory: &Directory, path: &ClusterPath, file: LocalFile) -> Result {
+        let original = (FileId::of_local(&file.metadata), file.metadata.len());
+        let to = (CopyName::in_cluster(directory, &file.name), self.replace);
+        let copy = match file.metadata.is_file() {
+            true => self.put_large(directory, path, file).boxed(),
+            false => self.put_other(directory, path, file).boxed(),
+        };
+        self.transfer.copy_or_link(original, to, copy).await
     }
 
     /// A link, pipe, socket or device.

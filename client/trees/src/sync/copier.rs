@@ -20,6 +20,7 @@ use crate::local::write::Attributes;
 use crate::put::files::Uploader;
 use crate::remove::remove_tree;
 use crate::transfer::destination::make_or_find;
+use crate::transfer::hard_links::{CopyName, FileId};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 
@@ -120,6 +121,21 @@ impl Copier {
         let read = blocking(move || crc_of(ShortPath::to(&path)?.path(), is_link)).await?;
         let read = read.about(local.display())?;
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
+    }
+
+    /// Whether a file that has the contents of `item` must be replaced by a hard link.
+    pub(crate) async fn lacks_link(&self, to: &WriteEnd, item: &Item) -> bool {
+        let original = match &item.source {
+            Origin::Local(file) => FileId::of_local(&file.metadata),
+            Origin::Cluster(entry) => FileId::of_entry(entry),
+        };
+        let Some(original) = original else { return false };
+        let name = match to {
+            WriteEnd::Local(path) => CopyName::Local(path.join(OsStr::from_bytes(&item.name))),
+            WriteEnd::Cluster(directory, _) => CopyName::in_cluster(directory, &item.name),
+            WriteEnd::Nothing | WriteEnd::Named(..) => return false,
+        };
+        self.transfer.lacks_link(original, name).await
     }
 
     /// Lets its owner write into a local directory; [`Copier::finish`] gives it its permissions back.

@@ -120,7 +120,12 @@ impl SyncTree {
                     }
                 },
             };
-            let difference = there.difference(&item.name, &item.state, same);
+            let mut difference = there.difference(&item.name, &item.state, same);
+            if matches!(difference, Difference::None | Difference::Attributes)
+                && self.copier.lacks_link(to, &item).await
+            {
+                difference = Difference::Contents;
+            }
             let (change, list) = match difference {
                 Difference::None => {
                     self.summary.lock().same_files += 1;

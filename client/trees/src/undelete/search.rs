@@ -39,6 +39,11 @@ pub(super) async fn search(
     Ok(std::mem::take(&mut *search.found.lock()))
 }
 
+/// The target of an entry, and of a hard link also the present version, if the listing has it.
+pub(super) fn leads_to(entry: &Entry) -> impl Iterator<Item = InodeId> {
+    std::iter::once(entry.target).chain(entry.metadata.as_ref().map(|version| version.inode))
+}
+
 struct Search {
     run: Run,
     since: Time,
@@ -50,7 +55,8 @@ struct Search {
 impl Search {
     fn is_over(&self) -> bool {
         let found = self.found.lock();
-        found.deaths.len() + found.living.len() >= self.wanted.len() || found.entries >= self.entries_max
+        let is_found = |inode| found.deaths.contains_key(inode) || found.living.contains_key(inode);
+        self.wanted.iter().all(is_found) || found.entries >= self.entries_max
     }
 
     /// Takes the wanted inodes of a page. Returns its directories, each of which appears only once.
@@ -59,15 +65,17 @@ impl Search {
         found.entries += page.len();
         let mut below = Vec::new();
         for entry in page.into_iter().filter(|entry| entry.died_at.is_none() || entry.owned) {
-            let wanted = self.wanted.contains(&entry.target);
-            if !wanted && !entry.target.is_directory() {
+            let wanted = leads_to(&entry).find(|inode| self.wanted.contains(inode));
+            if wanted.is_none() && !entry.target.is_directory() {
                 continue;
             }
             let path = path.join(&entry.name);
-            if wanted && let Some(death) = Death::of(directory, &entry) {
-                found.deaths.insert(entry.target, death);
-            } else if wanted {
-                found.living.insert(entry.target, path.clone());
+            if let Some(wanted) = wanted
+                && let Some(death) = Death::of(directory, &entry)
+            {
+                found.deaths.insert(wanted, death);
+            } else if let Some(wanted) = wanted {
+                found.living.insert(wanted, path.clone());
             }
             if entry.target.is_directory() {
                 below.push((entry.target, path));
@@ -83,7 +91,7 @@ impl Visitor for Search {
     async fn enter(&self, (directory, path): &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
         let dead = ListOptions { dead: true, since: self.since, ..ListOptions::default() };
         for options in [dead, ListOptions::default()] {
-            let mut listing = self.run.client().list_inode(*directory, options);
+            let mut listing = self.run.client().list_inode(*directory, options).with_links();
             // The directory may have been removed or purged meanwhile.
             while !self.is_over()
                 && let Some(page) = unless_missing(listing.next_page().await).about(&*path)?.flatten()

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client::{ClientError, Death, Entry, ListOptions, Refusal};
+use eggs_client::{ClientError, Death, Entry, ListOptions, Metadata, Refusal};
+use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::search::search;
+use super::search::{leads_to, search};
 use super::{Undeleted, UndeletedContents as Contents};
 use crate::copy::CopyTree;
 use crate::error::unless_missing;
@@ -263,6 +264,19 @@ impl UndeleteTree {
         Ok(())
     }
 
+    /// Refuses a file with hard links that was written since it was `then`. All its names lead to the present version.
+    pub(super) async fn check_unwritten(&self, then: &Metadata, path: &TreePath) -> Result {
+        let Some(anchor) = then.anchor() else { return Ok(()) };
+        let now = self.run.client().names_in(anchor, "").about(path)?.lookup(ANCHORED).await.about(path)?;
+        match now.inode == then.inode {
+            true => Ok(()),
+            false => Err(Error::refused(
+                path,
+                "has hard links and was written since, so only a copy from the past has the old contents",
+            )),
+        }
+    }
+
     /// Reports if the past lacks some of the names that should come back: those that the directory had at the instant, or that the
     /// removal took. What is left of them comes back all the same.
     async fn check_whole(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
@@ -274,7 +288,17 @@ impl UndeleteTree {
                 let mut listing = client.list_inode(node.inode, ListOptions { at, ..ListOptions::default() });
                 loop {
                     match listing.next_page().await {
-                        Ok(Some(_)) => {}
+                        Ok(Some(page)) => {
+                            for entry in page {
+                                if let Some(then) = &entry.metadata
+                                    && let Err(error) =
+                                        self.check_unwritten(then, &node.path.join(&entry.name)).await
+                                {
+                                    entered.broken = true;
+                                    self.note(error)?;
+                                }
+                            }
+                        }
                         end => break end.map(drop),
                     }
                 }
@@ -296,7 +320,7 @@ impl UndeleteTree {
         entered: &mut Entered<Node>,
     ) -> Result<Vec<Node>> {
         let place = |name: &[u8], inode| Node { directory: node.inode, inode, path: node.path.join(name) };
-        let mut listing = self.run.client().list_inode(node.inode, ListOptions::default());
+        let mut listing = self.run.client().list_inode(node.inode, ListOptions::default()).with_links();
         loop {
             let page = match listing.next_page().await {
                 Ok(Some(page)) => page,
@@ -306,7 +330,7 @@ impl UndeleteTree {
                 Err(error) => return Err(Error::of(&node.path, error)),
             };
             for entry in page {
-                let back = moved.get(&entry.name) == Some(&entry.target);
+                let back = leads_to(&entry).any(|inode| moved.get(&entry.name) == Some(&inode));
                 if back {
                     moved.remove(&entry.name);
                 }
@@ -372,7 +396,8 @@ impl DeathFinder {
         let before = self.found.take_if(|found| found.name != entry.name);
         let death = Death::of(self.directory, entry)?;
         // The deaths of a name come in order. Here an inode returned to its name and died once more.
-        let again = |found: &Death| !found.owned && death.owned && found.target == death.target;
+        let again =
+            |found: &Death| !found.owned && death.owned && leads_to(entry).any(|inode| inode == found.target);
         let is_it = match self.contents {
             Contents::AsOf(at) => death.was_there(at) || self.found.as_ref().is_some_and(again),
             Contents::Removed { .. } => true,

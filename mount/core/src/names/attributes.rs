@@ -18,7 +18,7 @@ impl Names {
         let is_known_here = is_special(node.inode()) || node.written.is_some();
         // The kernel asks again for what it was told a moment ago: for the time of birth, and after each read.
         let known_for = node.known_until.saturating_sub(self.now);
-        if !is_known_here && known_for.is_zero() {
+        if (!is_known_here && known_for.is_zero()) || self.nodes.must_recount(node) {
             return Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }));
         }
         let believed = if is_known_here { self.believed(node.view) } else { known_for };

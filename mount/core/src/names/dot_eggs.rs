@@ -83,6 +83,7 @@ impl Names {
     fn changed_eggs(&self, request: &Request) -> Option<NodeId> {
         let (Request::Make { parent: id, .. }
         | Request::Create { parent: id, .. }
+        | Request::Link { parent: id, .. }
         | Request::CreateUnnamed { parent: id, .. }
         | Request::Rename { to: (id, _), .. }
         | Request::SetAttributes { node: id, .. }

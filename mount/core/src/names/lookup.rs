@@ -129,7 +129,7 @@ impl Names {
     }
 
     /// Whether a name was not changed through this mount since the cluster was asked.
-    fn is_as_asked(&self, view: View, place: &NameInDir, asked: u64) -> bool {
+    pub(super) fn is_as_asked(&self, view: View, place: &NameInDir, asked: u64) -> bool {
         view != View::Now || self.changed_names.is_as_asked(place, asked)
     }
 
@@ -164,6 +164,9 @@ impl Names {
         asked: u64,
         learned_at: Duration,
     ) -> Entry {
+        if let Some(links) = found.attributes.links.filter(|_| !place.directory.is_anchor()) {
+            return self.seen_link((view, place), (found, links), asked, learned_at);
+        }
         let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed(view) };
         let (name_is_new, found_in) = (self.is_as_asked(view, &place, asked), place.directory);
         let place = Some(place).filter(|_| name_is_new);

@@ -87,7 +87,7 @@ impl Names {
         let (version, handle) = look_up.open.take()?;
         let is_newest = self.nodes.get(id).is_some_and(|node| {
             let is_unchanged = node.inode() == version && node.written.is_none() && !node.has_news;
-            let is_there = node.place.as_ref() == Some(&look_up.place);
+            let is_there = node.name() == Some(&look_up.place);
             // A reply from just before the look-up may have reached the kernel after it.
             is_unchanged && is_there && node.named_at.is_none_or(|named_at| named_at + SOON < look_up.at)
         });

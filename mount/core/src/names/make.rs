@@ -80,6 +80,7 @@ impl Names {
         let Call::Remove { place, .. } = &question.call else { return Err(Errno::IO) };
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, place, changed_at);
+        self.nodes.recount(self.changes);
         self.nodes.remove(View::Now, place);
         Ok(Next::Reply(Reply::Done))
     }
@@ -105,6 +106,7 @@ impl Names {
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, from, changed_at);
         self.has_changed(new_parent, to, changed_at);
+        self.nodes.recount(self.changes);
         let moved = self.nodes.at(View::Now, from);
         let other = self.nodes.at(View::Now, to);
         for node in [moved, other].into_iter().flatten() {
@@ -161,6 +163,7 @@ pub(super) fn new_inode(inode: InodeId, what: &New, (owner, mode): (Owner, u32),
         changed_at: at,
         born_at: at,
         device,
+        links: None,
     };
     InodeInfo { attributes, xattrs: Vec::new() }
 }

@@ -34,7 +34,8 @@ impl Names {
     /// Notes whether what a look-up has found had another name a moment ago. Returns whether the name was known to lead elsewhere.
     pub(super) fn note_moved(&mut self, place: &NameInDir, found: &Attributes, asked_at: Duration) -> bool {
         let Some(id) = self.nodes.of_inode(View::Now, found.inode) else { return false };
-        let Some(node) = self.nodes.get(id) else { return false };
+        // A file with hard links has many names, and the kernel believes none.
+        let Some(node) = self.nodes.get(id).filter(|_| found.links.is_none()) else { return false };
         let believed_until = node.known_until.max(node.named_at.unwrap_or_default() + self.settings.believed);
         if node.place.as_ref().is_some_and(|former| former != place) && asked_at < believed_until + CALL_MAX {
             self.moved.retain(|_, until| self.now < *until);

@@ -152,7 +152,9 @@ impl Names {
         let mut nodes = nodes.into_iter().flatten().filter_map(|node| self.nodes.get(node));
         let believed = self.settings.believed;
         let is_newest = asked >= self.nodes.last_forgotten_change()
-            && self.changed_names.is_as_asked(place, asked)
+            // The look-up of a hard link is part of its open.
+&& found.attributes.links.is_none()
+&& self.changed_names.is_as_asked(place, asked)
             && nodes.all(|node| {
                 let is_known_since = node.changed > asked || node.known_until > asked_at + believed;
                 let is_believed = node.named_at.is_some_and(|named_at| self.now < named_at + believed);

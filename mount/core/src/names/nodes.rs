@@ -31,6 +31,10 @@ pub(super) struct Node {
     pub changed: u64,
     /// Where it was found. `None`: no name leads to it, as far as is known here.
     pub place: Option<NameInDir>,
+    /// Of a file with hard links, whose place is in its anchor: the name by which it was found last.
+    pub link: Option<Box<NameInDir>>,
+    /// The changes that had been made when the cluster was asked how many names it has.
+    counted: u64,
     /// When the kernel was last told a name of it that it may believe.
     pub named_at: Option<Duration>,
     /// Its name was removed through this mount.
@@ -55,6 +59,11 @@ impl Node {
 
     pub fn info(&self) -> InodeInfo {
         InodeInfo { attributes: self.attributes, xattrs: self.xattrs.clone() }
+    }
+
+    /// Its place as people know it.
+    pub fn name(&self) -> Option<&NameInDir> {
+        self.place.as_ref().map(|place| self.link.as_deref().unwrap_or(place))
     }
 
     /// Whether programs of this host write a version of the same file.
@@ -82,13 +91,18 @@ impl Node {
 
     /// Takes in what the cluster says, unless something was changed here since it was asked. False: it was.
     pub fn learn(&mut self, found: InodeInfo, asked: u64, until: Duration) -> bool {
+        // A file never loses its anchor, and its names change whoever writes it.
+        if found.attributes.links.is_some() && asked >= self.counted {
+            (self.attributes.links, self.counted) = (found.attributes.links, asked);
+        }
         if self.written.is_some() {
             // The cluster does not know yet what is written here.
             return true;
         }
         let is_new = self.changed <= asked;
         if is_new {
-            (self.attributes, self.xattrs, self.known_until) = (found.attributes, found.xattrs, until);
+            let attributes = Attributes { links: self.attributes.links, ..found.attributes };
+            (self.attributes, self.xattrs, self.known_until) = (attributes, found.xattrs, until);
         }
         is_new
     }
@@ -120,6 +134,8 @@ pub(super) struct Nodes {
     looked_at: NodeId,
     /// The last change of attributes or contents of a node that is forgotten.
     last_forgotten_change: u64,
+    /// The last change that may have added or removed a hard link.
+    last_link_change: u64,
 }
 
 impl Nodes {
@@ -134,6 +150,7 @@ impl Nodes {
             own: OwnNumbers::default(),
             looked_at: NodeId::ROOT,
             last_forgotten_change: 0,
+            last_link_change: 0,
         };
         nodes.insert(NodeId::ROOT, view, root, known_until);
         nodes
@@ -173,6 +190,15 @@ impl Nodes {
         self.last_forgotten_change
     }
 
+    /// A name was linked, removed or replaced. It may be that of any file with hard links.
+    pub fn recount(&mut self, change: u64) {
+        self.last_link_change = change;
+    }
+
+    pub fn must_recount(&self, node: &Node) -> bool {
+        node.view == View::Now && node.attributes.links.is_some() && node.counted < self.last_link_change
+    }
+
     pub fn count(&self) -> usize {
         self.nodes.len()
     }
@@ -198,6 +224,8 @@ impl Nodes {
             known_until,
             changed: 0,
             place: None,
+            link: None,
+            counted: 0,
             named_at: None,
             removed: false,
             pages: None,
@@ -232,6 +260,7 @@ impl Nodes {
                 let id = self.number(view, &attributes);
                 self.by_inode.insert((view, attributes.inode), id);
                 self.insert(id, view, found, until);
+                self.nodes.entry(id).and_modify(|node| node.counted = asked);
                 (id, true)
             }
         };
@@ -293,7 +322,9 @@ impl Nodes {
         let (view, before, after) = (node.view, node.inode(), found.attributes.inode);
         // The kernel has the pages that were written.
         node.pages = node.pages.map(|pages| if pages == before { after } else { pages });
-        (node.attributes, node.xattrs, node.changed) = (found.attributes, found.xattrs, change);
+        let attributes =
+            Attributes { links: node.attributes.links.or(found.attributes.links), ..found.attributes };
+        (node.attributes, node.xattrs, node.changed) = (attributes, found.xattrs, change);
         // The cluster is asked again once nobody writes the file any more.
         node.known_until = Duration::ZERO;
         if before != after {
@@ -305,7 +336,7 @@ impl Nodes {
     pub fn writable(&self, id: NodeId) -> Option<Writable> {
         let node = self.nodes.get(&id)?;
         let found = node.info();
-        Some(Writable { node: id, first: node.written?, place: node.place.clone(), found })
+        Some(Writable { node: id, first: node.written?, place: node.name().cloned(), found })
     }
 
     fn number(&mut self, view: View, attributes: &Attributes) -> NodeId {
@@ -424,7 +455,7 @@ impl Nodes {
         self.looked_at = some.last().copied().unwrap_or(NodeId::ROOT);
         let notice = |id: &NodeId| {
             let node = self.nodes.get(id).filter(|node| node.handles == 0)?;
-            let place = node.place.as_ref().filter(|_| node.attributes.kind != InodeType::Directory)?;
+            let place = node.name().filter(|_| node.attributes.kind != InodeType::Directory)?;
             let parent = self.of_inode(node.view, place.directory)?;
             Some(Notice::Forget { parent, name: place.name.clone() })
         };
@@ -447,7 +478,7 @@ impl Nodes {
     /// The path of a node below the mountpoint, for people. `…` stands for directories whose names are not known.
     pub fn path(&self, id: NodeId) -> String {
         let (mut names, mut here) = (Vec::new(), self.nodes.get(&id));
-        while let Some((node, place)) = here.and_then(|node| Some((node, node.place.as_ref()?))) {
+        while let Some((node, place)) = here.and_then(|node| Some((node, node.name()?))) {
             names.push(String::from_utf8_lossy(&place.name).into_owned());
             here = self.of_inode(node.view, place.directory).and_then(|parent| self.nodes.get(&parent));
             if names.len() >= PATH_NAMES_MAX {

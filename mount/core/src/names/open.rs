@@ -138,6 +138,9 @@ impl Names {
             return self.does_not_fit(id, place.as_ref(), handle, how);
         }
         let until = self.now + self.settings.believed;
+        if let Some(links) = found.attributes.links {
+            self.move_to_anchor(id, links);
+        }
         // In other views attributes are of another time than the version's own.
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.view == View::Now) {
             node.learn(found, question.asked, until);

@@ -15,9 +15,10 @@ pub(crate) fn apply<T: Table + ?Sized>(
 ) -> Answer {
     context.check_fence(op.not_after)?;
     let (file, mut row) = context.writing(op.file, op.cookie)?;
-    let (directory, directory_row) = context.directory(op.directory)?;
-    let old = context.replaceable(directory, &op.name, file, op.replace, TransactionId(0))?;
-    expect(op.expected, old.as_ref(), &op.name)?;
+    let (directory, directory_row, name) =
+        context.destination((op.directory, &op.name), op.expected, row.more.as_ref())?;
+    let old = context.replaceable(directory, &name, file, op.replace, TransactionId(0))?;
+    expect(op.expected, old.as_ref(), &name)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let own = sums(&row, certified.as_ref())?;
     let pieces = context.accept_pieces(file, &mut row, own.0, op.pieces.as_ref())?;
@@ -36,13 +37,13 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let (attributes, more) = (row.attributes.unwrap_or_default(), row.more.take().unwrap_or_default());
     let mut published = context.published(file, row.created_at, own, attributes, more, old.as_ref())?;
     context.add_pieces(file, &pieces)?;
-    context.publish_pieces(file, &mut published, row, (directory, &op.name))?;
+    context.publish_pieces(file, &mut published, row, (directory, &name))?;
     if op.appends {
         context.grow(InodeId(op.expected), &mut published)?;
     }
     context.put(schema::file_key(file), &published)?;
     context.tx.delete(schema::eden_key(file))?;
-    let reply = context.link(directory, &op.name, file, old.as_ref(), None)?;
+    let reply = context.link(directory, &name, file, old.as_ref(), None)?;
     context.touch_for((directory, directory_row), &published, old.as_ref())?;
     Ok(reply)
 }

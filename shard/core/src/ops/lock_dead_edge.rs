@@ -3,7 +3,7 @@
 //! FreeDeadEdge ends it: the target lives, so that the edge does not own it any more, or (undo) it does not.
 
 use eggs_machine::Table;
-use eggs_proto::{Time, TransactionId, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, check_name, done, local_directory};
 use crate::dead_edges::Death;
@@ -14,6 +14,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
     let transaction = TransactionId(op.transaction);
     let row = context.owning_edge(death, op.target, transaction)?;
+    if directory.is_anchor() && !InodeId(row.target).is_link() {
+        return Err(ShardError::Malformed.with("a version cannot leave its anchor").into());
+    }
     context.lock_dead_edge(death, &row, transaction)?;
     done()
 }

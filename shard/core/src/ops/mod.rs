@@ -14,6 +14,7 @@ pub(crate) mod expire_eden;
 pub(crate) mod extend_eden;
 pub(crate) mod forget_garbage;
 pub(crate) mod forget_transactions;
+pub(crate) mod hard_link;
 pub(crate) mod hold_files;
 pub(crate) mod lend;
 pub(crate) mod link_eden;

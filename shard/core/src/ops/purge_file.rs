@@ -29,6 +29,9 @@ pub(crate) fn purge<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     file: InodeId,
 ) -> Result<(), TableError> {
+    if file.is_link() {
+        return context.purge_link(file);
+    }
     let key = schema::file_key(file);
     let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else {
         context.purged.files += 1;

@@ -11,11 +11,15 @@ use crate::{schema, span, xattrs};
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::PutSmall) -> Answer {
     context.check_fence(op.not_after)?;
     let kind = check_contents(&op)?;
-    let (directory, directory_row) = context.directory(op.directory)?;
+    let (directory, directory_row, name) =
+        context.destination((op.directory, &op.name), op.expected, op.more.as_ref())?;
     // Any file replaces the same things.
     let some_file = InodeId::new(kind, context.shard, 0);
-    let old = context.replaceable(directory, &op.name, some_file, op.replace, TransactionId(0))?;
-    expect(op.expected, old.as_ref(), &op.name)?;
+    if directory.is_anchor() && op.special_file != 0 {
+        return Err(ShardError::Malformed.with("a special file as a version").into());
+    }
+    let old = context.replaceable(directory, &name, some_file, op.replace, TransactionId(0))?;
+    expect(op.expected, old.as_ref(), &name)?;
     let more = xattrs::of_new(op.more.unwrap_or_default())?;
     let special = SpecialFile::from_number(op.special_file);
     let mut written = pb::EdenRow::default();
@@ -30,7 +34,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         row.device = op.device;
     }
     context.add_pieces(file, &pieces)?;
-    context.publish_pieces(file, &mut row, written, (directory, &op.name))?;
+    context.publish_pieces(file, &mut row, written, (directory, &name))?;
     if op.appends && file.is_file() {
         context.grow(InodeId(op.expected), &mut row)?;
     }
@@ -41,7 +45,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     // A name that goes from one file to the next must not be missing from the past in between.
     let placeholder = op.placeholder && old.as_ref().is_none_or(|old| old.placeholder);
     let edge = pb::EdgeRow { target: file.0, placeholder, ..Default::default() };
-    let reply = context.link_as(directory, &op.name, edge, old.as_ref())?;
+    let reply = context.link_as(directory, &name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &row, old.as_ref())?;
     Ok(reply)
 }

@@ -7,7 +7,7 @@ use crate::context::{Answer, Context, done, permissions};
 use crate::{schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::SetAttributes) -> Answer {
-    let inode = context.local(op.inode)?;
+    let inode = context.behind_link(context.local(op.inode)?)?;
     if inode.is_directory() {
         let (_, mut row) = context.directory(op.inode)?;
         let fields = Fields {

@@ -41,7 +41,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
 fn beside<T: Table + ?Sized>(context: &Context<'_, '_, T>, id: u64) -> Result<(), Stop> {
     // To replicas of 0.1.0 a pipe is a file, too (SH-21).
     if InodeId(id).kind() != Some(InodeType::File) {
-        return context.directory(id).map(drop);
+        return context.directory_or_anchor(id).map(drop);
     }
     let file = context.local(id)?;
     match context.tx.get(&schema::file_key(file))? {

@@ -1,14 +1,19 @@
 //! Unlink: a file or symlink moves to the dead map.
 
 use eggs_machine::Table;
+use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, Context, done, linked};
 use crate::edges::quoted;
 use crate::publish::expect;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Unlink) -> Answer {
-    let (directory, row) = context.directory(op.directory)?;
+    // Writers keep unfinished contents under other names of an anchor.
+    let (directory, row) = match op.name == ANCHORED {
+        true => context.directory(op.directory)?,
+        false => context.directory_or_anchor(op.directory)?,
+    };
     let mut edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     expect(op.expected, Some(&edge), &op.name)?;
     if InodeId(edge.target).is_directory() {
@@ -20,5 +25,5 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     }
     context.unlink(directory, &op.name, &edge, true, context.time, None)?;
     context.touch(directory, row)?;
-    done()
+    if InodeId(edge.target).is_link() { linked(0, edge.target, 0) } else { done() }
 }

@@ -25,5 +25,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     };
     context.plan_visit(directory, &mut row, next)?;
     context.put(key, &row)?;
+    if directory.is_anchor() {
+        context.visit_anchor(directory)?;
+    }
     done()
 }

@@ -7,6 +7,7 @@ mod fsck;
 mod garbage;
 mod golden;
 mod hostile;
+mod links;
 mod local;
 mod model;
 mod operations;

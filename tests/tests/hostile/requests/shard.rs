@@ -307,6 +307,7 @@ impl Requests {
             at: self.u64(),
             want_attributes: true,
             want_spans: true,
+            knows_links: true,
             moved: self.many(Self::u64),
             not_moved: self.many(Self::u64),
             exchanged: self.many(|this| pb::Exchanged {

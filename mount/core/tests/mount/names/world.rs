@@ -44,6 +44,7 @@ impl Cluster {
             atime: now,
             changed_at: now,
             born_at: now,
+            links: None,
             device: Device::default(),
         };
         InodeInfo { attributes, xattrs: Vec::new() }
@@ -197,6 +198,7 @@ impl Cluster {
                 self.inodes.get_mut(inode).ok_or(Errno::NOENT)?.xattrs.retain(|(known, _)| known != name);
                 done
             }
+            Call::Link { .. } => return Err(Errno::PERM),
             // What becomes of these is up to the test.
             Call::Write { .. } | Call::Truncate { .. } | Call::GiveName { .. } | Call::Follow { .. } => done,
         })

@@ -1,0 +1,159 @@
+//! Makes hard links (ADR 0044). Walks and listings pass through them, so the rest of the library sees only versions.
+
+use bytes::Bytes;
+use eggs_proto::names::stub;
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ShardError, Time, pb, policy};
+use futures_util::future::BoxFuture;
+
+use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::link::marks::mark;
+use crate::names::by_path::{is_changed, link_reply};
+use crate::names::path::Path;
+use crate::names::walk::Want;
+use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Replace};
+use crate::{Client, Directory};
+
+/// How often a file may be saved between its look-up and its first link.
+const TRIES: usize = 16;
+
+/// # Hard links
+impl Client {
+    /// Gives a file another name, which must be free. A symbolic link at the end of `original` is not followed.
+    ///
+    /// All names have the same attributes, and the same contents when programs write the file in a mount. A new file that replaces one of
+    /// the names leaves the others as they are.
+    ///
+    /// # Errors
+    /// `Other`: the policy `share` is off in one of the two directories.
+    pub async fn hard_link(&self, original: impl AsRef<[u8]>, link: impl AsRef<[u8]>) -> Result<()> {
+        let (directory, name) = self.parent_of(original.as_ref()).await?;
+        self.make(link).hard_link(&directory, name).await.map(drop)
+    }
+}
+
+/// # Hard links
+impl Directory {
+    /// Whether files here may get hard links. Programs of 0.2.0 cannot read such files, so this needs the policy `share`.
+    pub fn allows_hard_links(&self) -> bool {
+        self.inode.is_anchor() || policy::shares(&self.policies)
+    }
+
+    /// What [`NewEntry::hard_link`](crate::NewEntry::hard_link) does. With `known`, the name must lead to that version, or to another
+    /// one with that identity. Returns the link.
+    #[doc(hidden)]
+    pub fn link_to<'a>(
+        &'a self,
+        (name, known): (&'a [u8], Option<(InodeId, u64)>),
+        to: &'a Directory,
+        new_name: &'a [u8],
+        replace: Replace,
+    ) -> BoxFuture<'a, Result<Made>> {
+        Box::pin(async move {
+            let ((name, what), (new_name, new_what)) = (self.checked(name)?, to.checked(new_name)?);
+            if let Some(directory) = [self, to].into_iter().find(|directory| !directory.allows_hard_links()) {
+                return Err(ClientError::refused(
+                    Refusal::Other,
+                    "hard links need the policy share",
+                    &directory.text,
+                ));
+            }
+            let (directory, new_directory, replace) = (self.inode.0, to.inode.0, replace.to_wire());
+            let op = pb::HardLink { file: 0, directory, name, new_directory, new_name, replace };
+            let mut version =
+                known.map(|(version, _)| version).filter(|version| version.shard() == self.inode.shard());
+            for _ in 0..TRIES {
+                let file = match version.take() {
+                    Some(version) => Ok(version),
+                    None => match self.lookup(&op.name).await?.metadata {
+                        found if known.is_some_and(|(_, identity)| identity != found.identity) => break,
+                        found => self.linkable(&op.name, found).await,
+                    },
+                };
+                let made =
+                    async { to.add_link(pb::HardLink { file: file?.0, ..op.clone() }, &new_what).await }
+                        .await;
+                if !is_changed(&made) {
+                    return made;
+                }
+            }
+            Err(ClientError::of(ShardError::Changed, what))
+        })
+    }
+
+    /// A version that can be linked. The first link changes name and inode in one write, so a file that was moved here from another
+    /// shard is saved once more, which shares its contents.
+    async fn linkable(&self, name: &Bytes, found: Metadata) -> Result<InodeId> {
+        if found.is_directory() {
+            return Err(ClientError::of(ShardError::IsDirectory, self.what(name)));
+        }
+        if found.anchor().is_some() || found.inode.shard() == self.inode.shard() {
+            return Ok(found.inode);
+        }
+        let Metadata { inode, mode, uid, gid, identity, xattrs, .. } = found;
+        let attributes = Some(NewAttributes { mode, uid, gid, mtime: Some(found.mtime.0) });
+        let options = CreateOptions { attributes, replace: Replace::File, size_hint: Some(found.size) };
+        let born_at = Some(if found.born_at.is_unset() { found.created_at } else { found.born_at });
+        let more = MoreAttributes { atime: Some(found.atime), born_at, xattrs, identity };
+        if inode.is_file() {
+            let source = self.client.open_inode(inode).await?;
+            let mut writer = self.make(name).options(&options).more_attributes(more).writer().await?;
+            writer.write_range(&source, 0..source.size(), &mut drop).await?;
+            return Ok(writer.publish(inode).await?.inode);
+        }
+        let bytes = if inode.is_symlink() { self.client.read_link_inode(inode).await? } else { Bytes::new() };
+        let op = pb::PutSmall {
+            symlink: inode.is_symlink(),
+            special_file: inode.special_file().map_or(0, |special| special as u32),
+            device: found.device.0,
+            expected: inode.0,
+            more: self.client.more(more, false).with_name,
+            ..self.put_small(name.clone(), bytes, &options)
+        };
+        let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
+        Ok(InodeId(link_reply(result, &self.what(name))?.0.inode))
+    }
+
+    /// Has the file's shard make a link, and brings that here if this directory is on another shard.
+    async fn add_link(&self, op: pb::HardLink, what: &str) -> Result<Made> {
+        let shared = &self.client.shared;
+        let result = shared.write_one(InodeId(op.file), write_op::Op::HardLink(op.clone())).await?;
+        let (link, anchor) = match result.result {
+            Some(write_result::Result::HardLink(reply)) => (InodeId(reply.link), reply.anchor),
+            Some(write_result::Result::Error(error)) => return Err(ClientError::from_shard(&error, what)),
+            _ => return Err(ClientError::other_reply("link")),
+        };
+        if link.shard() == self.inode.shard() {
+            return Ok(Made { inode: link, at: Some(Time(result.time)) });
+        }
+        let named = async {
+            if op.replace() == pb::Replace::File {
+                if_found(self.unlink(&op.new_name).await)?;
+            }
+            let undelete = pb::UndeleteInode {
+                directory: anchor,
+                name: stub(link).into(),
+                died_at: result.time,
+                target: link.0,
+                new_directory: op.new_directory,
+                new_name: op.new_name.clone(),
+            };
+            shared.transact(undelete, what).await
+        }
+        .await;
+        // Without an answer the link may still get its name.
+        if named.as_ref().is_err_and(|error| error.refusal().is_some_and(|kind| kind != Refusal::Busy)) {
+            shared.mark_links(self.inode.shard(), vec![mark(link.0, false, result.time)]).await;
+        }
+        Ok(Made { inode: link, at: Some(Time(named?.created_at)) })
+    }
+
+    /// The link through which a name leads to `version`. Conditions on that name must name the link.
+    pub(crate) async fn link_of(&self, name: &[u8], version: InodeId) -> Result<Option<InodeId>> {
+        let walked = self
+            .client
+            .walk(&self.start(), Path::default().join(name), Want::default(), &self.what(name))
+            .await;
+        Ok(if_found(walked)?.filter(|walked| walked.inode == version).and_then(|walked| walked.link))
+    }
+}

@@ -1,0 +1,61 @@
+//! Tells the shard of a hard link that its name on another shard has come or gone. Only the number of names depends on this, so a
+//! failure is no error. The collector repeats it for dead names.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ShardId, pb};
+use futures_util::future::join_all;
+
+use crate::link::ask::Patience;
+use crate::link::connection::Shared;
+
+/// Long enough for an election. The change of the name has succeeded, and its caller waits.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+pub(crate) fn mark(link: u64, named: bool, at: u64) -> pb::MarkLink {
+    pb::MarkLink { link, named, at }
+}
+
+/// Whether the inode that an operation reports as replaced has lost its name.
+pub(super) fn replaces(op: &write_op::Op) -> bool {
+    !matches!(op, write_op::Op::Exchange(_) | write_op::Op::LocalExchange(_))
+}
+
+/// What a write has done to names.
+pub(super) fn of(replaces: &[bool], results: &[pb::WriteResult]) -> Vec<pb::MarkLink> {
+    let marks = replaces.iter().zip(results).flat_map(|(replaces, result)| {
+        let (named, replaced) = match &result.result {
+            Some(write_result::Result::Link(reply)) => (reply.inode, reply.replaced),
+            Some(write_result::Result::HardLink(reply)) => (0, reply.replaced),
+            _ => (0, 0),
+        };
+        [mark(named, true, result.time), mark(replaced, !replaces, result.time)]
+    });
+    marks.filter(|mark| InodeId(mark.link).is_link()).collect()
+}
+
+impl Shared {
+    /// Sends those marks that are about links. The shard with the names has marked its own.
+    pub async fn mark_links(self: &Arc<Self>, of_names: ShardId, mut marks: Vec<pb::MarkLink>) {
+        let shard = |mark: &pb::MarkLink| InodeId(mark.link).shard();
+        marks.retain(|mark| InodeId(mark.link).is_link() && shard(mark) != of_names);
+        marks.sort_by_key(shard);
+        let mut writes = Vec::new();
+        for of_shard in marks.chunk_by(|one, other| shard(one) == shard(other)) {
+            for batch in of_shard.chunks(BATCH_OPS_MAX) {
+                let ops = batch.iter().copied().map(write_op::Op::MarkLink).collect();
+                writes.push(self.send_write(
+                    shard(&batch[0]),
+                    ops,
+                    Patience::new(PATIENCE.min(self.options.timeout)),
+                ));
+            }
+        }
+        for error in join_all(writes).await.into_iter().filter_map(Result::err) {
+            tracing::warn!(%error, "the number of names of a file may be wrong");
+        }
+    }
+}

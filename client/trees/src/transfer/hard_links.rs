@@ -1,0 +1,157 @@
+//! Keeps hard links in a copy. The first name of a file that is reached is copied, and the others wait for that and become links to it.
+//! Where no link can be made, they are copied too.
+
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::Bytes;
+use eggs_client::{Directory, Entry, Metadata, Replace};
+use eggs_proto::InodeId;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+
+use super::Transfer;
+use crate::Result;
+use crate::local::partial::Partial;
+use crate::local::write::check_replaceable;
+
+/// Files with several names that one copy remembers, at some 300 bytes each. Links of further ones are not kept.
+const FILES_MAX: usize = 1 << 20;
+
+/// Device and inode number of a local file, or version and identity of one in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct FileId(u64, u64);
+
+impl FileId {
+    /// `None`: the file has one name. So for the others.
+    pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<FileId> {
+        (file.nlink() > 1).then(|| FileId(file.dev(), file.ino()))
+    }
+
+    pub(crate) fn of(file: &Metadata) -> Option<FileId> {
+        (file.links() > 1).then_some(FileId(file.inode.0, file.identity))
+    }
+
+    pub(crate) fn of_entry(entry: &Entry) -> Option<FileId> {
+        FileId::of(entry.metadata.as_ref()?)
+    }
+
+    fn at(path: &Path) -> Option<FileId> {
+        path.symlink_metadata().ok().map(|file| FileId(file.dev(), file.ino()))
+    }
+}
+
+/// The name of a copy.
+#[derive(Debug)]
+pub(crate) enum CopyName {
+    Local(PathBuf),
+    Cluster(Directory, Bytes),
+}
+
+impl CopyName {
+    /// The name is copied, since it may be part of a whole page.
+    pub(crate) fn in_cluster(directory: &Directory, name: &[u8]) -> CopyName {
+        CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
+    }
+
+    async fn file(&self) -> Option<FileId> {
+        match self {
+            CopyName::Local(path) => FileId::at(path),
+            CopyName::Cluster(directory, name) => {
+                directory.lookup(name).await.ok().map(|found| FileId(found.inode.0, found.metadata.identity))
+            }
+        }
+    }
+}
+
+/// The copy to which further names are linked, once there is one.
+type First = tokio::sync::Mutex<Option<(CopyName, FileId)>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct HardLinks {
+    /// By the original.
+    firsts: Mutex<HashMap<FileId, Arc<First>>>,
+    /// The local disk has no hard links.
+    are_unsupported: AtomicBool,
+}
+
+impl HardLinks {
+    /// `None`: no link can be kept at `to`.
+    fn first(&self, original: FileId, to: &CopyName) -> Option<Arc<First>> {
+        let mut firsts = self.firsts.lock();
+        let can_link = match to {
+            CopyName::Local(_) => !self.are_unsupported.load(Relaxed),
+            CopyName::Cluster(directory, _) => directory.allows_hard_links(),
+        };
+        let has_room = firsts.len() < FILES_MAX || firsts.contains_key(&original);
+        (can_link && has_room).then(|| firsts.entry(original).or_default().clone())
+    }
+
+    /// Returns false if `to` is not linked, as when another file has taken the name of the first copy.
+    async fn link(&self, (first, file): &(CopyName, FileId), to: &CopyName, replace: Replace) -> bool {
+        match (first, to) {
+            (CopyName::Cluster(from, name), CopyName::Cluster(to, new_name)) => {
+                let version = InodeId(file.0);
+                // A file that replaces the copy continues its identity, so that counts only where the version cannot be linked itself.
+                let identity = if version.shard() == from.inode().shard() { 0 } else { file.1 };
+                from.link_to((name, Some((version, identity))), to, new_name, replace).await.is_ok()
+            }
+            (CopyName::Local(_), CopyName::Local(to)) if FileId::at(to) == Some(*file) => true,
+            (CopyName::Local(first), CopyName::Local(to)) => {
+                let (partial, no_clobber) =
+                    (Partial::create_hard_link(to, first), replace == Replace::Refuse);
+                let errno = partial.as_ref().err().and_then(Errno::from_io_error);
+                self.are_unsupported
+                    .fetch_or(matches!(errno, Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP)), Relaxed);
+                partial.is_ok_and(|partial| {
+                    FileId::at(partial.path()) == Some(*file)
+                        && check_replaceable(to, no_clobber)
+                            .and_then(|()| partial.rename(to, no_clobber))
+                            .is_ok()
+                })
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Transfer {
+    /// Runs `copy`, which makes a file of `size` bytes at `to`, unless another name of the same `original` was copied before.
+    pub(crate) async fn copy_or_link(
+        &self,
+        (original, size): (Option<FileId>, u64),
+        (to, replace): (CopyName, Replace),
+        copy: BoxFuture<'_, Result>,
+    ) -> Result {
+        let Some(original) = original else { return copy.await };
+        let first = self.hard_links.first(original, &to);
+        if let Some(first) = &first {
+            let mut first = first.lock().await;
+            let Some(copied) = &*first else {
+                copy.await?;
+                *first = to.file().await.map(|file| (to, file));
+                return Ok(());
+            };
+            if self.hard_links.link(copied, &to, replace).await {
+                self.progress.expect_fewer_bytes(size);
+                self.copied(0);
+                return Ok(());
+            }
+        }
+        copy.await.map(|()| self.summary().not_kept.hard_links += 1)
+    }
+
+    /// Notes that `to` has the contents of `original` already. Returns whether it must become a link to another copy all the same.
+    pub(crate) async fn lacks_link(&self, original: FileId, to: CopyName) -> bool {
+        let Some(first) = self.hard_links.first(original, &to) else {
+            self.summary().not_kept.hard_links += 1;
+            return false;
+        };
+        let Some(file) = to.file().await else { return false };
+        first.lock().await.get_or_insert((to, file)).1 != file
+    }
+}

@@ -1,0 +1,40 @@
+//! link(2).
+
+use eggs_client::Replace;
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Answer, Errno, NodeId};
+use eggs_proto::InodeId;
+
+use crate::backend::errors::Failure;
+use crate::backend::found;
+use crate::dispatch::Mount;
+
+impl Mount {
+    /// Makes a [`Call::Link`](eggs_mount_core::Call::Link).
+    pub(super) async fn hard_link(
+        &self,
+        node: NodeId,
+        from: &NameInDir,
+        known: (InodeId, u64),
+        to: &NameInDir,
+    ) -> Result<Answer, Failure> {
+        let new = self.writable.shared.directory(to.directory).await?;
+        let old = match from.directory.is_anchor() {
+            true => self.cluster.directory(from.directory)?,
+            false => self.writable.shared.directory(from.directory).await?,
+        };
+        if !old.allows_hard_links() || !new.allows_hard_links() {
+            return Err(Errno::PERM.into());
+        }
+        // A link is how many programs commit a file, so the new name must have all that was written.
+        let _pause = match self.writable.get(node) {
+            Some(file) => {
+                file.sync().await?;
+                Some(file.pause().await?)
+            }
+            None => None,
+        };
+        let made = old.link_to((&from.name, Some(known)), &new, &to.name, Replace::Refuse).await?;
+        Ok(Answer::Linked(found(self.cluster.client.stat_inode(made.inode).await?), made.at))
+    }
+}

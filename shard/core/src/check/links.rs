@@ -1,0 +1,43 @@
+//! LN-4 in the rows of anchors, links and versions.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::names::ANCHORED;
+use eggs_proto::{InodeId, pb};
+
+use super::Checker;
+use crate::schema;
+
+impl<T: Table + ?Sized> Checker<'_, T> {
+    fn find_in_links(&mut self, message: String) {
+        self.reply.findings.push(pb::Finding { invariant: "LN-4".to_owned(), message });
+    }
+
+    pub(super) fn anchor(&mut self, id: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
+        let edge = self.look::<pb::EdgeRow>(&schema::living_key(id, ANCHORED))?.unwrap_or_default();
+        let version = self.look::<pb::FileRow>(&schema::file_key(InodeId(edge.target)))?;
+        let wrong = match row.links {
+            links if links < row.named_links => "has more names than links",
+            0 if row.visit == 0 => "has no links, and is not being collected",
+            1.. if version.is_none_or(|version| version.anchor != id.0) => "has links, and no version",
+            _ => return Ok(()),
+        };
+        self.find_in_links(format!("anchor {id} {wrong}"));
+        Ok(())
+    }
+
+    pub(super) fn link(&mut self, id: InodeId, row: &pb::FileRow) -> Result<(), TableError> {
+        if !id.is_link() {
+            return Ok(());
+        }
+        let anchor = InodeId(row.anchor);
+        let counts = self.look::<pb::DirectoryRow>(&schema::directory_key(anchor))?.unwrap_or_default();
+        let counted =
+            if row.named { counts.named_links } else { counts.links.saturating_sub(counts.named_links) };
+        if counted == 0 {
+            self.find_in_links(format!(
+                "link {id} leads to anchor {anchor}, which is gone or does not count it"
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,211 @@
+//! Hard links (ADR 0044): files with several names, although every inode has one edge that owns it (SH-16).
+//!
+//! The versions of such a file are published under one name in a hidden directory, its *anchor*. Each name that people see owns a *link*:
+//! an inode without contents that points to the anchor. Links are on the anchor's shard, wherever their names are, so that shard alone
+//! knows when the last one is purged (LN-4).
+
+use bytes::Bytes;
+use eggs_machine::table::prefix_end;
+use eggs_machine::{Row, Table, TableError};
+use eggs_proto::names::{ANCHORED, STUB};
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+
+use crate::context::{Context, Stop};
+use crate::edges::{Lookup, resolve};
+use crate::ops::purge_file;
+use crate::read;
+use crate::schema::{self, ShardTable};
+
+/// Entries of an anchor that one operation removes. The collector takes the rest.
+const ENTRIES_AT_ONCE: usize = 128;
+/// A link that has no name after this time was left by a client that has ended.
+const STUB_LIFETIME_NS: u64 = 600 * 1_000_000_000;
+
+/// The attributes of a link are those of the version that it leads to, and a version has those of its anchor besides. `None`: the version
+/// of that instant (0: now) was collected.
+pub(crate) fn attributes<T: Table + ?Sized>(
+    view: &T,
+    own: pb::Attributes,
+    at: Time,
+) -> Result<Option<pb::Attributes>, TableError> {
+    let Some(linked) = own.linked else { return Ok(Some(own)) };
+    let anchor = InodeId(linked.anchor);
+    if InodeId(own.inode).is_link() {
+        let version = match resolve(view, anchor, ANCHORED, at)? {
+            Lookup::Edge(seen) if !seen.target.is_link() => read::attributes(view, seen.target, at)?,
+            _ => None,
+        };
+        return Ok(version.map(|version| pb::Attributes { inode: own.inode, ..version }));
+    }
+    let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(anchor))?;
+    let (names, changed_at) = match row {
+        Some(row) if at.is_unset() => (row.named_links, own.changed_at.max(row.changed_at)),
+        // How many names there were then is not recorded. Programs that copy links need a count that is not too low.
+        Some(row) if row.created_at <= at.0 => (row.links, own.changed_at),
+        _ => return Ok(Some(pb::Attributes { linked: None, ..own })),
+    };
+    Ok(Some(pb::Attributes { linked: Some(pb::Linked { names, ..linked }), changed_at, ..own }))
+}
+
+/// Refuses to read or change contents by a link. A program that does not know links would keep them as those of an inode that never changes.
+pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
+    match inode.is_link() {
+        true => Err(ShardError::UnsupportedVersion
+            .with("a file with hard links needs a newer version of this program")),
+        false => Ok(inode),
+    }
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// The row of a link or version of this shard, if it has an anchor.
+    pub fn anchored(&self, inode: InodeId) -> Result<Option<pb::FileRow>, TableError> {
+        let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(inode))?;
+        Ok(row.filter(|row| row.anchor != 0))
+    }
+
+    fn anchor_row(&self, anchor: InodeId) -> Result<Option<pb::DirectoryRow>, TableError> {
+        if anchor.is_anchor() { schema::get(&*self.tx, &schema::directory_key(anchor)) } else { Ok(None) }
+    }
+
+    /// As [`Context::directory`], which refuses anchors, for the operations that write files.
+    pub fn directory_or_anchor(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+        match self.anchor_row(InodeId(id))? {
+            Some(row) if row.links > 0 => Ok((InodeId(id), row)),
+            _ => self.directory(id),
+        }
+    }
+
+    /// Where a file is published that should replace `expected`. If its writer calls it a version of that file, and the file was linked
+    /// while it was written, it goes to the anchor.
+    pub fn destination(
+        &self,
+        (directory, name): (u64, &Bytes),
+        expected: u64,
+        more: Option<&pb::MoreAttributes>,
+    ) -> Result<(InodeId, pb::DirectoryRow, Bytes), Stop> {
+        let is_version = expected != 0 && more.is_some_and(|more| more.identity != 0);
+        let before = if is_version { self.anchored(InodeId(expected))? } else { None };
+        let (directory, name) = match before {
+            Some(before) => {
+                check_no_link(InodeId(expected))?;
+                (before.anchor, Bytes::from_static(ANCHORED))
+            }
+            None => (directory, name.clone()),
+        };
+        self.directory_or_anchor(directory).map(|(directory, row)| (directory, row, name))
+    }
+
+    /// The present version if `inode` is a link, and otherwise `inode`.
+    pub fn behind_link(&self, inode: InodeId) -> Result<InodeId, TableError> {
+        let found = if inode.is_link() { read::attributes(&*self.tx, inode, Time::ZERO)? } else { None };
+        Ok(found.and_then(|found| found.linked).map_or(inode, |linked| InodeId(linked.version)))
+    }
+
+    /// A link has got a living name at an instant, or lost it. Of several reports the latest instant counts.
+    pub fn mark_link(&mut self, link: InodeId, named: bool, at: Time) -> Result<(), TableError> {
+        let row = if link.is_link() { self.anchored(link)? } else { None };
+        let Some(row) = row.filter(|row| row.changed_at < at.0) else { return Ok(()) };
+        self.count_links(InodeId(row.anchor), 0, i32::from(named) - i32::from(row.named))?;
+        self.put(schema::file_key(link), &pb::FileRow { named, changed_at: at.0, ..row })
+    }
+
+    fn count_links(&mut self, anchor: InodeId, links: i32, named: i32) -> Result<(), TableError> {
+        let Some(mut row) = self.anchor_row(anchor)? else { return Ok(()) };
+        row.links = row.links.saturating_add_signed(links);
+        row.named_links = row.named_links.saturating_add_signed(named);
+        // Programs do not see that a dead name is purged.
+        if links == 0 || named != 0 {
+            row.changed_at = self.time.0;
+        }
+        self.put(schema::directory_key(anchor), &row)
+    }
+
+    /// A link that no edge owns goes for good.
+    pub fn purge_link(&mut self, link: InodeId) -> Result<(), TableError> {
+        let Some(row) = self.anchored(link)? else { return Ok(()) };
+        self.tx.delete(schema::file_key(link))?;
+        self.count_gone(link);
+        self.count_links(InodeId(row.anchor), -1, -i32::from(row.named))?;
+        self.tidy_anchor(InodeId(row.anchor))
+    }
+
+    /// Purges the link of a stub, unless a transaction is giving it its name.
+    pub fn purge_stub(&mut self, (key, value): Row) -> Result<(), TableError> {
+        let stub: pb::DeadEdgeRow = schema::decode(value)?;
+        if stub.transaction != 0 || !InodeId(stub.target).is_link() {
+            return Ok(());
+        }
+        self.tx.delete(key)?;
+        self.purge_link(InodeId(stub.target))
+    }
+
+    /// The collector has looked at an anchor.
+    pub fn visit_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
+        for (key, value) in self.stubs(anchor)? {
+            let stub: pb::DeadEdgeRow = schema::decode(value.clone())?;
+            if stub.created_at.saturating_add(STUB_LIFETIME_NS) <= self.time.0 {
+                self.purge_stub((key, value))?;
+            }
+        }
+        self.tidy_anchor(anchor)
+    }
+
+    fn stubs(&self, anchor: InodeId) -> Result<Vec<Row>, TableError> {
+        let prefix = [&schema::id_key(schema::DEAD, anchor.0), STUB.as_bytes()].concat();
+        self.tx.page(&prefix, &prefix_end(&prefix), ENTRIES_AT_ONCE)
+    }
+
+    /// Removes an anchor that has no links, as far as that is possible now, and plans the collector's next look at what is left.
+    pub fn tidy_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
+        let Some(mut row) = self.anchor_row(anchor)? else { return Ok(()) };
+        if row.links == 0 {
+            self.empty_anchor(anchor)?;
+        }
+        let has_dead = self.tx.has_rows(schema::DEAD, anchor.0)?;
+        if !has_dead && !self.tx.has_rows(schema::LIVING, anchor.0)? {
+            self.forget_collection(anchor)?;
+            return self.tx.delete(schema::directory_key(anchor));
+        }
+        if row.links == 0 || !self.stubs(anchor)?.is_empty() {
+            self.plan_visit(anchor, &mut row, self.time)?;
+        } else if !has_dead {
+            self.plan_visit(anchor, &mut row, Time::ZERO)?;
+        }
+        self.put(schema::directory_key(anchor), &row)
+    }
+
+    fn empty_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
+        let has_buried = self.has_buried;
+        for (key, value) in self.tx.first_rows(schema::LIVING, anchor.0, ENTRIES_AT_ONCE)? {
+            if let Some(schema::Key::Living(_, name)) = schema::Key::parse(&key) {
+                self.unlink(anchor, name, &schema::decode(value)?, true, self.time, None)?;
+            }
+        }
+        self.has_buried = has_buried;
+        for (key, value) in self.tx.first_rows(schema::DEAD, anchor.0, ENTRIES_AT_ONCE)? {
+            if self.release_version(&schema::decode(value)?)? {
+                self.tx.delete(key)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up what a dead entry of an anchor without links owns. False: the entry must stay.
+    fn release_version(&mut self, edge: &pb::DeadEdgeRow) -> Result<bool, TableError> {
+        let version = InodeId(edge.target);
+        let row: pb::FileRow = schema::get(&*self.tx, &schema::file_key(version))?.unwrap_or_default();
+        if edge.transaction != 0 || row.held_until > self.time.0 {
+            return Ok(false);
+        }
+        // GC-2: the name that the file had before its first link may still be kept. That entry owns it again.
+        if let Some(before) = &edge.came_from {
+            let key = schema::dead_key(InodeId(before.directory), &before.name, Time(edge.created_at));
+            if let Some(older) = schema::get::<pb::DeadEdgeRow, _>(&*self.tx, &key)? {
+                self.put(key, &pb::DeadEdgeRow { owned: true, went_to: None, ..older })?;
+                self.put(schema::file_key(version), &pb::FileRow { anchor: 0, ..row })?;
+                return Ok(true);
+            }
+        }
+        purge_file::purge(self, version).map(|()| true)
+    }
+}

@@ -1,0 +1,109 @@
+//! HardLink: a file of this shard gets another name ([`crate::links`]). MarkLink: a link's name on another shard has come or gone.
+//!
+//! A link for a directory of another shard begins as a *stub*: a dead entry of the anchor, which the client undeletes there. So the
+//! coordinator needs no new transaction, and a client that ends in between leaves only a dead entry.
+
+use eggs_machine::Table;
+use eggs_proto::names::{ANCHORED, stub};
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, TransactionId, pb};
+
+use crate::context::{Answer, Context, Stop, check_name, done};
+use crate::edges::quoted;
+use crate::publish::expect;
+use crate::schema;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::HardLink) -> Answer {
+    let (file, to) = (context.local(op.file)?, InodeId(op.new_directory));
+    if file.is_directory() {
+        return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
+    }
+    if !to.is_directory() || to.is_anchor() {
+        return Err(ShardError::NotDirectory.with(format_args!("inode {to}")).into());
+    }
+    check_name(&op.new_name)?;
+    let mut replaced = None;
+    if to.shard() == context.shard {
+        context.directory(to.0)?;
+        replaced = context.replaceable(to, &op.new_name, file, op.replace, TransactionId(0))?;
+    }
+    if replaced.as_ref().is_some_and(|replaced| replaced.target == file.0) {
+        return Err(ShardError::Exists.with(quoted(&op.new_name)).into());
+    }
+    let (anchor, row) = match context.anchored(file)? {
+        Some(version) => context.directory_or_anchor(version.anchor)?,
+        None => first_link(context, file, op)?,
+    };
+    let mut row = pb::DirectoryRow { owner: to.0, ..row };
+    let link = new_link(context, file, anchor, &mut row)?;
+    context.put(schema::directory_key(anchor), &row)?;
+    if to.shard() == context.shard {
+        context.link(to, &op.new_name, link, replaced.as_ref(), None)?;
+        let (to, row) = context.directory(to.0)?;
+        context.touch(to, row)?;
+    } else {
+        let edge =
+            pb::DeadEdgeRow { target: link.0, created_at: context.time.0, owned: true, ..Default::default() };
+        context.put(schema::dead_key(anchor, stub(link).as_bytes(), context.time), &edge)?;
+        context.tidy_anchor(anchor)?;
+    }
+    let replaced = replaced.map_or(0, |replaced| replaced.target);
+    Ok(pb::write_result::Result::HardLink(pb::HardLinkReply { link: link.0, anchor: anchor.0, replaced }))
+}
+
+/// Moves a file to a new anchor, and gives its name a link. The caller writes the anchor's row.
+fn first_link<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    file: InodeId,
+    op: &pb::HardLink,
+) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+    let (directory, mut directory_row) = context.directory(op.directory)?;
+    let edge = context.free_edge(directory, &op.name, TransactionId(0))?;
+    expect(file.0, Some(&edge), &op.name)?;
+    let version: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
+    let version = version.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")))?;
+
+    let anchor = context.new_inode(InodeType::Directory)?.for_links();
+    // It does not weigh as a directory does.
+    context.count_gone(anchor);
+    let mut row = pb::DirectoryRow { created_at: context.time.0, ..Default::default() };
+    let link = new_link(context, file, anchor, &mut row)?;
+    context.put(schema::file_key(file), &pb::FileRow { anchor: anchor.0, ..version })?;
+    let (came_from, went_to) =
+        (context.other_name(directory, &op.name), context.other_name(anchor, ANCHORED));
+    context.unlink(directory, &op.name, &edge, false, context.time, went_to)?;
+    context.link(anchor, ANCHORED, file, None, came_from)?;
+    context.link(directory, &op.name, link, None, None)?;
+    // To programs this directory has not changed.
+    if context.call_collector(directory, &mut directory_row)? {
+        context.put(schema::directory_key(directory), &directory_row)?;
+    }
+    Ok((anchor, row))
+}
+
+/// Makes a link, and counts it as named in the row of its anchor. It has the type of `file`, so that a walk stops at a symlink.
+fn new_link<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    file: InodeId,
+    anchor: InodeId,
+    row: &mut pb::DirectoryRow,
+) -> Result<InodeId, Stop> {
+    let links = row.links.checked_add(1).ok_or_else(|| ShardError::TooLarge.with("too many links"))?;
+    let (link, now) =
+        (context.new_inode(file.kind().unwrap_or(InodeType::File))?.for_links(), context.time.0);
+    (row.links, row.named_links, row.changed_at) = (links, row.named_links.saturating_add(1), now);
+    let own =
+        pb::FileRow { anchor: anchor.0, named: true, created_at: now, changed_at: now, ..Default::default() };
+    context.put_new(schema::file_key(link), &own);
+    Ok(link)
+}
+
+pub(crate) fn mark<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::MarkLink) -> Answer {
+    let link = context.local(op.link)?;
+    let Some(row) = context.anchored(link)? else { return done() };
+    context.mark_link(link, op.named, Time(op.at).min(context.time))?;
+    let key = schema::dead_key(InodeId(row.anchor), stub(link).as_bytes(), Time(row.created_at));
+    if let Some(value) = context.tx.get(&key)?.filter(|_| !op.named) {
+        context.purge_stub((key.into(), value))?;
+    }
+    done()
+}

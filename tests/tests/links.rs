@@ -1,0 +1,172 @@
+//! Hard links without a mount: `ln`, copies that keep them, their past, and what is left when they are purged. Directories at the top are
+//! on different shards.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::Path;
+
+use eggs_client::MoreAttributes;
+use eggs_proto::names::ANCHORED;
+use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, runtime, scratch, until};
+
+use crate::collect::{blocks, now, put};
+
+/// Makes `/one` and `/other` once the new cluster has its policies.
+pub(crate) fn prepare(up: &Up) -> Ctl {
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    until("hard links are allowed", TOO_LONG, || {
+        runtime.block_on(client.directory("/")).unwrap().allows_hard_links().then_some(())
+    });
+    up.ctl().ok("mkdir /one /other");
+    up.ctl()
+}
+
+fn links(ctl: &Ctl, path: &str) -> u64 {
+    ctl.ok(&format!("stat --json {path}")).json()["links"].as_u64().unwrap_or(1)
+}
+
+/// Writes the file through all its names, as a mount does.
+fn save(up: &Up, path: &str, contents: &[u8]) {
+    runtime().block_on(async {
+        let client = up.client().await;
+        let found = client.stat(path).await.unwrap();
+        let anchor = client.directory_inode(found.anchor().unwrap()).await.unwrap();
+        let more = MoreAttributes { identity: found.identity, ..MoreAttributes::default() };
+        let mut writer = anchor.make(ANCHORED).more_attributes(more).writer().await.unwrap();
+        writer.write(contents).await.unwrap();
+        writer.publish(found.inode).await.unwrap();
+    });
+}
+
+#[test]
+fn names_come_and_go_and_the_last_purge_leaves_no_block() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let (ctl, first, second) = (prepare(&up), bytes(300_000, 1), bytes(200_000, 2));
+    put(&ctl, "/other/a", &first);
+    for command in ["mv /other/a /one/a", "ln /one/a /one/b", "ln /one/b /other", "chmod 600 /other/b"] {
+        ctl.ok(command);
+    }
+    ctl.refused("ln /one/a /other/b", &["/other/b", "exists"]);
+    ctl.refused("ln /one /other/d", &["/one", "is a directory"]);
+    ctl.refused("ln /one/none /other/d", &["/one/none", "no such"]);
+    assert!(links(&ctl, "/one/a") == 3 && ctl.ok("stat /one/a").text().contains("600\nuid"));
+
+    let then = now(&up);
+    save(&up, "/one/a", &second);
+    assert!(ctl.ok("cat /other/b").stdout == second);
+    assert_eq!(ctl.ok(&format!("stat --json /other/b --at {then}")).json()["size"], first.len());
+    assert_eq!(ctl.ok("log --json /other/b").json().as_array().unwrap().len(), 2);
+
+    put(&ctl, "/one/a", b"another file");
+    ctl.ok("mv /other/b /other/c");
+    ctl.ok("rm /other/c");
+    assert_eq!((links(&ctl, "/one/a"), links(&ctl, "/one/b")), (1, 1));
+    ctl.ok("rm -r /one");
+    ctl.ok("purge -r /one --yes");
+    ctl.ok("undelete /other/c");
+    assert!(links(&ctl, "/other/c") == 1 && ctl.ok("cat /other/c").stdout == second);
+    ctl.assert_clean();
+
+    ctl.ok("rm -r /other");
+    ctl.ok("purge -r /other --yes");
+    until("all blocks are erased", TOO_LONG, || (blocks(&up) == 0).then_some(()));
+    assert_eq!(ctl.assert_clean()["files"], 0);
+    up.stop();
+}
+
+#[test]
+fn policies_and_snapshots_of_any_name_keep_old_versions() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let ctl = prepare(&up);
+    put(&ctl, "/one/a", b"1");
+    ctl.ok("ln /one/a /other/b");
+    let snapshot = ctl.ok("snapshot create --json before /other").json()["at_ns"].as_u64().unwrap();
+    save(&up, "/one/a", b"22");
+    let then = now(&up);
+    save(&up, "/one/a", b"333");
+    let size = |at| {
+        let found = ctl.run(["stat", "--json", "/other/b", "--at", &format!("{at}")]);
+        (!found.stderr.contains("not kept")).then(|| found.ok().json()["size"].as_u64().unwrap())
+    };
+    for command in ["rm /one/a", "policy set /other keep=1d --now", "policy set / keep=0s --now"] {
+        ctl.ok(command);
+    }
+    until("the first name is collected", TOO_LONG, || {
+        ctl.ok("ls --dead /one").stdout.is_empty().then_some(())
+    });
+    // By now the collector has also been to the anchor, whose versions died before this name.
+    put(&ctl, "/one/later", b"");
+    ctl.ok("rm /one/later");
+    until("a later round has ended", TOO_LONG, || ctl.ok("ls --dead /one").stdout.is_empty().then_some(()));
+    assert_eq!((size(snapshot), size(then)), (Some(1), Some(2)));
+    ctl.ok("policy set /other keep=0s --now");
+    until("the second version is collected", TOO_LONG, || size(then).is_none().then_some(()));
+    assert_eq!(ctl.ok(&format!("cat /other/b --at {snapshot}")).text(), "1");
+    assert_eq!(ctl.ok("cat /other/b").text(), "333");
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn a_tree_comes_back_as_it_was_before_its_files_were_linked() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = prepare(&up);
+    put(&ctl, "/one/a", b"1");
+    let before = now(&up);
+    ctl.ok("ln /one/a /other/b");
+    let after = now(&up);
+    ctl.ok("rm -r /one");
+    for at in [before, before, after] {
+        ctl.ok(&format!("undelete -r /one --at {at}"));
+        assert_eq!(links(&ctl, "/one/a"), 2);
+    }
+    save(&up, "/other/b", b"2");
+    ctl.run(["undelete", "-r", "/one", "--at", &after.to_string()])
+        .code(1)
+        .says(&["/one/a", "written since"]);
+    up.stop();
+}
+
+#[test]
+fn copies_keep_hard_links() {
+    let folder = scratch();
+    let tree = folder.path().join("tree");
+    fs::create_dir_all(tree.join("below")).unwrap();
+    fs::write(tree.join("small"), "small").unwrap();
+    fs::write(tree.join("large"), bytes(2 << 20, 1)).unwrap();
+    symlink("small", tree.join("symbolic")).unwrap();
+    for name in ["small", "large", "symbolic"] {
+        fs::hard_link(tree.join(name), tree.join("below").join(name)).unwrap();
+    }
+    let counts = |tree: &Path| {
+        ["small", "large", "symbolic"].map(|name| tree.join(name).symlink_metadata().unwrap().nlink())
+    };
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, back) = (prepare(&up).in_folder(folder.path()), folder.path().join("back"));
+    ctl.ok("put -r tree /one/tree");
+    ctl.ok("get -r /one/tree back");
+    assert_eq!(counts(&back), [2, 2, 2]);
+
+    // A new name that comes first, one that comes last, and new contents.
+    fs::hard_link(tree.join("large"), tree.join("a")).unwrap();
+    fs::hard_link(tree.join("symbolic"), tree.join("below/z")).unwrap();
+    fs::write(tree.join("small"), "written").unwrap();
+    for ends in ["tree eggs:/one/tree", "eggs:/one/tree eggs:/other/tree", "eggs:/other/tree back"] {
+        ctl.ok(&format!("sync --delete {ends}"));
+        assert_eq!(ctl.ok(&format!("sync --json {ends}")).json()["copied_files"], 0, "{ends}");
+    }
+    assert_eq!(counts(&back), [2, 3, 3]);
+    assert_same_tree(&tree, &back);
+
+    // Without the policy they are copied, and counted once, although a directory in the way takes a second pass.
+    ctl.ok("mkdir -p /plain/small");
+    ctl.ok("policy set /plain share=off");
+    ctl.run(["sync", "--delete", "tree", "eggs:/plain"]).code(0).says(&["not kept", "hard links of 8 files"]);
+    ctl.refused("ln /plain/large /one/large", &["/plain", "share"]);
+    ctl.assert_clean();
+    up.stop();
+}

@@ -1,0 +1,131 @@
+//! Hard links in two mounts. `/one` and `/other` are on different shards.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, can_mount, run, scratch};
+
+use super::{has, two_mounts};
+use crate::links::prepare;
+
+fn in_two_mounts(test: impl FnOnce(&Ctl, &Path, &Path)) {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = prepare(&up);
+    let [here, there] = two_mounts(up.address(), folder.path(), &[]);
+    test(&ctl, here.path(), there.path());
+    here.stop();
+    there.stop();
+    ctl.assert_clean();
+    up.stop();
+}
+
+fn text(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap()
+}
+
+#[test]
+fn all_names_are_one_file_on_all_hosts() {
+    in_two_mounts(|ctl, here, there| {
+        let mut file = File::create(here.join("one/a")).unwrap();
+        file.write_all(b"1").unwrap();
+        fs::hard_link(here.join("one/a"), here.join("other/b")).unwrap();
+        assert_eq!(text(there.join("other/b")), "1");
+        let number = file.metadata().unwrap().ino();
+        for path in [here.join("one/a"), here.join("other/b"), there.join("one/a"), there.join("other/b")] {
+            let found = path.metadata().unwrap();
+            assert_eq!((found.ino(), found.nlink()), (number, 2), "{path:?}");
+        }
+        // As POSIX has it, this does nothing.
+        fs::rename(there.join("one/a"), there.join("other/b")).unwrap();
+        fs::remove_file(here.join("one/a")).unwrap();
+        assert_eq!(file.metadata().unwrap().nlink(), 1);
+        file.write_all(b"2").unwrap();
+        file.sync_all().unwrap();
+        drop(file);
+        assert_eq!(text(there.join("other/b")), "12");
+
+        fs::hard_link(there.join("other/b"), there.join("one/c")).unwrap();
+        let long = bytes(20 << 20, 1);
+        fs::write(there.join("other/b"), &long).unwrap();
+        assert!(fs::read(here.join("one/c")).unwrap() == long);
+        fs::write(there.join("one/new"), "new").unwrap();
+        fs::rename(there.join("one/new"), there.join("one/c")).unwrap();
+        assert_eq!(text(here.join("one/c")), "new");
+        assert_eq!(here.join("other/b").metadata().unwrap().nlink(), 1);
+
+        ctl.ok("mkdir /plain");
+        ctl.ok("policy set /plain share=off");
+        let refused = fs::hard_link(here.join("one/c"), here.join("plain/c")).unwrap_err();
+        assert_eq!(refused.raw_os_error(), Some(rustix::io::Errno::PERM.raw_os_error()));
+    });
+}
+
+#[test]
+fn a_writer_goes_on_when_another_host_links_its_file() {
+    in_two_mounts(|_, here, there| {
+        fs::write(here.join("one/log"), "1").unwrap();
+        let mut file = File::options().append(true).open(here.join("one/log")).unwrap();
+        fs::hard_link(there.join("one/log"), there.join("other/log")).unwrap();
+        fs::remove_file(there.join("one/log")).unwrap();
+        let mut other = File::options().append(true).open(there.join("other/log")).unwrap();
+        other.write_all(b"2").and_then(|()| other.sync_all()).unwrap();
+        file.write_all(b"3").and_then(|()| file.sync_all()).unwrap();
+        assert_eq!(text(there.join("other/log")), "123");
+    });
+}
+
+#[test]
+fn of_two_hosts_that_commit_by_a_link_one_wins() {
+    in_two_mounts(|ctl, here, there| {
+        for round in 0..12 {
+            let name = format!("{}/{round}", ["one", "other"][round % 2]);
+            let commit = |mount: &Path, host: &'static str| {
+                let staged = mount.join("one").join(host);
+                fs::write(&staged, host).unwrap();
+                let linked = fs::hard_link(&staged, mount.join(&name));
+                assert_eq!(staged.metadata().unwrap().nlink(), 1 + u64::from(linked.is_ok()));
+                fs::remove_file(&staged).unwrap();
+                linked.map(|()| host).map_err(|error| assert_eq!(error.kind(), ErrorKind::AlreadyExists))
+            };
+            let results = std::thread::scope(|scope| {
+                [scope.spawn(|| commit(here, "here")), scope.spawn(|| commit(there, "there"))]
+                    .map(|host| host.join().unwrap())
+            });
+            let winners: Vec<&str> = results.into_iter().flatten().collect();
+            assert_eq!(winners, [ctl.ok(&format!("cat /{name}")).text()]);
+        }
+    });
+}
+
+#[test]
+fn cp_tar_and_git_make_links() {
+    const SCRIPT: &str = r#"
+        mkdir one/tree other/unpacked
+        echo text > one/tree/file; ln -s file one/tree/symbolic; mkfifo one/tree/pipe
+        echo text > other/moved; mkfifo other/moved-pipe; mv other/moved other/moved-pipe one/tree
+        cp -al one/tree other/tree
+        tar c one/tree other/tree | tar x -C other/unpacked
+        for top in . "$0" "$0/other/unpacked"; do
+            test "$(find $top/one/tree $top/other/tree ! -type d -links 2 -printf '%i\n' | sort | uniq -d | wc -l)" = 5
+            test "$(cat $top/other/tree/symbolic)" = text; test -p $top/other/tree/moved-pipe
+        done
+        git init -q one/git; cd one/git; echo text > file; git add file
+        git -c user.name=a -c user.email=a@b commit -qm first
+        git clone -q . ../../other/clone
+        cd "$0/other/clone"; git fsck --strict
+        test "$(find .git/objects -type f -links 2 | wc -l)" = 3"#;
+    if has("git") {
+        in_two_mounts(|_, here, there| {
+            run(Command::new("bash").args(["-exc", SCRIPT]).arg(there).current_dir(here), b"", TOO_LONG)
+                .code(0)
+                .says(&["git fsck"]);
+        });
+    }
+}
