@@ -138,7 +138,7 @@ fn policies_stay_with_their_paths() {
     let ctl = up.ctl();
     ctl.ok("mkdir -p /site/below /site/gone /site/own /next/below /next/own");
     ctl.ok("policy set /site keep=400d daily=3 span=64K:mirror3,8M:4+2");
-    ctl.ok("policy set /site/below versions=10 keep=all");
+    ctl.ok("policy set /site/below versions=10 keep=all share=off");
     for (path, stripe) in [("/site/gone", "1M"), ("/site/own", "1M"), ("/next/own", "64K")] {
         ctl.ok(&format!("policy set {path} stripe={stripe}"));
     }

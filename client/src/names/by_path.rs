@@ -427,6 +427,23 @@ impl Client {
         self.set_policy_inode(directory.inode, kind, value).await.map_err(|error| error.on(&directory.text))
     }
 
+    /// Sets the policy `share`: whether new files in a directory may share contents with others. Programs of 0.2.0 and earlier cannot read
+    /// such files. `None` unsets it, so that it is inherited again. Only admins may do this, once all hosts are upgraded.
+    pub async fn set_sharing(&self, path: impl AsRef<[u8]>, share: Option<bool>) -> Result<()> {
+        let directory = self.directory(path).await?;
+        self.set_sharing_inode(directory.inode, share).await.map_err(|error| error.on(&directory.text))
+    }
+
+    pub(crate) async fn set_sharing_inode(&self, directory: InodeId, share: Option<bool>) -> Result<()> {
+        // A leader of 0.2.0 would only call the request invalid.
+        if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_LOANS {
+            let why = "the policy share must wait until all hosts have the new version";
+            return Err(ClientError::Invalid(why.to_owned()));
+        }
+        self.change(directory, write_op::Op::SetSharing(pb::SetSharing { directory: directory.0, share }))
+            .await
+    }
+
     pub(crate) async fn set_policy_inode(
         &self,
         directory: InodeId,

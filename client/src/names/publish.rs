@@ -250,6 +250,7 @@ impl Client {
             return Ok((own != value).then_some("the new directory has its own"));
         }
         match value {
+            Value::Share(share) => self.set_sharing_inode(inode, Some(share)).await?,
             Value::Stored(kind, value) => self.set_policy_inode(inode, kind, Some(value)).await?,
             Value::Kept(kept) => self.set_retention_inode(inode, kept, &[], false).await?,
         }
@@ -383,6 +384,7 @@ fn or_gone<T>(removed: Result<T>) -> Result<()> {
 enum Value {
     Stored(PolicyKind, Policies),
     Kept(KeptPast),
+    Share(bool),
 }
 
 /// The policies that are set on a directory, by their names.
@@ -403,5 +405,6 @@ fn words(own: &Policies) -> Vec<(&'static str, Value)> {
     ];
     let kept = kept.into_iter().filter(|(_, value)| *value != none);
     let stored = stored.map(|(name, kind, value)| (name, Value::Stored(kind, value)));
-    stored.chain(kept.map(|(name, value)| (name, Value::Kept(value)))).collect()
+    let share = eggs_proto::policy::share(own).map(|share| ("share", Value::Share(share)));
+    stored.chain(kept.map(|(name, value)| (name, Value::Kept(value)))).chain(share).collect()
 }

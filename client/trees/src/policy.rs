@@ -16,7 +16,7 @@ use std::time::Duration;
 use eggs_client::{DirectoryPolicies, KeptPast, Policies, PolicyKind};
 use eggs_proto::flags;
 use eggs_proto::pb::{BlockServiceInfo, Kept, Shape, SnapshotPolicy};
-use eggs_proto::policy::{class_name, layout_name};
+use eggs_proto::policy::{class_name, layout_name, share};
 use eggs_proto::retention::{self, Word};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
-/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `keep=30d`,
+/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `keep=30d`,
 /// `versions=100`, `daily=7`, `weekly=5`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting(Parsed);
@@ -39,11 +39,12 @@ impl FromStr for Setting {
     }
 }
 
-/// Policies without values, parsed from the name of one, or from `all`.
+/// Policies without values, parsed from the name of one, or from `all`. That leaves out `share`, which the root of a new cluster would lose.
 #[derive(Debug, Clone, Default)]
 pub struct Kinds {
     stored: Vec<PolicyKind>,
     words: Vec<Word>,
+    share: bool,
 }
 
 impl FromStr for Kinds {
@@ -53,10 +54,13 @@ impl FromStr for Kinds {
         if let Some(word) = text::word(name) {
             return Ok(Kinds { words: vec![word], ..Kinds::default() });
         }
+        if name == "share" {
+            return Ok(Kinds { share: true, ..Kinds::default() });
+        }
         if name == "all" {
             let kinds = KINDS.iter().map(|(_, kind)| *kind);
             let stored = kinds.filter(|kind| *kind != PolicyKind::PolicySnapshot).collect();
-            return Ok(Kinds { stored, words: Word::ALL.to_vec() });
+            return Ok(Kinds { stored, words: Word::ALL.to_vec(), share: false });
         }
         Ok(match text::kind(name).map_err(Error::invalid)? {
             PolicyKind::PolicySnapshot => Kinds { words: Word::OF_SNAPSHOT.to_vec(), ..Kinds::default() },
@@ -73,6 +77,8 @@ pub struct PolicyChange {
     stored: Vec<(PolicyKind, Option<Policies>)>,
     kept: Kept,
     unset_words: Vec<Word>,
+    share: Option<bool>,
+    unset_share: bool,
     at_once: bool,
 }
 
@@ -88,6 +94,10 @@ impl PolicyChange {
                 return Err(Error::invalid("each policy can be given only once"));
             }
             Parsed::Stored { kind, value } => self.stored.push((kind, Some(value))),
+            Parsed::Share(_) if self.share.is_some() => {
+                return Err(Error::invalid("each policy can be given only once"));
+            }
+            Parsed::Share(share) => self.share = Some(share),
             Parsed::Kept(more) => {
                 let kept = self.kept;
                 // `lines` has both `snapshot=30d` and `keep=30d`, and scripts pass them on.
@@ -111,6 +121,7 @@ impl PolicyChange {
     /// Removes policies from the directory, so that it inherits them again.
     pub fn unset(mut self, kinds: Kinds) -> PolicyChange {
         self.unset_words.extend(kinds.words);
+        self.unset_share |= kinds.share;
         self.stored.extend(kinds.stored.into_iter().map(|kind| (kind, None)));
         self
     }
@@ -134,7 +145,7 @@ pub struct PoliciesChanged {
 }
 
 impl Trees {
-    /// Sets and unsets policies of a directory. Only admins may change how long the past is kept.
+    /// Sets and unsets policies of a directory. Only admins may change `share`, and how long the past is kept.
     pub fn change_policies<'a>(
         &'a self,
         path: &'a ClusterPath,
@@ -142,9 +153,12 @@ impl Trees {
     ) -> BoxFuture<'a, Result<PoliciesChanged>> {
         Box::pin(async move {
             let client = &self.client;
-            let PolicyChange { stored, kept, unset_words, at_once } = change;
+            let PolicyChange { stored, kept, unset_words, share, unset_share, at_once } = change;
             let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
-            // This comes first: if it is refused, nothing has been changed.
+            // What needs an admin comes first: if the caller is not one, nothing has been changed.
+            if share.is_some() || *unset_share {
+                client.set_sharing(path, *share).await.about(path)?;
+            }
             if is_about_past {
                 let Kept { keep_ns, versions, daily, weekly } = *kept;
                 let past = KeptPast { time: keep_ns.map(Duration::from_nanos), versions, daily, weekly };
@@ -177,7 +191,7 @@ pub struct Line {
     pub is_own: bool,
 }
 
-/// The policies that hold in a directory. `keep`, `versions`, `daily` and `weekly` are listed only if they are set there or above.
+/// The policies that hold in a directory. `keep`, `versions`, `daily`, `weekly` and `share` are listed only if they are set there or above.
 pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let DirectoryPolicies { own, effective } = policies;
     let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
@@ -190,7 +204,13 @@ pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
             is_own: word.of(&kept).is_some(),
         })
     });
-    stored.chain(words).collect()
+    let is_own = share(own).is_some();
+    let share = share(effective).map(|share| Line {
+        name: "share",
+        text: text::share_text(share).to_owned(),
+        is_own,
+    });
+    stored.chain(words).chain(share).collect()
 }
 
 /// The names and texts of `snapshot`, `span`, `block` and `stripe`.
@@ -227,6 +247,7 @@ pub fn json(policies: &Policies) -> Value {
             "storage_class": rule.storage_class,
         })).collect::<Vec<_>>()),
         "stripe": policies.stripe.as_ref().map(|policy| json!({ "cell_size": policy.cell_size })),
+        "share": share(policies),
     })
 }
 
@@ -320,7 +341,7 @@ mod tests {
         assert_eq!(words("all"), Word::ALL);
         let Kept { keep_ns, versions, daily, weekly } = match text::parse("snapshot=30d").unwrap() {
             Parsed::Kept(kept) => kept,
-            Parsed::Stored { .. } => panic!(),
+            Parsed::Stored { .. } | Parsed::Share(_) => panic!(),
         };
         assert!(keep_ns.is_some() && versions.is_some() && daily.or(weekly).is_none());
     }

@@ -29,9 +29,10 @@ pub(crate) enum Parsed {
     },
     /// Words on how long the past is kept. The others stay as they are.
     Kept(Kept),
+    Share(bool),
 }
 
-/// Parses `span=…`, `block=…`, `stripe=…`, `snapshot=…`, or a word on how long the past is kept.
+/// Parses `span=…`, `block=…`, `stripe=…`, `share=…`, `snapshot=…`, or a word on how long the past is kept.
 pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     let (name, rest) =
         text.split_once('=').ok_or("KIND=RULES is expected, as in span=64K:mirror3,64M:4+2")?;
@@ -39,6 +40,10 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
         let kept = kept(word, rest)?;
         retention::validate(&kept)?;
         return Ok(Parsed::Kept(kept));
+    }
+    if name == "share" {
+        let share = [true, false].into_iter().find(|&share| share_text(share) == rest);
+        return share.map(Parsed::Share).ok_or_else(|| format!("share: '{rest}': on or off is expected"));
     }
     let kind = kind(name)?;
     let mut value = Policies::default();
@@ -50,6 +55,10 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     }
     policy::validate(&value)?;
     Ok(Parsed::Stored { kind, value })
+}
+
+pub(crate) fn share_text(share: bool) -> &'static str {
+    if share { "on" } else { "off" }
 }
 
 /// Finds a word on how long the past is kept.
@@ -94,7 +103,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
 pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
-        format!("unknown policy '{name}'; use span, block, stripe, keep, versions, daily, weekly or snapshot")
+        format!("unknown policy '{name}'; use span, block, stripe, share, keep, versions, daily, weekly or snapshot")
     })
 }
 

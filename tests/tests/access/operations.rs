@@ -177,7 +177,9 @@ fn try_commands(ctl: &Ctl, role: Role) {
 /// Writers may set how files are stored, but not how long they are kept. Of a command for both, neither is done.
 fn is_not_half_done(ctl: &Ctl, writer: &Ctl) {
     ctl.ok("policy set /d stripe=64K");
-    for command in ["policy set /d stripe=2M keep=3d", "policy unset /d all"] {
+    for command in
+        ["policy set /d stripe=2M keep=3d", "policy set /d stripe=2M share=off", "policy unset /d all"]
+    {
         let refused = writer.run(command.split(' ')).code(1);
         assert!(refused.stderr.contains("permission denied"), "{refused:?}");
         let policies = ctl.ok("policy get /d").text();

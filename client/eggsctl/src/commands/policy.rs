@@ -15,9 +15,9 @@ use crate::output::{Out, count, json_time, size, with_path};
 
 /// Show and change policies: how files are cut, stored and kept
 ///
-/// A directory takes the policies that are not set on it from its parent. Three say how files are stored: span (how
-/// pieces of files are stored, by their length), block (on which kind of disk), stripe (the size of cells). Four say
-/// how long deleted files and old versions are kept: keep, versions, daily, weekly.
+/// A directory takes the policies that are not set on it from its parent. Four say how files are stored: span (how
+/// pieces of files are stored, by their length), block (on which kind of disk), stripe (the size of cells), share
+/// (whether files share contents). Four say how long deleted files and old versions are kept: keep, versions, daily, weekly.
 #[derive(Debug, Args)]
 pub struct Policy {
     #[command(subcommand)]
@@ -55,6 +55,8 @@ Policies, as `policy get` prints them (sizes are powers of 1024):
                          The last SIZE is what longer files are cut into, at most 100M.
   block=SIZE:CLASS,…     blocks of up to SIZE are on disks of CLASS: HDD, FLASH, CLASS4 … The last without SIZE.
   stripe=SIZE            cells of about SIZE, 4K to 16M: what a small read fetches at least.
+  share=on|off           copies and new versions share unchanged bytes with their sources. Programs of 0.2.0 cannot read
+                         such files. On in new clusters, off in upgraded ones; only admins may set it.
   keep=TIME              deleted files and old versions are kept for TIME: 30d (days), 12h …; or all: forever.
   versions=N             at most N old versions of a name are kept, also within that time; or all.
   daily=N weekly=N       one snapshot is made each day or week, and kept for N days or weeks.
@@ -91,7 +93,7 @@ struct PolicyUnset {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
-    /// span, block, stripe, keep, versions, daily, weekly, snapshot (keep and versions), or all
+    /// span, block, stripe, share, keep, versions, daily, weekly, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]
     kinds: Vec<Kinds>,
 }

@@ -33,10 +33,10 @@ fn keep<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, keep_ns: u64) -> Re
         let kept = pb::Kept { keep_ns: Some(keep_ns), ..pb::Kept::default() };
         policies.snapshot = retention::to_snapshot(&kept);
         policies.retention = Some(pb::Retention { kept: Some(kept), before: Vec::new(), share: None });
-    }
-    // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know pieces.
-    if context.meta().level >= LEVEL_LOANS {
-        policy::set_share(&mut policies, Some(true));
+        // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know pieces.
+        if context.meta().level >= LEVEL_LOANS {
+            policy::set_share(&mut policies, Some(true));
+        }
     }
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     context.put(key, &row)
