@@ -8,7 +8,7 @@ use eggs_proto::{BlockId, BlockServiceId, ShardError, flags, mac, pb};
 use crate::support::*;
 
 /// As the block services would answer an erasure.
-fn erase(garbage: &[pb::GarbageBlock]) -> Vec<pb::ErasedBlock> {
+pub fn erase(garbage: &[pb::GarbageBlock]) -> Vec<pb::ErasedBlock> {
     let erased = |block: &pb::GarbageBlock| {
         let (service, id) = (BlockServiceId(block.block_service), BlockId(block.block));
         let key = key_of(service.0);

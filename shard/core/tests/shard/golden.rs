@@ -72,7 +72,7 @@ fn sample_of_the_past() -> Shard {
     shard
 }
 
-fn check(shard: &Shard, golden: &str) {
+pub fn check(shard: &Shard, golden: &str) {
     let ours = shard.table.iter().filter(|(key, _)| key[0] != eggs_machine::table::RESERVED);
     let rows: Vec<String> = ours.map(|(key, value)| format!("{} {}", hex(key), hex(value))).collect();
     assert_eq!(rows.join("\n"), golden.trim(), "\nstored rows have changed:\n{}\n", rows.join("\n"));

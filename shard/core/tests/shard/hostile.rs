@@ -107,6 +107,40 @@ fn other() -> impl Strategy<Value = Option<pb::OtherName>> {
     }))
 }
 
+fn loans() -> impl Strategy<Value = Vec<pb::Loan>> {
+    prop::collection::vec((ids(), ids()).prop_map(|(lender, borrower)| pb::Loan { lender, borrower }), 0..3)
+}
+
+fn sharing_ops() -> impl Strategy<Value = Op> {
+    let pieces = (ids(), prop_oneof![Just((0, 1, false)), (times(), times(), any::<bool>())]).prop_map(
+        |(lender, (source_offset, size, zeros))| pb::Piece {
+            lender,
+            source_offset,
+            size,
+            zeros,
+            ..Default::default()
+        },
+    );
+    (0u8..8, prop::collection::vec(pieces, 0..3), loans()).prop_map(|(kind, pieces, loans)| {
+        let files: Vec<u64> = loans.iter().map(|loan| loan.lender).collect();
+        let first = files.first().copied().unwrap_or(0);
+        match kind {
+            0 => Op::Lend(pb::Lend { loans }),
+            1 => Op::ReturnLoans(pb::ReturnLoans { loans }),
+            2 => Op::TrustLoans(pb::TrustLoans { unsure_since: first }),
+            3 => Op::SetSharing(pb::SetSharing { directory: first, share: Some(true) }),
+            4 => Op::StartEden(pb::StartEden { directory: ROOT, lenders: files, ..Default::default() }),
+            _ => {
+                let Op::PutSmall(put) = put_small(ROOT, "a", b"own", pb::Replace::File) else {
+                    unreachable!()
+                };
+                let pieces = Some(pb::NewPieces { pieces, restripe: true, ..Default::default() });
+                Op::PutSmall(pb::PutSmall { pieces, appends: true, expected: first, ..put })
+            }
+        }
+    })
+}
+
 fn client_ops() -> impl Strategy<Value = Op> {
     let xattrs = prop::collection::vec(
         (names(), names()).prop_map(|(name, value)| pb::ExtendedAttribute { name, value }),
@@ -125,6 +159,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
         },
     );
     prop_oneof![
+        sharing_ops(),
         (ids(), attributes(), new_spans(), more()).prop_map(|(directory, attributes, span, more)| {
             Op::StartEden(pb::StartEden {
                 directory,
@@ -435,13 +470,21 @@ fn reads() -> impl Strategy<Value = Read> {
                 })
             }
         ),
+        (ids(), times(), numbers(), loans(), 0u8..4).prop_map(
+            |(file, offset, limit, loans, kind)| match kind {
+                0 => Read::GetPieces(pb::GetPieces { file, offset, limit }),
+                1 => Read::ListLoans(pb::ListLoans { lender: file, after_borrower: offset, limit }),
+                2 => Read::ListMarked(pb::ListMarked { after_file: file, limit }),
+                _ => Read::GetLoanStates(pb::GetLoanStates { loans }),
+            }
+        ),
         (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListEden(pb::ListEden { after_file, limit })),
         (ids(), numbers())
             .prop_map(|(after_file, limit)| Read::ListFiles(pb::ListFiles { after_file, limit })),
         (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListGarbage(pb::ListGarbage {
             after_file,
             limit,
-            with_loans: false
+            with_loans: limit % 2 == 0
         })),
         (times(), ids(), numbers()).prop_map(|(block_service, after_file, limit)| {
             Read::ListServiceFiles(pb::ListServiceFiles { block_service, after_file, limit })

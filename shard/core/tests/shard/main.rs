@@ -8,6 +8,7 @@ mod garbage;
 mod golden;
 mod hostile;
 mod links;
+mod loans;
 mod local;
 mod model;
 mod operations;
