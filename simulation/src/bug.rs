@@ -2,6 +2,7 @@
 //! a store, a shell, a table or a network that does not do what it should.
 
 mod links;
+pub(crate) mod loans;
 mod local;
 
 use std::borrow::Cow;
@@ -16,7 +17,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
 use eggs_shard_core::schema::{
-    BLOCKS, DEAD, EDEN, Key, LIVING, META_KEY, PAST_ATTRIBUTES, SPAN, Step, dead_key, directory_key,
+    BLOCKS, DEAD, EDEN, Key, LIVING, LOAN, META_KEY, PAST_ATTRIBUTES, SPAN, Step, dead_key, directory_key,
     eden_key, file_key, id_key, past_attributes_key, transaction_key,
 };
 use prost::Message;
@@ -175,6 +176,18 @@ bugs! {
     UncountedIsSafe = "uncounted-is-safe", seed 1;
     /// A store keeps its ballast when another program has filled its disk.
     KeepBallast = "keep-ballast", seed 1;
+    /// A file is purged although it has loans.
+    PurgeIgnoresLoans = "purge-ignores-loans", seed 1 of Loans;
+    /// A writer publishes its file before the shards of its lenders have made the loans.
+    LinkBeforeLend = "link-before-lend", seed 1 of Loans;
+    /// The loans of a purged file are returned while other files still borrow from it.
+    ReturnEarly = "return-early", seed 1 of Loans;
+    /// The janitor forgets a loan that it has not returned.
+    ReturnLost = "return-lost", seed 1 of Loans;
+    /// A piece begins one byte too early in its source.
+    PieceOffByOne = "piece-off-by-one", seed 1 of Loans;
+    /// A restripe gives a published file pieces.
+    SwapBringsPieces = "swap-brings-pieces", seed 1 of Loans;
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", seed 5;
     /// A shard alone changes directories that a transaction has locked.
@@ -387,6 +400,7 @@ fn spoil_before<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Res
             links::count_only_names(tx)
         }
         (Bug::NoTransactionCheck, op) => forget_step(tx, op),
+        (Bug::PurgeIgnoresLoans, Op::Purge(op)) if op.owned => delete_all(tx, &id_key(LOAN, op.target)),
         (Bug::SwapBlindly, Op::SwapBlocks(swap)) => bless_swap(tx, swap),
         (Bug::OwnerFirst, Op::PurgeDeadEdge(op)) => forget_older_name(op.directory, &op.name, op.died_at),
         (Bug::OwnerFirst, Op::Collect(op)) => {
@@ -433,6 +447,7 @@ fn spoil_after<T: Table + ?Sized>(
                 tx.delete(key)?;
             }
         }
+        (Bug::SwapBringsPieces, Op::SwapContents(swap)) => loans::borrow_back(tx, InodeId(swap.file))?,
         (Bug::ForgetMoved, Op::SwapBlocks(_)) => {
             for (key, _) in rows(tx, &[EDEN])? {
                 edit(tx, &key, |row: &mut pb::EdenRow| row.moved.clear())?;

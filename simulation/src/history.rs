@@ -4,6 +4,7 @@
 //! seen so, at an exact instant when the reply told one, else between two. An operation whose outcome
 //! its client never learned may have made its claims true, all of them or none.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -222,6 +223,8 @@ impl fmt::Display for Operation {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub operations: Vec<Operation>,
+    /// The contents of the files that operations have composed of others.
+    pub composed: BTreeMap<u32, Vec<u8>>,
     /// What a client found wrong while it ran.
     pub failures: Vec<String>,
 }
@@ -256,6 +259,11 @@ impl History {
     /// The operation that [`History::begin`] has given this id.
     pub fn begun(&mut self, id: u32) -> &mut Operation {
         &mut self.operations[(id - FIRST) as usize]
+    }
+
+    /// The contents of the file that an operation writes.
+    pub fn contents(&self, seed: u64, id: u32) -> Option<Vec<u8>> {
+        self.composed.get(&id).cloned().or_else(|| Some(contents(seed, id, self.get(id)?.size)))
     }
 
     pub fn fail(&mut self, what: String) {

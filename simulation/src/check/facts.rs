@@ -7,6 +7,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_shard_core::schema::Key;
 use prost::Message;
 
+use super::loans::Loans;
 use super::placeholders;
 use crate::history::{Claim, Edge, History, Outcome};
 use crate::world::World;
@@ -70,6 +71,7 @@ pub(crate) struct Facts {
     /// From then on no name has lost an old version either.
     pub removed_until: BTreeMap<InodeId, Time>,
     pub files: BTreeMap<InodeId, FileFact>,
+    pub loans: Loans,
     /// Edges that are locked, and by which transaction.
     pub locked: Vec<(Edge, u64)>,
     /// Blocks of published files.
@@ -218,7 +220,18 @@ impl Facts {
             }
             Some(Key::File(file)) => {
                 let row = pb::FileRow::decode(value)?;
-                self.files.insert(file, FileFact { uid: row.uid, size: row.size });
+                if row.nameless {
+                    self.loans.nameless.insert(file);
+                } else {
+                    self.files.insert(file, FileFact { uid: row.uid, size: row.size });
+                }
+            }
+            Some(Key::Pieces(file, _)) => {
+                let lent = pb::PiecesRow::decode(value)?.pieces.into_iter().filter(|piece| piece.lender != 0);
+                self.loans.needed.extend(lent.map(|piece| (InodeId(piece.lender), file)));
+            }
+            Some(Key::Loan(lender, borrower)) => {
+                self.loans.made.insert((lender, borrower));
             }
             Some(Key::Span(file, _)) => {
                 let blocks = pb::Span::decode(value)?.blocks.map(|blocks| blocks.blocks).unwrap_or_default();
@@ -228,6 +241,9 @@ impl Facts {
             Some(Key::Eden(file)) => {
                 let row = pb::EdenRow::decode(value)?;
                 self.eden.push((file, row.expired));
+                if !row.expired {
+                    self.loans.pending.extend(row.lenders.iter().map(|&lender| (InodeId(lender), file)));
+                }
                 let pending = row.pending.and_then(|span| span.blocks).map(|blocks| blocks.blocks);
                 let left = row.garbage.into_iter().chain(pending.into_iter().flatten());
                 self.known_blocks.extend(left.map(|block| (block.block_service, block.block)));
@@ -249,7 +265,12 @@ impl Facts {
         }
     }
 
-    /// Whether nothing is left of an inode.
+    /// Whether a file has its contents, if only for those that borrow from it.
+    pub fn is_stored(&self, file: InodeId) -> bool {
+        self.files.contains_key(&file) || self.loans.nameless.contains(&file)
+    }
+
+    /// Whether nothing is left of an inode for people.
     pub fn is_gone(&self, inode: InodeId) -> bool {
         !self.directories.contains_key(&inode) && !self.files.contains_key(&inode)
     }

@@ -15,7 +15,7 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
-//! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
+//! [`loans`] at shared contents, [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
 //! with half a network; [`run`] adds the audit of every file and the rebuilding of every state.
@@ -28,6 +28,7 @@ pub(crate) mod kept;
 pub(crate) mod late_blocks;
 pub(crate) mod linear;
 pub(crate) mod links;
+pub(crate) mod loans;
 pub(crate) mod looks;
 pub(crate) mod past;
 pub(crate) mod placeholders;
@@ -46,7 +47,6 @@ use eggs_proto::limits::EDEN_DEADLINE;
 
 use crate::client::calls::Calls;
 use crate::client::files::FileError;
-use crate::history::contents;
 use crate::kernel::{Kernel, SECOND};
 use crate::world::{CLIENT_AHEAD, Node, World, with_store};
 use facts::Facts;
@@ -68,6 +68,7 @@ pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
     let changes = edges::check(&world.common.history.borrow(), &facts, &mut wrong);
     let searched = registers::check(&world.common.history.borrow(), &changes, &mut wrong);
     world.report.searched = [searched.registers, searched.operations, searched.too_large];
+    loans::check(&facts, &mut wrong);
     past::check(&facts, &mut wrong);
     kept::check(world, &facts, &mut wrong);
     replicas::check(world, &mut wrong);
@@ -142,6 +143,7 @@ fn expiry(world: &mut World, wrong: &mut Vec<String>) {
                 wrong.push(format!("of file {file}, which nobody writes, something is left for ever"));
             }
             tree::check(world, &facts, wrong);
+            loans::check(&facts, wrong);
             past::check(&facts, wrong);
             kept::check(world, &facts, wrong);
             replicas::check(world, wrong);
@@ -158,8 +160,7 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<String>) {
         .files
         .iter()
         .filter_map(|(&inode, file)| {
-            let size = world.common.history.borrow().get(file.uid)?.size;
-            Some((inode, file.size, contents(world.seed, file.uid, size)))
+            Some((inode, file.size, world.common.history.borrow().contents(world.seed, file.uid)?))
         })
         .collect();
     let found = world.run_task(async move |port| {

@@ -41,7 +41,7 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     let stays = |disk: &&Disk| !disk.lost && !given_up.contains(&disk.identity.service.0);
     let disks: BTreeMap<u64, &Disk> =
         world.disks().filter(stays).map(|disk| (disk.identity.service.0, disk)).collect();
-    let of_files = facts.blocks.iter().filter(|(file, _)| facts.files.contains_key(file));
+    let of_files = facts.blocks.iter().filter(|(file, _)| facts.is_stored(*file));
     let not_right = of_files.filter(|(_, block)| {
         !disks.get(&block.block_service).is_some_and(|disk| disk.has(BlockId(block.block), block.crc))
     });

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use eggs_client_core::encode::{Encoded, encode as encode_span, is_zero};
 use eggs_client_core::layout::{Rules, Storage};
+use eggs_client_core::pieces::Catalog;
 use eggs_client_core::read::{Damage, Fetch, FetchFailure, ReadSpan, ReadStep};
 use eggs_client_core::silence::{LOOK_EVERY, Silences};
 use eggs_client_core::span::{Body, StoredSpan, check_page};
@@ -16,7 +17,7 @@ use eggs_proto::{BlockError, InodeId, ServiceError, ShardError, pb};
 
 use super::calls::{Calls, GaveUp, refusal};
 use crate::bug::Bug;
-use crate::kernel::{MILLISECOND, Rpc, SECOND};
+use crate::kernel::{Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
 
 /// In percent: spans of which a block is moved to another disk before their writer has certified them.
@@ -241,7 +242,7 @@ impl Calls {
     /// A block of a span of a file in writing is moved, as from a disk that is to be emptied. Its writer notices nothing.
     async fn move_written(&self, eden: &pb::EdenReply, until: u64) -> Result<(), FileError> {
         let file = InodeId(eden.file);
-        let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true, knows_pieces: false };
+        let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true, knows_pieces: true };
         let janitor = self.with_secret();
         let spans = janitor.spans(op, until).await?.spans;
         let Some(span) = spans.get(self.port.below(spans.len().max(1))) else { return Ok(()) };
@@ -342,13 +343,18 @@ impl Calls {
 
     // ---- reading ----
 
-    /// The whole contents of a file.
+    /// The whole contents of a file. It is first read as 0.2.0 would, which must get the right bytes or a refusal.
     pub async fn read_file(&self, file: InodeId, size: u64, until: u64) -> Result<Vec<u8>, FileError> {
         let mut contents = Vec::with_capacity(size as usize);
         while (contents.len() as u64) < size {
             let offset = contents.len() as u64;
             let op = pb::GetSpans { file: file.0, offset, limit: 2, in_writing: false, knows_pieces: false };
-            let reply = self.spans(op, until).await?;
+            let reply = match self.spans(op, until).await {
+                Err(FileError::Refused(ShardError::Malformed, _)) => {
+                    return self.read_ranges(&mut Catalog::default(), &[(file, 0..size)], until).await;
+                }
+                reply => reply?,
+            };
             // The file may have got other spans since the last page.
             let page = check_page(reply.spans, offset, true, size, !reply.more)
                 .map_err(|error| FileError::Wrong(format!("spans of {file}: {error}")))?;
@@ -356,12 +362,8 @@ impl Calls {
                 let skip = contents.len().saturating_sub(span.offset as usize);
                 match self.read_span(span).await {
                     Ok(bytes) => contents.extend_from_slice(bytes.get(skip..).unwrap_or_default()),
-                    Err(why) if self.port.now() + SECOND > until => return Err(FileError::Blocks(why)),
-                    // Hosts may be down together, they come back; or the blocks have been replaced: where they are now
-                    // the shard knows.
-                    Err(_) => {
-                        self.refresh().await;
-                        self.port.sleep(500 * MILLISECOND).await;
+                    Err(why) => {
+                        self.wait_for_blocks(FileError::Blocks(why), until).await?;
                         break;
                     }
                 }

@@ -16,18 +16,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_janitor_core::lost::{Limits, Watch};
-use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey};
+use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey, garbage};
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardId, flags, pb};
 
-use super::calls::{Calls, GaveUp};
+use super::calls::{Calls, GaveUp, refusal};
 use super::collecting::Collector;
 use super::files::FileError;
 use super::port::Port;
 use super::sharing::Member;
 use super::workload::Common;
+use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
 
@@ -70,7 +71,7 @@ pub(crate) struct Findings {
     pub lost: usize,
     /// Dead entries that were collected.
     pub collected: usize,
-    /// Blocks to be erased.
+    /// Blocks to erase, loans to return and files to restripe.
     pub garbage: usize,
     /// Shards that did not answer, and blocks that were to be looked at and nobody looked at.
     pub silent: usize,
@@ -254,10 +255,12 @@ impl Janitor {
                 return Err(FileError::Wrong("OpenMany answered nothing".to_owned()));
             }
             for (file, opened) in files.drain(..opened.len()).zip(opened) {
-                if opened.error.is_none() && !opened.all_spans {
+                let own = opened.composed.map(|composed| (composed.spans, composed.all_spans));
+                let (spans, all_spans) = own.unwrap_or((opened.spans, opened.all_spans));
+                if opened.error.is_none() && !all_spans {
                     return Err(FileError::Wrong(format!("{file:#x} has more spans than were sent")));
                 }
-                all.push((file, opened.spans));
+                all.push((file, spans));
             }
         }
         Ok(all)
@@ -326,7 +329,7 @@ impl Janitor {
             offset,
             limit: 1,
             in_writing: false,
-            knows_pieces: false,
+            knows_pieces: true,
         });
         let Ok(ShardAnswer::GetSpans(reply)) = self.calls.read(file.shard(), op, self.until()).await? else {
             return Ok(());
@@ -360,13 +363,17 @@ impl Janitor {
     async fn sweep(&self, shard: ShardId) -> Result<usize, GaveUp> {
         let (mut after_file, mut count) = (0, 0);
         loop {
-            let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100, with_loans: false });
+            let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100, with_loans: true });
             let Ok(ShardAnswer::ListGarbage(page)) = self.calls.read(shard, op, self.until()).await? else {
                 return Ok(count);
             };
-            let Some(last) = page.blocks.last() else { return Ok(count) };
-            after_file = last.file;
-            count += page.blocks.len();
+            if page.has_marked {
+                count += self.restripe_marked(shard).await?;
+            }
+            let Some(last) = garbage::last_file(&page) else { return Ok(count) };
+            after_file = last.0;
+            count += page.blocks.len() + page.loans.len();
+            self.return_loans(shard, &page.loans).await?;
             let erased = self.erase(page.blocks).await;
             if !erased.is_empty() {
                 let op = Op::ForgetGarbage(pb::ForgetGarbage { blocks: erased, loans: Vec::new() });
@@ -376,6 +383,34 @@ impl Janitor {
                 return Ok(count);
             }
         }
+    }
+
+    async fn return_loans(&self, listed_by: ShardId, loans: &[pb::GarbageLoan]) -> Result<(), GaveUp> {
+        for garbage::Return { shard, mut op, forget } in garbage::returns(loans) {
+            if self.calls.port.cluster.bug == Some(Bug::ReturnLost) && self.calls.port.chance(30) {
+                op.loans.pop();
+            }
+            let results = self.calls.write(shard, vec![Op::ReturnLoans(op)], self.until()).await?;
+            if results.iter().all(|result| refusal(result).is_none()) {
+                self.calls.write(listed_by, vec![Op::ForgetGarbage(forget)], self.until()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives plain spans to some of the files that their writers have marked; how many it has tried.
+    async fn restripe_marked(&self, shard: ShardId) -> Result<usize, GaveUp> {
+        let op = Read::ListMarked(pb::ListMarked { after_file: 0, limit: 4 });
+        let Ok(ShardAnswer::ListMarked(page)) = self.calls.read(shard, op, self.until()).await? else {
+            return Err(GaveUp);
+        };
+        for marked in &page.files {
+            let file = pb::StoredFile { file: marked.file, ..Default::default() };
+            if let Err(FileError::Wrong(what)) = self.calls.replace_contents(&file, self.until()).await {
+                self.common.history.borrow_mut().fail(what);
+            }
+        }
+        Ok(page.files.len())
     }
 
     async fn erase(&self, garbage: Vec<pb::GarbageBlock>) -> Vec<pb::ErasedBlock> {

@@ -11,7 +11,7 @@ use rand::Rng;
 use super::calls::{GaveUp, refusal};
 use super::files::{FileError, one};
 use super::workload::{MODE_BITS, OWN_NAMES, SHARED_NAMES, Workload};
-use crate::history::{Claim, Edge, Expect, Outcome, contents};
+use crate::history::{Claim, Edge, Expect, Outcome};
 use crate::kernel::MILLISECOND;
 
 /// A name is not told of an instant: its directory cannot be read then any more, or what had the name was purged.
@@ -126,12 +126,7 @@ impl Workload {
         };
         match self.calls.read_file(inode, attributes.size, until).await {
             Ok(bytes) => {
-                let history = self.common.history.borrow();
-                let size = history.get(attributes.uid).map(|writer| writer.size);
-                let right =
-                    size.is_some_and(|size| contents(self.common.seed, attributes.uid, size) == bytes);
-                drop(history);
-                if !right {
+                if self.common.history.borrow().contents(self.common.seed, attributes.uid) != Some(bytes) {
                     return self.fail(id, "the bytes are not the ones written");
                 }
                 self.end(id, Outcome::Acknowledged, Vec::new());

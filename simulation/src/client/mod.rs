@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 mod alone;
+mod borrowing;
 pub(crate) mod calls;
 mod changing;
 pub(crate) mod collecting;

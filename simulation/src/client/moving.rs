@@ -16,6 +16,7 @@ use rand::RngCore;
 use super::calls::{Calls, refusal};
 use super::files::{FileError, one, other_policies, policies, proof};
 use super::workload::Workload;
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
@@ -101,10 +102,18 @@ impl Calls {
     }
 
     /// Writes what the file holds once more, cut in another way, and swaps it in.
-    async fn replace_contents(&self, file: &pb::StoredFile, until: u64) -> Result<(), FileError> {
-        let inode = InodeId(file.file);
-        let contents = self.read_file(inode, file.size, until).await?;
-        if crc32fast::hash(&contents) != file.crc {
+    pub(super) async fn replace_contents(&self, file: &pb::StoredFile, until: u64) -> Result<(), FileError> {
+        let (inode, mut size, mut crc) = (InodeId(file.file), file.size, file.crc);
+        // Those are the sums of its own spans.
+        if self.port.cluster.workload == WorkloadKind::Loans {
+            let attributes = self.open(inode, until).await?.attributes.unwrap_or_default();
+            (size, crc) = (attributes.size, attributes.crc());
+        }
+        if size == 0 {
+            return Ok(());
+        }
+        let contents = self.read_file(inode, size, until).await?;
+        if crc32fast::hash(&contents) != crc {
             return Err(FileError::Wrong(format!("{inode} was read and has another CRC")));
         }
         let policies = if self.port.chance(50) { policies() } else { other_policies() };
@@ -161,8 +170,7 @@ impl Workload {
     async fn try_move(&self, calls: &Calls, until: u64) -> Result<(), FileError> {
         let Some(file) = self.any_file(calls, until).await? else { return Ok(()) };
         let inode = InodeId(file.file);
-        let op =
-            pb::GetSpans { file: file.file, offset: 0, limit: 0, in_writing: false, knows_pieces: false };
+        let op = pb::GetSpans { file: file.file, offset: 0, limit: 0, in_writing: false, knows_pieces: true };
         let spans = calls.spans(op, until).await?.spans;
         let in_blocks: Vec<&pb::Span> = spans.iter().filter(|span| span.blocks.is_some()).collect();
         if in_blocks.is_empty() {
@@ -187,8 +195,8 @@ impl Workload {
         let id = self.begin("restripe".to_owned(), Vec::new());
         let until = self.port().now() + 20 * SECOND;
         let outcome = match self.any_file(&calls, until).await {
-            Ok(Some(file)) if file.size > 0 => calls.replace_contents(&file, until).await,
-            Ok(_) => Ok(()),
+            Ok(Some(file)) => calls.replace_contents(&file, until).await,
+            Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
         self.end_moved(id, outcome);

@@ -177,7 +177,7 @@ impl Member {
     /// Looks whether the blocks that were on a disk have left their spans.
     async fn check_empty(&self, disk: BlockServiceId, blocks: Blocks, by: &str) {
         for (block, SpanKey { file, offset }) in blocks {
-            let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false, knows_pieces: false };
+            let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing: false, knows_pieces: true };
             let Ok(reply) = self.calls.spans(op, self.until()).await else { continue };
             let mut blocks =
                 reply.spans.iter().flat_map(|span| &span.blocks).flat_map(|blocks| &blocks.blocks);

@@ -14,6 +14,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, Retry, ServiceError, ShardErr
 use super::calls::Calls;
 use super::port::Port;
 use super::traps::Trap;
+use crate::WorkloadKind;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 use crate::kernel::MILLISECOND;
 
@@ -133,6 +134,14 @@ impl Workload {
         }
         if self.trap().await {
             return;
+        }
+        if self.port().cluster.workload == WorkloadKind::Loans && self.port().chance(45) {
+            return match self.port().below(10) {
+                0..5 => self.compose().await,
+                5..8 => self.purge().await,
+                8 => self.restripe().await,
+                _ => self.read_file().await,
+            };
         }
         match self.port().below(132) {
             0..9 => self.mkdir().await,

@@ -171,6 +171,10 @@ impl ShardStore {
                     .blocks
                     .extend(views.into_iter().find_map(|view| crate::bug::early_garbage(view, bug)));
             }
+            if self.cluster.bug == Some(Bug::ReturnEarly) && waiter.tag.is_multiple_of(32) {
+                let views = self.store.led().into_iter().filter_map(|group| self.store.view(group));
+                garbage.loans.extend(views.flat_map(|view| crate::bug::loans::of_nameless(view)));
+            }
             eggs_shard_core::sign_garbage(garbage, &self.services);
         }
         let time = self.store.clock.now(self.me.wall(kernel));

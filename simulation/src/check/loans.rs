@@ -1,0 +1,52 @@
+//! Pieces and loans of all shards together, once the janitor has nothing left to do (LN-1 to LN-3). The audit compares their bytes.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::InodeId;
+
+use super::facts::Facts;
+
+/// Pairs of lender and borrower.
+type Pairs = BTreeSet<(InodeId, InodeId)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Loans {
+    /// Those that the lenders' shards have.
+    pub made: Pairs,
+    /// Those that pieces name.
+    pub needed: Pairs,
+    /// Those that files list which still have a writer.
+    pub pending: Pairs,
+    /// Purged files that stay for their borrowers.
+    pub nameless: BTreeSet<InodeId>,
+}
+
+pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
+    let Loans { made, needed, pending, nameless } = &facts.loans;
+    for loan @ (lender, borrower) in needed {
+        if !facts.is_stored(*lender) {
+            wrong.push(format!("LN-1: {borrower} has pieces of {lender}, which is gone"));
+        } else if !made.contains(loan) {
+            wrong.push(format!("LN-1: {borrower} has pieces of {lender} without a loan"));
+        }
+    }
+    for (lender, borrower) in made.difference(needed).filter(|loan| !pending.contains(loan)) {
+        wrong.push(format!("LN-2: the loan of {lender} to {borrower} is never returned"));
+    }
+    for file in nameless.difference(&lenders(made)) {
+        wrong.push(format!("LN-2: {file} has neither a name nor a loan"));
+    }
+    // As if everything were purged: a file goes, with its pieces, when it lends to no other.
+    let mut left = needed.clone();
+    while !left.is_empty() {
+        let (count, lenders) = (left.len(), lenders(&left));
+        left.retain(|(_, borrower)| lenders.contains(borrower));
+        if left.len() == count {
+            return wrong.push(format!("LN-3: files borrow in a circle: {left:?}"));
+        }
+    }
+}
+
+fn lenders(loans: &Pairs) -> BTreeSet<InodeId> {
+    loans.iter().map(|(lender, _)| *lender).collect()
+}
