@@ -1,6 +1,7 @@
 //! Bugs put in on purpose, to see that the checkers find them. None touches the cores' code: a bug is
 //! a store, a shell, a table or a network that does not do what it should.
 
+mod leases;
 mod links;
 pub(crate) mod loans;
 mod local;
@@ -222,6 +223,18 @@ bugs! {
     LocksByVersion = "locks-by-version", seed 1 of Locks;
     /// The publications of a mount do not carry the end of its lease.
     MountUnfenced = "mount-unfenced", seed 1 of Locks;
+    /// The end of a lease is applied although a renewal came first.
+    EndIgnoresRenewal = "end-ignores-renewal", seed 1 of Leases;
+    /// A shard takes a publication after the end of its lease.
+    LatePublication = "late-publication", seed 1 of Leases;
+    /// Clients lock the version of a file, not its identity.
+    GuardsByVersion = "guards-by-version", seed 1 of Leases;
+    /// A holder counts the lifetime from the reply to its renewal.
+    TrustFromReply = "trust-from-reply", seed 1 of Leases;
+    /// A key that was removed begins again with the number 1.
+    KeyNumberRestarts = "key-number-restarts", seed 1 of Leases;
+    /// A key is put whatever number it has.
+    KeyIgnoresCondition = "key-ignores-condition", seed 1 of Leases;
 }
 
 impl Bug {
@@ -284,6 +297,9 @@ impl Machine for BuggyShard {
             Some(Bug::EarlyEffects) if self.program == LEVEL => {
                 edit(tx, META_KEY, |meta: &mut pb::ShardMetaRow| meta.level = meta.level.max(LEVEL))?;
             }
+            Some(bug @ (Bug::EndIgnoresRenewal | Bug::LatePublication | Bug::KeyIgnoresCondition)) => {
+                command = leases::unchecked(&command, bug).into();
+            }
             Some(Bug::NoSessionCheck) => delete_all(tx, &[0, b'C'])?,
             Some(Bug::ClockGoesBack) if time.0.is_multiple_of(8) => time = Time(time.0 - 20_000_000),
             _ => {}
@@ -308,6 +324,7 @@ impl Machine for BuggyShard {
             for (at, op) in (time.0..).zip(ops_of(&command)) {
                 let Some(op) = op else { continue };
                 local::spoil(bug, tx, Time(at), &op)?;
+                leases::spoil(bug, tx, Time(at), &op)?;
                 spoil_after(bug, tx, time, &op)?;
             }
         }

@@ -153,6 +153,11 @@ impl World {
         if let Some(shard) = self.cluster.shards().find(|shard| !is_raised(shard)) {
             return Some(format!("shard {shard} does not have the new level"));
         }
+        let has_leases =
+            |shard: &ShardId| self.shard_host(*shard).is_some_and(|host| host.has_leases(*shard));
+        if let Some(shard) = self.cluster.shards().find(has_leases) {
+            return Some(format!("shard {shard} has leases that do not expire"));
+        }
         map.groups.iter().find_map(|place| self.unsettled_group(&map, place))
     }
 

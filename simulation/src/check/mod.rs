@@ -26,6 +26,7 @@ pub(crate) mod edges;
 pub(crate) mod facts;
 pub(crate) mod kept;
 pub(crate) mod late_blocks;
+pub(crate) mod leases;
 pub(crate) mod linear;
 pub(crate) mod links;
 pub(crate) mod loans;
@@ -71,6 +72,7 @@ pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
     loans::check(&facts, &mut wrong);
     past::check(&facts, &mut wrong);
     kept::check(world, &facts, &mut wrong);
+    leases::check(&world.common.leases.borrow(), &mut wrong);
     replicas::check(world, &mut wrong);
     access::check(world, &mut wrong);
     repaired::check(world, &facts, &mut wrong);

@@ -14,6 +14,7 @@ mod crossing;
 pub(crate) mod files;
 pub(crate) mod janitor;
 mod keeping;
+mod leasing;
 mod linking;
 mod looking;
 mod mounting;

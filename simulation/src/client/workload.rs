@@ -54,6 +54,7 @@ pub(crate) struct Common {
     pub missing: RefCell<Vec<(InodeId, BlockServiceId, BlockId)>>,
     pub stamps: RefCell<super::mounting::Stamps>,
     pub witnessed: super::sharing::Witnessed,
+    pub leases: RefCell<crate::check::leases::Witness>,
     /// Spans it has repaired while faults went on.
     pub repaired: Cell<u64>,
     /// Since when all shards remember what was, in virtual time.
@@ -131,6 +132,9 @@ impl Workload {
         let has_locks = self.calls.map.borrow().level >= eggs_proto::limits::LEVEL_PLACEHOLDERS;
         if self.port().cluster.workload == crate::WorkloadKind::Locks && has_locks && self.port().chance(5) {
             return super::mounting::run(self.clone()).await;
+        }
+        if self.port().cluster.workload == crate::WorkloadKind::Leases && self.lease().await {
+            return;
         }
         if self.trap().await {
             return;

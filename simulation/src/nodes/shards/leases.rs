@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_consensus_core::{GroupId, Role};
+use eggs_machine::Table as _;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ShardId, Time, pb};
 use eggs_shard_core::leases::{Effect, Timers, keeps, subject};
@@ -41,6 +42,12 @@ impl Leases {
 }
 
 impl ShardStore {
+    pub fn has_leases(&self, shard: ShardId) -> bool {
+        let first =
+            self.view(shard).and_then(|view| view.page(&[schema::LEASE], &[schema::LEASE + 1], 1).ok());
+        first.is_some_and(|rows| !rows.is_empty())
+    }
+
     /// Keeps a read that would find nothing new. Returns whether it has.
     pub(super) fn keep(&mut self, kernel: &mut Kernel, waiter: Waiter, shard: ShardId, read: &Op) -> bool {
         let (Op::AwaitChange(op), Some(view)) = (read, self.view(shard)) else { return false };
