@@ -7,6 +7,7 @@ mod fsck;
 mod garbage;
 mod golden;
 mod hostile;
+mod leases;
 mod links;
 mod loans;
 mod local;

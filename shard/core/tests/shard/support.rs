@@ -21,6 +21,8 @@ pub struct Shard {
     pub hash: StateHash,
     pub now: u64,
     pub cluster: Cluster,
+    /// Of the last command.
+    pub effects: Vec<eggs_shard_core::leases::Effect>,
     random: u64,
 }
 
@@ -67,6 +69,7 @@ impl Shard {
             hash: StateHash::default(),
             now: 1000 * SECOND,
             cluster: cluster(8),
+            effects: Vec::new(),
             random: 7,
         };
         let mut tx = Tx::new(&this.table, this.hash);
@@ -129,6 +132,7 @@ impl Shard {
         let (batch, hash) = tx.finish();
         self.table.apply(batch);
         self.hash = hash;
+        self.effects = outcome.effects;
         let mut reply = pb::WriteReply::decode(outcome.reply).unwrap();
         eggs_shard_core::sign(&mut reply, &self.cluster).unwrap();
         reply.results
