@@ -162,20 +162,24 @@ impl<'a> NewLock<'a> {
             let reason = format!("locked by {}", shortened(&blocker.holder));
             return Err(ClientError::refused(Refusal::Busy, reason, what));
         }
-        let (directory, found) = self.file().await?;
+        let (places, found) = self.file().await?;
         if found != identity {
             lease.end().await?;
             return Ok(None);
         }
-        if directory.shard() != shard_of(identity) {
-            self.client.settle(directory, reply.number).await?;
+        // A file with hard links is published on its own shard, which may not be that of this directory.
+        for place in places {
+            if place.shard() == shard_of(identity) {
+                continue;
+            }
+            self.client.settle(place, reply.number).await?;
         }
         let slot = self.slots.map(|_| reply.first as u32);
         Guard::new(self.client, lease, reply.number, slot, what.to_owned()).await.map(Some)
     }
 
-    /// The directory and the identity of the file, which is created if it is missing.
-    async fn file(&self) -> Result<(InodeId, u64)> {
+    /// The directory and inode, and the identity of the file, which is created if it is missing.
+    async fn file(&self) -> Result<([InodeId; 2], u64)> {
         let patience = self.client.shared.patience();
         loop {
             let (parent, name) = self.client.parent_of(&self.client.real_path(&self.path).await?).await?;
@@ -183,12 +187,12 @@ impl<'a> NewLock<'a> {
                 Some(found) if found.inode.is_directory() => {
                     return Err(ClientError::of(ShardError::IsDirectory, parent.what(&name)));
                 }
-                Some(found) => return Ok((parent.inode, found.metadata.identity)),
+                Some(found) => return Ok(([parent.inode, found.inode], found.metadata.identity)),
                 None => {}
             }
             match parent.make(name).attributes(self.attributes).file(Bytes::new()).await {
                 Err(error) if error.is_exists() && !patience.left().is_zero() => {}
-                made => return made.map(|made| (parent.inode, made.inode.0)),
+                made => return made.map(|made| ([parent.inode, made.inode], made.inode.0)),
             }
         }
     }

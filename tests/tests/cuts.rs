@@ -182,6 +182,25 @@ fn a_client_that_does_not_reach_one_host_keeps_the_whole_tree() {
 }
 
 #[test]
+fn locks_and_watches_are_passed_on() {
+    let folder = scratch();
+    let Some(cluster) = Cluster::new(folder.path(), false) else { return };
+    cluster.network.separate(None, cluster.leader(eggs_proto::InodeId::ROOT.shard().into()), Loss::Refused);
+    let calls = async {
+        let client = cluster.hosts.client().await;
+        let (first, key) = (client.lock("/l").take().await?, client.key("/k").await?);
+        let mut watch = key.watch();
+        assert_eq!(watch.changes().await?, []);
+        let hand_over = async { key.put("v").await.and(first.release().await) };
+        let (second, changes, ()) = tokio::try_join!(client.lock("/l").take(), watch.changes(), hand_over)?;
+        assert_eq!(changes.len(), 1);
+        second.release().await
+    };
+    cluster.hosts.on_client(|| runtime().block_on(calls)).expect("locks and keys");
+    assert!(cluster.passed_on() > 0);
+}
+
+#[test]
 fn two_hosts_lose_all_packets_between_them() {
     hosts_are_cut(Loss::Dropped);
 }

@@ -31,6 +31,7 @@ mod interrupt;
 mod json_forms;
 mod keeping_up;
 mod late_blocks;
+mod leases;
 mod lifecycle;
 mod limits;
 mod links;

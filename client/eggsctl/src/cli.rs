@@ -1,10 +1,13 @@
 //! Arguments that several commands share.
 
+use std::time::Duration;
+
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use eggs_client::{Client, View};
 use eggs_proto::Time;
-use eggs_trees::{ClusterPath, Moment};
+use eggs_proto::lease::{LEASE_MAX, LEASE_MIN};
+use eggs_trees::{ClusterPath, Moment, times};
 
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -63,4 +66,11 @@ pub struct HumanFlag {
 /// For clap: a path in the cluster. A relative one is wrong usage, with the fix in the message.
 pub fn path() -> impl TypedValueParser<Value = ClusterPath> {
     OsStringValueParser::new().try_map(|typed| ClusterPath::typed(&typed))
+}
+
+/// For clap: the lifetime of a lock or key.
+pub fn lifetime(text: &str) -> Result<Duration, String> {
+    let [least, most] = [LEASE_MIN, LEASE_MAX].map(humantime::format_duration);
+    let lifetime = Some(times::typed_duration(text)?).filter(|time| (LEASE_MIN..=LEASE_MAX).contains(time));
+    lifetime.ok_or_else(|| format!("must be from {least} to {most}"))
 }

@@ -101,6 +101,8 @@ commands! {
     Readlink(readlink) = "readlink";
     Chmod(chmod) = "chmod";
     Touch(touch) = "touch";
+    Lock(lock) = "lock";
+    Key(key) = "key";
     CreateTestFile(create_test_file) = "create-test-file";
     Policy(policy) = "policy";
     Checksum(checksum) = "checksum";

@@ -1,7 +1,7 @@
 //! Signals that end a command.
 
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc;
 use std::time::Duration;
 use std::{process, thread};
@@ -15,6 +15,12 @@ const LOOKS: u32 = 10;
 
 /// How many threads write to a [`Held`] now.
 static WRITING: AtomicUsize = AtomicUsize::new(0);
+static IS_LEFT_TO_COMMAND: AtomicBool = AtomicBool::new(false);
+
+/// From now on signals do not end the command, which listens for them itself.
+pub fn leave_to_command() {
+    IS_LEFT_TO_COMMAND.store(true, SeqCst);
+}
 
 /// Returns the number of the signal that ends this process.
 ///
@@ -38,6 +44,9 @@ pub fn interrupted() -> impl Future<Output = u8> {
 fn listen(starting: mpsc::Sender<()>, heard: oneshot::Sender<u8>) {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
     let Ok(number) = runtime.block_on(next_signal(starting)) else { return };
+    if IS_LEFT_TO_COMMAND.load(SeqCst) {
+        return;
+    }
     // This comes before the command is dropped, because its tasks may fail while they end.
     crate::failure::stop_printing();
     let _ = heard.send(number);

@@ -2,7 +2,8 @@
 //!
 //! A command parses its arguments, calls a library and prints. Reading order: `command_line` (the list of commands), `commands/` (one
 //! file each), then what they share: `global` and `cli` (arguments), `context` (the cluster), `failure` (errors and exit codes), `output`
-//! and `stderr`, `interrupt` (Ctrl-C). `mount_helper` is the program under the names that mount(8) and umount(8) call.
+//! and `stderr`, `interrupt` (Ctrl-C), `job` (a program under a lock).
+//! `mount_helper` is the program under the names that mount(8) and umount(8) call.
 
 mod cli;
 mod cluster;
@@ -14,6 +15,7 @@ mod destination;
 mod failure;
 mod global;
 mod interrupt;
+mod job;
 mod logs;
 mod modes;
 mod moment;

@@ -71,11 +71,49 @@ impl Requests {
         self.some(|this| pb::CertifySpan { offset: this.u64(), proofs: this.many(Self::bytes) })
     }
 
+    fn file_lock(&mut self) -> Option<pb::FileLock> {
+        let (exclusive, any_byte) = self.rng.random();
+        let range =
+            self.some(|this| pb::LockRange { first: this.u64(), last: this.u64(), exclusive, any_byte });
+        self.some(|this| pb::FileLock { identity: this.inode(), kind: this.rng.random_range(-1..3), range })
+    }
+
+    fn lease_op(&mut self) -> WriteOp {
+        let (lease, lifetime_ms, action) = (self.u64(), self.u32(), self.rng.random_range(-1..6));
+        let (directory, name, expected) = (self.inode(), self.name(), self.some(Self::u64));
+        match self.rng.random_range(0..7) {
+            0 => WriteOp::TakeLease(pb::TakeLease {
+                lifetime_ms,
+                holder: "é".repeat(name.len()),
+                lingers: true,
+            }),
+            1 => WriteOp::RenewLease(pb::RenewLease { lease }),
+            2 => WriteOp::EndLease(pb::EndLease { lease }),
+            3 => WriteOp::ExpireLease(pb::ExpireLease { lease, renewals: self.u64() }),
+            4 => {
+                WriteOp::SetLock(pb::SetLock { lease, sequence: self.u64(), action, lock: self.file_lock() })
+            }
+            5 => WriteOp::PutKey(pb::PutKey { directory, name, value: self.bytes(), expected, lifetime_ms }),
+            _ => WriteOp::RemoveKey(pb::RemoveKey { directory, name, expected }),
+        }
+    }
+
+    fn lease_read(&mut self) -> shard_request::Op {
+        use shard_request::Op;
+        let (lease, directory, name) = (self.u64(), self.inode(), self.name());
+        match self.rng.random_range(0..3) {
+            0 => Op::TestLock(pb::TestLock { lease, lock: self.file_lock() }),
+            1 => Op::ListKeys(pb::ListKeys { directory, name, after_name: self.name() }),
+            _ => Op::AwaitChange(pb::AwaitChange { lease, directory, name, seen: self.u64(), wait_ms: 1 }),
+        }
+    }
+
     fn write_op(&mut self) -> pb::WriteOp {
         let replace = self.rng.random_range(-1..3);
         let (directory, file, cookie, name) = (self.inode(), self.inode(), self.u64(), self.name());
         let (transaction, owner) = (self.u64(), self.inode());
         let op = match self.rng.random_range(0..46) {
+            _ if self.rng.random_bool(0.1) => self.lease_op(),
             0 => WriteOp::StartEden(pb::StartEden {
                 directory,
                 attributes: self.attributes(),
@@ -370,6 +408,7 @@ impl Requests {
                 after_directory: self.u64(),
                 after_visit: self.u64(),
             }),
+            _ if self.rng.random_bool(0.2) => self.lease_read(),
             _ => Op::Write(pb::Write { ops: self.many(Self::write_op) }),
         };
         pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op) }

@@ -1,0 +1,56 @@
+//! `lock`: runs a command under a lock that holds on all hosts.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use eggs_proto::lease::FILE_CLAIMS_MAX;
+use eggs_trees::{ClusterPath, own_attributes, times};
+
+use crate::context::{Context, failure};
+use crate::failure::Outcome;
+use crate::{cli, job};
+
+/// Run a command while holding a lock on a file, on one host at a time
+///
+/// It is the lock that flock(1) takes in a mount. EGGS_FENCE has a number that is higher for each holder. The exit code is that of the
+/// command, or 1 if the lock was not free in time or was lost. If the lock cannot be renewed, the command's process group gets TERM after
+/// 3/5 of --ttl, and KILL after 4/5. Example: eggsctl lock --wait 0 /jobs/backup.lock -- ./backup.sh
+#[derive(Debug, Args)]
+pub struct Lock {
+    /// Share the lock with others that say --shared
+    #[arg(short, long)]
+    shared: bool,
+    /// Let N commands run at a time; EGGS_SLOT says which one this is, from 0
+    #[arg(long, value_name = "N", conflicts_with = "shared", value_parser = clap::value_parser!(u32).range(1..=i64::from(FILE_CLAIMS_MAX)))]
+    slots: Option<u32>,
+    /// Give up if the lock is not free after this time, as in 0, 30s or 5m [default: wait for ever]
+    #[arg(short, long, value_name = "TIME", value_parser = time_or_zero)]
+    wait: Option<Duration>,
+    /// How long the lock outlives a holder that has died or is cut off
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lifetime)]
+    ttl: Duration,
+    /// The file to lock; it is created if it is missing
+    #[arg(value_name = "PATH", value_parser = cli::path())]
+    path: ClusterPath,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+fn time_or_zero(text: &str) -> Result<Duration, String> {
+    let is_zero = text == "0" || humantime::parse_duration(text).is_ok_and(|time| time.is_zero());
+    if is_zero { Ok(Duration::ZERO) } else { times::typed_duration(text) }
+}
+
+impl Lock {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let mut lock = context.client().await?.lock(self.path.as_bytes()).attributes(own_attributes(0o644));
+        lock = lock.shared(self.shared).lifetime(self.ttl).wait(self.wait.unwrap_or(Duration::MAX));
+        if let Some(slots) = self.slots {
+            lock = lock.slots(slots);
+        }
+        let guard = lock.take().await.map_err(|error| failure(&self.path, error))?;
+        job::run(context, &self.path, guard, &self.command).await
+    }
+}

@@ -1,0 +1,204 @@
+//! Runs a command for as long as a lock or key is held.
+//!
+//! The command leads a process group of its own, so that it can be ended with all that it has started. This process passes signals on to
+//! that group, and lends it the terminal once it asks for that.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::pin::pin;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use eggs_client::Guard;
+use eggs_trees::ClusterPath;
+use futures_util::stream::{self, LocalBoxStream, SelectAll, StreamExt as _};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpgrp, getpid, getppid, kill_process_group, set_parent_process_death_signal,
+    waitpid,
+};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+const PASSED_ON: [Signal; 7] =
+    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::WINCH];
+/// Reads a process group, and kills it if its input ends without a further line: this process was killed then.
+const WATCHDOG: &str = r#"read group && ! read ended && kill -s KILL -- "-$group""#;
+/// No signal says that a running job has come to the foreground, so it looks this often while its command waits for the terminal.
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(100);
+/// What is not given back in this time is left to expire.
+const RELEASE_MAX: Duration = Duration::from_secs(10);
+/// The exit codes of shells.
+const NOT_RUNNABLE: u8 = 126;
+const NOT_FOUND: u8 = 127;
+
+/// Runs `words`, then gives `guard` back. The outcome is the exit code of the command, unless the guard was lost.
+pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[OsString]) -> Outcome {
+    let failed = |error: &io::Error| Failure::io(words[0].display(), error);
+    let mut job = Job::start(words, &guard).map_err(|error| {
+        failed(&error).print(context.out.command);
+        Failure::Ended(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
+    })?;
+    let code = job.supervise(&guard).await.map_err(|error| failed(&error))?;
+    drop(job);
+    let was_held = guard.is_held();
+    let released = tokio::time::timeout(RELEASE_MAX, guard.release()).await;
+    let is_lost = match &released {
+        Ok(Ok(())) => false,
+        Ok(Err(error)) if error.is_lease_lost() => true,
+        _ => !was_held,
+    };
+    let Some(code) = code.filter(|_| !is_lost) else {
+        return Err(Failure::refused(path, "lost while the command ran"));
+    };
+    if !matches!(released, Ok(Ok(()))) {
+        context.out.remark(format_args!("{path}: could not be given back, and will expire"));
+    }
+    if code == 0 { Ok(()) } else { Err(Failure::Ended(code)) }
+}
+
+struct Job {
+    group: Pid,
+    watchdog: Child,
+    signals: SelectAll<LocalBoxStream<'static, Signal>>,
+    terminal: Option<File>,
+    wants_terminal: bool,
+    /// The command has ended by itself, so what it has left in the background stays.
+    is_done: bool,
+}
+
+impl Job {
+    fn start(words: &[OsString], guard: &Guard) -> io::Result<Job> {
+        let mut signals = SelectAll::new();
+        // What nohup has set must reach the command.
+        let passed_on = PASSED_ON.into_iter().filter(|&kind| !is_ignored(kind));
+        for kind in passed_on.chain([Signal::CHILD, Signal::TSTP]) {
+            let mut heard = signal(SignalKind::from_raw(kind.as_raw()))?;
+            signals
+                .push(stream::poll_fn(move |task| heard.poll_recv(task)).map(move |()| kind).boxed_local());
+        }
+        crate::interrupt::leave_to_command();
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", WATCHDOG]).env_clear().current_dir("/").process_group(0);
+        let watchdog = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let watchdog =
+            watchdog.map_err(|error| io::Error::other(format!("/bin/sh must watch it: {error}")))?;
+
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).env("EGGS_FENCE", guard.number().to_string()).process_group(0);
+        command.envs(guard.slot().map(|slot| ("EGGS_SLOT", slot.to_string())));
+        let parent = getpid();
+        // For the moment until the watchdog knows the group. The parent is the main thread, which lives as long as this process.
+        let die_with_parent = move || {
+            set_parent_process_death_signal(Some(Signal::KILL))?;
+            if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+        };
+        // SAFETY: between fork and exec the closure makes two system calls, and allocates nothing.
+        let group = Pid::from_child(&unsafe { command.pre_exec(die_with_parent) }.spawn()?);
+        let terminal = File::open("/dev/tty").ok();
+        let mut job = Job { group, watchdog, signals, terminal, wants_terminal: false, is_done: false };
+        job.tell_watchdog(group.as_raw_pid())?;
+        for kind in [libc::SIGTTIN, libc::SIGTTOU] {
+            // SAFETY: no handler is installed. Renewals must go on while the terminal is lent, and it must be taken back.
+            unsafe { libc::signal(kind, libc::SIG_IGN) };
+        }
+        Ok(job)
+    }
+
+    /// Waits for the exit code of the command. `None`: it was told to end, because the guard was at risk.
+    async fn supervise(&mut self, guard: &Guard) -> io::Result<Option<u8>> {
+        let mut warnings =
+            pin!(stream::iter([(guard.at_risk(), Signal::TERM), (guard.lost(), Signal::KILL)]).then(
+                async |(due, signal)| {
+                    due.await;
+                    signal
+                }
+            ));
+        let mut is_warned = false;
+        loop {
+            if let Some(code) = self.look()? {
+                self.is_done = !is_warned && guard.is_held();
+                return Ok((!is_warned).then_some(code));
+            }
+            tokio::select! {
+                Some(signal) = warnings.next() => {
+                    is_warned = true;
+                    self.signal(signal);
+                }
+                Some(signal) = self.signals.next() => if PASSED_ON.contains(&signal) {
+                    self.signal(signal);
+                },
+                () = tokio::time::sleep(TERMINAL_INTERVAL), if self.wants_terminal => {}
+            }
+        }
+    }
+
+    /// Returns the exit code if the command has ended. Continues it if the terminal has stopped it.
+    fn look(&mut self) -> io::Result<Option<u8>> {
+        while let Some((_, status)) = waitpid(Some(self.group), WaitOptions::NOHANG | WaitOptions::UNTRACED)?
+        {
+            if let Some(code) =
+                status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal))
+            {
+                return Ok(Some(code as u8));
+            }
+            match status.stopping_signal() {
+                Some(libc::SIGTTIN | libc::SIGTTOU) => self.wants_terminal = true,
+                // A suspended job would lose its lock, so Ctrl-Z does nothing.
+                Some(libc::SIGTSTP) => self.signal(Signal::CONT),
+                _ => {}
+            }
+        }
+        if self.wants_terminal && self.pass_terminal(getpgrp(), self.group) {
+            self.wants_terminal = false;
+            self.signal(Signal::CONT);
+        }
+        Ok(None)
+    }
+
+    fn pass_terminal(&self, from: Pid, to: Pid) -> bool {
+        self.terminal
+            .as_ref()
+            .is_some_and(|terminal| tcgetpgrp(terminal) == Ok(from) && tcsetpgrp(terminal, to).is_ok())
+    }
+
+    fn signal(&self, signal: Signal) {
+        // The group may be gone.
+        let _ = kill_process_group(self.group, signal);
+        if self.wants_terminal {
+            // It is stopped, and would not act on the signal.
+            let _ = kill_process_group(self.group, Signal::CONT);
+        }
+    }
+
+    fn tell_watchdog(&mut self, line: impl std::fmt::Display) -> io::Result<()> {
+        self.watchdog.stdin.iter_mut().try_for_each(|input| input.write_all(format!("{line}\n").as_bytes()))
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if !self.is_done {
+            self.signal(Signal::KILL);
+        }
+        if self.pass_terminal(self.group, getpgrp()) {
+            // Other programs of a pipeline may have asked for the terminal meanwhile.
+            let _ = kill_process_group(getpgrp(), Signal::CONT);
+        }
+        let _ = self.tell_watchdog("ended");
+        let _ = self.watchdog.wait();
+    }
+}
+
+fn is_ignored(kind: Signal) -> bool {
+    // SAFETY: zeros are a valid `sigaction`, and without a new action the call only writes to it.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(kind.as_raw(), std::ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
+}
