@@ -52,7 +52,8 @@ impl Directory {
             if !replaced.is_directory() {
                 return refused(ShardError::NotDirectory);
             }
-            if !self.client.shared.map().has_level_placeholders {
+            // Both came with level 3.
+            if !self.client.has_leases().await {
                 return refused(ShardError::Exists);
             }
             let op = pb::Move {

@@ -329,7 +329,7 @@ impl Names {
         };
         // A publication sets the time of the last change, and the kernel asks for nothing after a close.
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
-        let believed = if is_written { Duration::ZERO } else { believed };
+        let believed = if is_written || self.awaits_second_stat(node) { Duration::ZERO } else { believed };
         let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
         // 1 for a directory says that its subdirectories are not counted.
         let least = u32::from(self.nodes.get(node).is_some_and(|node| node.view != View::Now));

@@ -67,7 +67,7 @@ impl Mkdir {
     }
 
     fn link(&self, first: InodeId) -> Request {
-        link_edge(self.transaction, (self.parent, &self.name), first, pb::Replace::Refuse, None)
+        link_edge(self.transaction, (self.parent, &self.name), first, None)
     }
 
     fn discard(&self, first: InodeId) -> Request {

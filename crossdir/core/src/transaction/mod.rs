@@ -114,12 +114,11 @@ fn other_name(directory: u64, name: &Bytes) -> Option<pb::OtherName> {
     Some(pb::OtherName { directory, name: name.clone(), died_at: 0 })
 }
 
-/// The step that makes a name lead to `target`. The name may be new, or may have led to another inode.
+/// The step that makes a free name lead to `target`.
 fn link_edge(
     transaction: TransactionId,
     (directory, name): (InodeId, &Bytes),
     target: InodeId,
-    replace: pb::Replace,
     came_from: Option<pb::OtherName>,
 ) -> Request {
     let step = pb::LinkEdge {
@@ -127,7 +126,7 @@ fn link_edge(
         directory: directory.0,
         name: name.clone(),
         target: target.0,
-        replace: replace.into(),
+        replace: pb::Replace::Refuse.into(),
         came_from,
         replaced_directory: 0,
     };

@@ -92,7 +92,7 @@ impl Undelete {
         let name = (self.new_directory(), &self.op.new_name);
         let came_from = other_name(self.op.directory, &self.op.name)
             .map(|name| pb::OtherName { died_at: self.op.died_at, ..name });
-        link_edge(self.transaction, name, self.target(), pb::Replace::Refuse, came_from)
+        link_edge(self.transaction, name, self.target(), came_from)
     }
 
     fn free(&self, lives: bool) -> Request {

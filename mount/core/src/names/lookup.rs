@@ -91,6 +91,9 @@ impl Names {
                 match open {
                     _ if is_file && self.follows_refusal(thread, place) => {
                         (entry.believed, entry.shown.believed) = (Duration::ZERO, Duration::ZERO);
+                        // Another open may still come by the former name.
+                        let has_news = self.opens_after_refusal(thread, entry.shown.node, place);
+                        self.nodes.get_mut(entry.shown.node).ok_or(Errno::STALE)?.has_news = has_news;
                     }
                     Some(_) => entry.believed = Duration::ZERO,
                     None => self.believe(&entry),

@@ -28,6 +28,8 @@ pub(super) struct Repeated {
     place: NameInDir,
     at: Duration,
     has_ended: bool,
+    /// How often the kernel has asked for the attributes since. It does so once for each stat(2) and open(2).
+    stats: usize,
 }
 
 impl Names {
@@ -65,7 +67,8 @@ impl Names {
             });
         let refuses = !is_repeated && now < self.moved[&node] && self.repeated.len() < REMEMBERED_MAX;
         if refuses {
-            self.repeated.insert(thread, Repeated { node, place: place.clone(), at: now, has_ended: false });
+            self.repeated
+                .insert(thread, Repeated { node, place: place.clone(), at: now, has_ended: false, stats: 0 });
         }
         // A directory that `publish` has put in the place of another one is often found by a call that is being repeated already.
         if !refuses || displaces {
@@ -82,7 +85,12 @@ impl Names {
     /// Whether an open has begun with such a look-up. It cannot be repeated again, and may take what that has found.
     pub(super) fn opens_after_refusal(&self, thread: u32, id: NodeId, place: &NameInDir) -> bool {
         let (Some(call), Some(node)) = (self.repeated.get(&thread), self.nodes.get(id)) else { return false };
-        call.place == *place && node.named_at <= Some(call.at) && self.now < call.at + CALL_MAX
+        call.place == *place && call.stats <= 1 && node.named_at <= Some(call.at)
+    }
+
+    /// Whether the kernel must ask for attributes once more, so that an open by the former name is not taken for such an open.
+    pub(super) fn awaits_second_stat(&self, id: NodeId) -> bool {
+        self.repeated.values().any(|call| call.node == id && call.stats == 1)
     }
 
     /// A missing name is the last one that a system call looks up.
@@ -94,6 +102,7 @@ impl Names {
     pub(super) fn end_repeated_by(&mut self, request: &Request) {
         self.repeated.retain(|_, call| self.now < call.at + REMEMBERED_FOR);
         for call in self.repeated.values_mut() {
+            call.stats += usize::from(*request == Request::Attributes { node: call.node });
             call.has_ended |= match request {
                 Request::Attributes { node } => {
                     *node == call.node && self.nodes.get(*node).is_some_and(|node| node.attributes.is_file())

@@ -342,13 +342,7 @@ impl World {
     }
 
     pub fn try_lookup(&mut self, parent: NodeId, name: &str) -> Result<Entry, Errno> {
-        let request = Request::Lookup { parent, name: name.to_owned().into(), thread: 0 };
-        let reply = match self.ask(request.clone()) {
-            // The kernel tries once more.
-            Err(Errno::STALE) => self.ask(request),
-            reply => reply,
-        };
-        match reply? {
+        match self.ask(Request::Lookup { parent, name: name.to_owned().into(), thread: 0 })? {
             Reply::Entry(entry) => Ok(entry),
             Reply::Missing(_) => Err(Errno::NOENT),
             reply => panic!("{reply:?}"),
@@ -356,7 +350,8 @@ impl World {
     }
 
     pub fn lookup(&mut self, parent: NodeId, name: &str) -> NodeId {
-        self.try_lookup(parent, name).unwrap().shown.node
+        // The kernel tries once more after ESTALE.
+        self.try_lookup(parent, name).or_else(|_| self.try_lookup(parent, name)).unwrap().shown.node
     }
 
     pub fn open(&mut self, node: NodeId) -> Result<(HandleId, bool), Errno> {
