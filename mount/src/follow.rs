@@ -68,6 +68,20 @@ impl Cluster {
         Ok(None)
     }
 
+    /// Whether a version is known to begin with all `size` bytes of another version of its file.
+    async fn begins_with(&self, newer: &FileReader, older: InodeId, size: u64) -> Result<bool, ClientError> {
+        if newer.inode() == older || size == 0 || newer.grows_from() == older {
+            return Ok(true);
+        }
+        if newer.size() < size || newer.grows_from() == newer.inode() {
+            return Ok(false);
+        }
+        match self.client.open_inode(older).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            older => Ok(older?.grows_from() == newer.grows_from()),
+        }
+    }
+
     /// How a file has lost its name.
     async fn went(&self, place: &NameInDir, identity: u64) -> Result<Option<Went>, ClientError> {
         let mut versions = self.directory(place.directory)?.versions(&place.name).await?;
@@ -100,7 +114,7 @@ impl Mount {
             let Some(open) = self.names().open_version(node) else { break };
             let (version, size) = (open.attributes.inode, open.attributes.size);
             let newest = match self.newest(node, &open).await? {
-                Some(newest) if newest.inode() == version || size == 0 => newest,
+                Some(newest) if self.cluster.begins_with(&newest, version, size).await? => newest,
                 _ => {
                     self.names().supersede(node, version);
                     break;

@@ -606,21 +606,23 @@ impl Filesystem for Kernel {
         }
     }
 
-    /// The kernel reads and writes by itself, then.
     fn copy_file_range(
         &self,
-        _: &fuser::Request,
-        _: INodeNo,
-        _: FileHandle,
-        _: u64,
-        _: INodeNo,
-        _: FileHandle,
-        _: u64,
-        _: u64,
+        header: &fuser::Request,
+        from_ino: INodeNo,
+        from_fh: FileHandle,
+        at: u64,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        reply.error(refused("copy_file_range", Errno::NOSYS));
+        // The reply has 32 bits, and the program asks again for the rest.
+        let (from, length) = ((node(from_ino), handle(from_fh)), u32::try_from(length).unwrap_or(u32::MAX));
+        let request = FileRequest::Copy { from, at, offset, length };
+        self.ask_file((ino, fh), request, Slot::Written(reply).of("copy_file_range", header));
     }
 
     fn tmpfile(

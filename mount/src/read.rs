@@ -4,26 +4,22 @@
 //! A file that is read in order is fetched in pieces, ahead of the program ([`eggs_mount_core::ahead`]). All files together have one
 //! budget for that. When it is used up, reads fetch what they need themselves: none waits for memory that another one has (MT-12).
 
-pub(crate) mod holes;
-
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use eggs_client::{Client, ClientError, FileReader, Result};
+use eggs_client::{ClientError, FileReader, Result};
 use eggs_mount_core::HandleId;
 use eggs_mount_core::ahead::Ahead;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use metrics::counter;
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
-
-use crate::read::holes::Holes;
 
 /// The longest read that the kernel sends; a read needs two pieces at most.
 const PIECE: u64 = 1 << 20;
@@ -42,9 +38,8 @@ pub(crate) struct ReadFiles {
 /// A file that is open for reading.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
-    reader: FileReader,
+    pub reader: FileReader,
     pieces: Mutex<Pieces>,
-    holes: OnceCell<Holes>,
 }
 
 #[derive(Debug)]
@@ -122,13 +117,17 @@ impl ReadFiles {
 impl OpenFile {
     fn new(reader: FileReader) -> Arc<OpenFile> {
         let pieces = Pieces { ahead: Ahead::default(), fetched: BTreeMap::new(), read_at: Instant::now() };
-        Arc::new(OpenFile { reader, pieces: Mutex::new(pieces), holes: OnceCell::new() })
+        Arc::new(OpenFile { reader, pieces: Mutex::new(pieces) })
     }
 
-    /// Where the file has none but zeros. They are asked for once.
-    pub async fn holes(&self, client: &Client) -> Result<&Holes> {
-        let (file, size) = (self.reader.inode(), self.reader.size());
-        self.holes.get_or_try_init(|| async move { Ok(Holes::new(&client.spans(file).await?, size)) }).await
+    /// The first data from `offset` on, or the first hole. There is one at the end of every file, and nothing behind it.
+    pub async fn seek(&self, offset: u64, to_data: bool) -> Result<Option<u64>> {
+        let size = self.reader.size();
+        Ok(match to_data {
+            _ if offset >= size => None,
+            true => Some(self.reader.next_data(offset).await?).filter(|&data| data < size),
+            false => Some(self.reader.next_hole(offset).await?),
+        })
     }
 
     /// Up to `length` bytes at `offset`; fewer only at the end of the file.

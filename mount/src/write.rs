@@ -5,9 +5,12 @@
 //!
 //! A write passes `file` (the interface of one file), `task` (which owns the file's core), `staging` (where its bytes wait) and `upload`
 //! (which publishes them). `sources` reads them back, `closer` finds out whether a writer is done, and `shared` has the budgets.
+//! `copy` takes bytes from other files, and `recent` keeps what was read last.
 
 mod closer;
+mod copy;
 pub(crate) mod file;
+mod recent;
 pub(crate) mod shared;
 mod sources;
 pub(crate) mod staging;

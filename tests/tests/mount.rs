@@ -1,7 +1,9 @@
 //! Mounts: what programs see in them, what they may change, and how mounts begin and end.
 
+mod costs;
 mod crowd;
 mod ends;
+mod following;
 mod kills;
 mod large;
 mod links;

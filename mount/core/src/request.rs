@@ -176,6 +176,8 @@ pub enum FileRequest {
     Resize { size: u64, changes: Changes },
     /// `mode`: that of fallocate(2).
     Allocate { offset: u64, length: u64, mode: i32 },
+    /// `copy_file_range` of `length` bytes at `at` of another open file, or of the same, to `offset`.
+    Copy { from: (NodeId, HandleId), at: u64, offset: u64, length: u32 },
     /// Where the next data are, or the next hole.
     Seek { offset: u64, to_data: bool },
     /// close(2) of one of the descriptors of a handle.
@@ -192,6 +194,7 @@ impl FileRequest {
             FileRequest::Write { .. } => "write",
             FileRequest::Resize { .. } => "truncation",
             FileRequest::Allocate { .. } => "fallocate",
+            FileRequest::Copy { .. } => "copy",
             FileRequest::Seek { .. } => "lseek",
             FileRequest::Flush => "close",
             FileRequest::Sync => "fsync",

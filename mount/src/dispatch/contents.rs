@@ -12,7 +12,6 @@ use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Reques
 use crate::backend::errors::needs_logging;
 use crate::dispatch::{Mount, WRITE_PATIENCE};
 use crate::kernel::Responder;
-use crate::read::holes::Holes;
 use crate::write::file::WritableFile;
 
 impl Mount {
@@ -30,7 +29,7 @@ impl Mount {
             (None, FileRequest::Flush | FileRequest::Sync) => {
                 responder.send(self.writable.check_not_cut_off().map(|()| Reply::Done));
             }
-            (None, FileRequest::Write { .. } | FileRequest::Resize { .. } | FileRequest::Allocate { .. }) => {
+            (None, _) => {
                 responder.send(Err(Errno::BADF));
             }
         }
@@ -73,12 +72,18 @@ impl Mount {
                 FileRequest::Allocate { offset, length, mode } => {
                     file.allocate(handle, offset, length, mode).await.map(|()| Reply::Done)
                 }
+                FileRequest::Copy { from, at, offset, length } => {
+                    let from = (from, at..at.saturating_add(length.into()));
+                    mount.copy(from, (node, handle), offset).await.map(|copied| Reply::Written(copied as u32))
+                }
                 FileRequest::Flush => file.close(handle, caller).await.map(|()| Reply::Done),
                 FileRequest::Sync => file.sync().await.map(|()| Reply::Done),
                 FileRequest::Seek { offset, to_data } => {
                     // What was written may have holes, but nobody looks for them before it is published.
                     let size = mount.names().size(node);
-                    Holes::none(size).seek(offset, to_data).map(Reply::Offset)
+                    (offset < size)
+                        .then_some(Reply::Offset(if to_data { offset } else { size }))
+                        .ok_or(Errno::NXIO)
                 }
             };
             if let Err(errno) = answer {
@@ -123,8 +128,7 @@ impl Mount {
                     read.map(|data| Ok(Reply::Data(data)))
                 }
                 FileRequest::Seek { offset, to_data } => {
-                    let holes = file.holes(&mount.cluster.client).await;
-                    holes.map(|holes| holes.seek(offset, to_data).map(Reply::Offset))
+                    file.seek(offset, to_data).await.map(|found| found.map(Reply::Offset).ok_or(Errno::NXIO))
                 }
                 _ => Ok(Err(Errno::BADF)),
             };

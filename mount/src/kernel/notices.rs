@@ -89,6 +89,10 @@ impl Notices {
         let _ = tokio::task::spawn_blocking(move || is_done.recv()).await;
     }
 
+    pub fn is_dropping(&self, node: NodeId) -> bool {
+        self.dropping.load(Ordering::SeqCst) == node.0
+    }
+
     fn send_pages(&self, node: NodeId, from: Option<u64>, done: Option<Sender<()>>) {
         let Some(pages) = self.pages.get() else { return };
         let dropping = Arc::clone(&self.dropping);

@@ -10,8 +10,7 @@
 //!   preceded by [`WritableFile::sync`], since it says that the file is ready.
 //! - The names core gets size and attributes as programs see them, before the request is answered that has changed them.
 //!
-//! Until versions can share spans, a version is written as a whole: a change in the middle of a long file copies it. The copy passes
-//! through memory in windows of 4 MiB.
+//! A version borrows what has not changed. Where the policy `share` is off, it copies that.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_client::{AttributeChanges, FileReader};
 use eggs_mount_core::file::WriteKind;
+use eggs_mount_core::file::draft::Part;
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{NameInDir, Writable};
 use eggs_mount_core::{Errno, HandleId, InodeInfo};
@@ -30,6 +30,7 @@ use tracing::Instrument as _;
 
 use crate::dispatch::Mount;
 use crate::write::shared::{Activity, while_rising};
+use crate::write::sources::{Sources, StoredVersion};
 use crate::write::task::Task;
 
 /// Requests of one file that its task has not taken yet. Each may be a write of 1 MiB; who has more waits.
@@ -51,11 +52,15 @@ pub(super) enum Command {
     Opened { handle: HandleId, opener: Opener, by_name: bool, answer: ReplyTo<()> },
     /// [`WritableFile::read`]
     Read { range: Range<u64>, answer: ReplyTo<Bytes> },
+    /// [`WritableFile::parts`]
+    Parts { range: Range<u64>, answer: ReplyTo<(Vec<Part>, Sources)> },
+    /// [`WritableFile::borrow`]
+    Borrow { borrow: Borrow, answer: ReplyTo<()> },
     /// [`WritableFile::write`]
     Write(Write),
     /// [`WritableFile::resize`], and [`WritableFile::allocate`] if the file must not become shorter.
     Resize { handle: HandleId, size: u64, only_longer: bool, answer: ReplyTo<()> },
-    /// [`WritableFile::allocate`]
+    /// [`WritableFile::zero`]
     Zero { handle: HandleId, range: Range<u64>, keeps_size: bool, answer: ReplyTo<()> },
     /// [`WritableFile::close`]
     Close { handle: HandleId, thread: u32, answer: ReplyTo<()> },
@@ -90,6 +95,15 @@ pub(super) struct Write {
     pub data: Bytes,
     pub kind: WriteKind,
     pub answer: ReplyTo<()>,
+}
+
+/// A range of the file gets the bytes that a version has from `at` on.
+#[derive(Debug)]
+pub(super) struct Borrow {
+    pub handle: HandleId,
+    pub range: Range<u64>,
+    pub version: Arc<StoredVersion>,
+    pub at: u64,
 }
 
 /// Changes of attributes, and which extended attributes the file must have and must not have before.
@@ -164,6 +178,26 @@ impl WritableFile {
         self.ask(|answer| Command::Write(Write { handle, offset, data, kind, answer })).await
     }
 
+    /// Where the bytes of a range are, as far as the file goes.
+    pub(super) async fn parts(&self, range: Range<u64>) -> Result<(Vec<Part>, Sources), Errno> {
+        self.ask(|answer| Command::Parts { range, answer }).await
+    }
+
+    /// # Errors
+    /// `OPNOTSUPP`: the draft refers to too many versions.
+    pub(super) async fn borrow(&self, borrow: Borrow) -> Result<(), Errno> {
+        self.ask(|answer| Command::Borrow { borrow, answer }).await
+    }
+
+    pub(super) async fn zero(
+        &self,
+        handle: HandleId,
+        range: Range<u64>,
+        keeps_size: bool,
+    ) -> Result<(), Errno> {
+        self.ask(|answer| Command::Zero { handle, range, keeps_size, answer }).await
+    }
+
     pub async fn resize(&self, handle: HandleId, size: u64) -> Result<(), Errno> {
         self.ask(|answer| Command::Resize { handle, size, only_longer: false, answer }).await
     }
@@ -175,9 +209,7 @@ impl WritableFile {
         match mode & !FALLOC_FL_KEEP_SIZE {
             0 if keeps_size => Ok(()),
             0 => self.ask(|answer| Command::Resize { handle, size: end, only_longer: true, answer }).await,
-            FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => {
-                self.ask(|answer| Command::Zero { handle, range: offset..end, keeps_size, answer }).await
-            }
+            FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => self.zero(handle, offset..end, keeps_size).await,
             _ => Err(Errno::OPNOTSUPP),
         }
     }

@@ -23,6 +23,7 @@ use crate::backend::errors::Failure;
 use crate::locks::LockTable;
 use crate::options::{MoreOptions, Options};
 use crate::write::closer::Closers;
+use crate::write::recent::RecentChunks;
 use crate::write::staging::Staging;
 
 /// Longer files are sent to the cluster while they are written.
@@ -43,6 +44,7 @@ pub(crate) struct Shared {
     pub client: Client,
     pub staging: Arc<Staging>,
     pub closers: Closers,
+    pub recent: RecentChunks,
     pub rules: Rules,
     pub locks: LockTable,
     /// A request fails when nothing has moved for this long.
@@ -105,6 +107,7 @@ impl Shared {
             is_read_only: stage.is_none(),
             staging: Staging::new(stage.unwrap_or_else(|| options.stage.directory.clone()), limit),
             closers: Closers::new(warnings.clone()),
+            recent: RecentChunks::default(),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
             locks: LockTable::new(options, more),
             grace: options.grace,

@@ -14,87 +14,76 @@ use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tokio_util::task::TaskTracker;
 
+use super::recent::RecentChunks;
 use super::staging::{Stage, local};
 use crate::backend::errors::Failure;
 
-/// A version that is read when it is needed.
+/// A version that is opened when it is needed.
 #[derive(Debug)]
-pub(crate) struct Base {
+pub(crate) struct StoredVersion {
     client: Client,
     pub inode: InodeId,
     reader: OnceCell<FileReader>,
+    temporary: Option<Temporary>,
 }
 
-impl Base {
-    /// `reader`: of that version, if there is one already.
-    pub fn new(client: &Client, inode: InodeId, reader: Option<FileReader>) -> Base {
-        let reader = reader.filter(|reader| reader.inode() == inode);
-        Base { client: client.clone(), inode, reader: OnceCell::new_with(reader) }
-    }
-
-    async fn read(&self, range: &Range<u64>, reads_ahead: bool) -> Result<Bytes, ClientError> {
-        let reader = self.reader.get_or_try_init(|| self.client.open_inode(self.inode)).await?;
-        let length = (range.end - range.start) as usize;
-        match reads_ahead {
-            true => reader.read_at(range.start, length).await,
-            false => reader.read_part(range.start, length).await,
-        }
-    }
-}
-
-/// A version without a name, of what was streamed. It is purged when it is not needed any more.
+/// A version without a name, of what was streamed. It is purged when it is not needed any more, and stays for those that borrow from it.
 #[derive(Debug)]
-pub(crate) struct Settled {
-    version: Base,
+struct Temporary {
     death: Death,
     tasks: TaskTracker,
     runtime: Handle,
 }
 
-impl Settled {
+impl StoredVersion {
+    /// `reader`: of that version, if there is one already.
+    pub fn new(client: &Client, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
+        let reader = OnceCell::new_with(reader.filter(|reader| reader.inode() == inode));
+        StoredVersion { client: client.clone(), inode, reader, temporary: None }
+    }
+
     /// `tasks`: those that the mount waits for at its end.
-    pub fn new(client: &Client, death: Death, tasks: &TaskTracker) -> Settled {
-        let version = Base::new(client, death.target, None);
-        Settled { version, death, tasks: tasks.clone(), runtime: Handle::current() }
+    pub fn temporary(client: &Client, death: Death, tasks: &TaskTracker) -> StoredVersion {
+        let mut version = StoredVersion::new(client, death.target, None);
+        version.temporary = Some(Temporary { death, tasks: tasks.clone(), runtime: Handle::current() });
+        version
+    }
+
+    pub async fn reader(&self) -> Result<&FileReader, ClientError> {
+        self.reader.get_or_try_init(|| self.client.open_inode(self.inode)).await
     }
 }
 
-impl Drop for Settled {
+impl Drop for StoredVersion {
     fn drop(&mut self) {
-        let (client, death) = (self.version.client.clone(), self.death.clone());
+        let Some(Temporary { death, tasks, runtime }) = self.temporary.take() else { return };
+        let client = self.client.clone();
         let purge = async move {
             if let Err(error) = client.purge(&death).await {
                 tracing::debug!(%error, "cannot purge a temporary version");
             }
         };
-        self.tasks.spawn_on(purge, &self.runtime);
+        tasks.spawn_on(purge, &runtime);
     }
 }
 
 /// All places that the bytes of a file may be in.
 #[derive(Debug, Clone)]
 pub(crate) struct Sources {
-    pub base: Arc<Base>,
+    pub base: Arc<StoredVersion>,
     pub stages: BTreeMap<StageId, Arc<Stage>>,
-    pub settled: BTreeMap<StageId, Arc<Settled>>,
-    /// Versions are read ahead: a publication reads them in order. For programs' reads it would take memory without a budget (MT-12).
-    pub reads_ahead: bool,
+    pub versions: BTreeMap<StageId, Arc<StoredVersion>>,
 }
 
 impl Sources {
-    pub fn of(base: Base) -> Sources {
-        Sources {
-            base: Arc::new(base),
-            stages: BTreeMap::new(),
-            settled: BTreeMap::new(),
-            reads_ahead: false,
-        }
+    pub fn of(base: StoredVersion) -> Sources {
+        Sources { base: Arc::new(base), stages: BTreeMap::new(), versions: BTreeMap::new() }
     }
 
-    /// Keeps the versions from being collected for the next hour. They may have lost their names.
-    pub async fn hold(self) {
-        let settled = self.settled.values().map(|settled| settled.version.inode);
-        let versions: Vec<InodeId> = settled.chain([self.base.inode]).collect();
+    /// Keeps these versions and `more` from being collected for the next hour. They may have lost their names.
+    pub async fn hold(self, more: Vec<InodeId>) {
+        let others = self.versions.values().map(|version| version.inode);
+        let versions: Vec<InodeId> = others.chain(more).chain([self.base.inode]).collect();
         for version in versions {
             if let Err(error) = self.base.client.hold_files(&[version]).await {
                 tracing::debug!(%version, %error, "cannot hold an open file, so it may be collected");
@@ -102,24 +91,32 @@ impl Sources {
         }
     }
 
-    async fn fetch(&self, origin: Origin, range: &Range<u64>) -> Result<Bytes, Failure> {
-        let stage = match origin {
-            Origin::Base => return Ok(self.base.read(range, self.reads_ahead).await?),
-            Origin::Stage(stage) => stage,
-            Origin::Stream | Origin::Zeros => return Err(Failure::Refused(Errno::IO)),
-        };
-        if let Some(settled) = self.settled.get(&stage) {
-            return Ok(settled.version.read(range, self.reads_ahead).await?);
+    pub fn version(&self, origin: Origin) -> Result<&Arc<StoredVersion>, Errno> {
+        match origin {
+            Origin::Base => Ok(&self.base),
+            Origin::Version(stage) => self.versions.get(&stage).ok_or(Errno::IO),
+            Origin::Stage(_) | Origin::Stream | Origin::Zeros => Err(Errno::IO),
         }
+    }
+
+    async fn fetch(
+        &self,
+        origin: Origin,
+        range: &Range<u64>,
+        recent: &RecentChunks,
+    ) -> Result<Bytes, Failure> {
+        let Origin::Stage(stage) = origin else {
+            return Ok(recent.read(self.version(origin)?.reader().await?, range).await?);
+        };
         let stage = self.stages.get(&stage).ok_or(Errno::IO)?;
         stage.read(range.clone()).await.map_err(local)
     }
 
     /// Puts parts together that follow each other.
-    pub async fn read(&self, parts: &[Part]) -> Result<Bytes, Failure> {
+    pub async fn read(&self, parts: &[Part], recent: &RecentChunks) -> Result<Bytes, Failure> {
         let mut fetched = Vec::new();
         for fetch in fetches(parts) {
-            let bytes = self.fetch(fetch.origin, &fetch.range).await?;
+            let bytes = self.fetch(fetch.origin, &fetch.range, recent).await?;
             fetched.push((fetch, bytes));
         }
         let mut whole = BytesMut::new();

@@ -107,17 +107,6 @@ impl Staging {
             }
         }
     }
-
-    /// A file of `size` zeros that takes no room.
-    pub async fn hole(self: &Arc<Self>, size: u64) -> io::Result<File> {
-        let staging = Arc::clone(self);
-        blocking(move || {
-            let file = staging.file()?;
-            file.set_len(size)?;
-            Ok(file)
-        })
-        .await
-    }
 }
 
 impl Stage {

@@ -1,7 +1,9 @@
 //! The task that owns the core of a file: takes requests one after the other, and carries out what the core says.
 
 mod attributes;
+mod commands;
 mod contents;
+mod unasked;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -13,6 +15,7 @@ use eggs_client::{FileReader, MoreAttributes, NewAttributes, file_time};
 use eggs_mount_core::attributes::{Attributes, UNPUBLISHED, Xattrs};
 use eggs_mount_core::file::draft::StageId;
 use eggs_mount_core::file::handles::{Closer, Look};
+use eggs_mount_core::file::pace::ROUND;
 use eggs_mount_core::file::publish::{Publication, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Output};
 use eggs_mount_core::request::{NameInDir, Writable};
@@ -23,21 +26,20 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::contents::Blocked;
-use super::file::{Command, Hidden, NameChange, ReplyTo, Write};
+use self::unasked::Timer;
+use super::file::{Command, Hidden, NameChange, ReplyTo};
 use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;
 use crate::dispatch::Mount;
 use crate::write::closer::CloseQuery;
 use crate::write::shared::{Activity, Shared};
-use crate::write::sources::{Base, Settled, Sources};
+use crate::write::sources::{Sources, StoredVersion};
 
-/// Others see this often how logs have grown.
-const LOGS_EVERY: Duration = Duration::from_secs(5);
 /// A killed program waits this long for its publication, so that what runs after it finds the file. Then that goes on without it.
 const KILLED_WAITS: Duration = Duration::from_secs(2);
 
@@ -89,6 +91,9 @@ pub(super) struct Task {
     sources: Sources,
     stream: Option<Stream>,
     blocked: Blocked,
+    /// The answer to the latest page of a mapping, and the time after which it counts as the last.
+    last_page: Option<ReplyTo<()>>,
+    pages_pause: Option<Timer>,
     publication: Option<Publishing>,
     /// When the last publication has ended, or the task has begun.
     last_publication: Instant,
@@ -131,9 +136,11 @@ impl Task {
             attributes,
             xattrs: file.found.xattrs.clone(),
             is_touched: false,
-            sources: Sources::of(Base::new(&shared.client, version.inode, reader)),
+            sources: Sources::of(StoredVersion::new(&shared.client, version.inode, reader)),
             stream: None,
             blocked: Blocked::default(),
+            last_page: None,
+            pages_pause: None,
             publication: None,
             last_publication: Instant::now(),
             pauses: FuturesUnordered::new(),
@@ -151,25 +158,26 @@ impl Task {
     }
 
     pub async fn run(mut self, mut requests: mpsc::Receiver<Command>) {
-        let mut logs = interval(LOGS_EVERY);
-        logs.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut round = None;
         let mut holds = interval_at(Instant::now() + HOLD / 2, HOLD / 2);
         holds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            if !self.core.is_changed() {
-                // The time counts from the next change on.
-                logs.reset();
-            }
+            // A round begins with the first change.
+            round = self.core.is_changed().then(|| round.unwrap_or_else(|| self.timer(ROUND)));
             tokio::select! {
                 ended = end_of(&mut self.publication) => Box::pin(self.end_publication(ended)).await,
                 Some(change) = self.pauses.next() => Box::pin(self.resume(change.ok())).await,
-                _ = logs.tick(), if self.core.is_changed() => {
+                shares = once(&mut self.pages_pause) => Box::pin(self.publish_pages(shares)).await,
+                shares = once(&mut round) => {
                     let since = self.last_publication.elapsed();
-                    Box::pin(self.step(Event::LogsDue { since })).await;
+                    Box::pin(self.step(Event::LogsDue { since, shares })).await;
                 }
                 _ = once(&mut self.hidden) => self.show(),
                 room = self.blocked.stream() => Box::pin(self.unblock(room)).await,
-                _ = holds.tick() => drop(self.shared.tasks.spawn(self.sources.clone().hold())),
+                _ = holds.tick() => {
+                    let lenders = self.stream.iter().flat_map(|stream| stream.lenders.keys().copied());
+                    self.shared.tasks.spawn(self.sources.clone().hold(lenders.collect()));
+                }
                 request = requests.recv() => match request {
                     Some(request) => Box::pin(self.serve(request)).await,
                     None => break,
@@ -195,83 +203,6 @@ impl Task {
         let request = self.next_request();
         self.answers.insert(request, answer);
         request
-    }
-
-    async fn serve(&mut self, request: Command) {
-        match request {
-            Command::Opened { answer, .. }
-            | Command::Write(Write { answer, .. })
-            | Command::Resize { answer, .. }
-            | Command::Zero { answer, .. }
-            | Command::Close { answer, .. }
-            | Command::GiveName { answer, .. }
-            | Command::Sync { answer }
-                if self.is_cut_off =>
-            {
-                reply(answer, Err(Errno::IO));
-            }
-            Command::Opened { by_name: true, answer, .. } if !self.core.is_named() => {
-                reply(answer, Err(Errno::STALE));
-            }
-            // What it writes would be given up, too.
-            Command::Opened { .. } if self.core.is_giving_up() => self.later.push(request),
-            Command::Opened { handle, opener, answer, .. } => {
-                self.step(Event::Opened { handle, opener }).await;
-                reply(answer, Ok(()));
-            }
-            Command::Read { range, answer } => self.read(range, answer).await,
-            Command::Write(write) => self.write(write, None).await,
-            Command::Resize { size, only_longer: true, answer, .. } if size <= self.core.size() => {
-                reply(answer, Ok(()));
-            }
-            Command::Resize { handle, size, answer, .. } => reply(answer, self.resize(handle, size).await),
-            Command::Zero { handle, range, keeps_size, answer } => {
-                reply(answer, self.zero(handle, range, keeps_size).await);
-            }
-            Command::Close { handle, thread, answer } => self.close(handle, thread, answer).await,
-            Command::Sync { answer } => {
-                let request = self.expect(answer);
-                self.step(Event::Synced { request }).await;
-            }
-            // An earlier try has timed out, and goes on.
-            Command::GiveName { answer, .. } if self.core.is_named() => reply(answer, Err(Errno::BUSY)),
-            Command::GiveName { place, answer } => {
-                self.place = place;
-                let request = self.expect(answer);
-                self.step(Event::Named { request }).await;
-            }
-            Command::Release { handle, answer } => {
-                self.blocked.forget(handle);
-                self.later.retain(|later| !matches!(later, Command::Write(write) if write.handle == handle));
-                let request = self.expect(answer);
-                self.step(Event::Released { request, handle }).await;
-            }
-            Command::Delayed => self.step(Event::Delayed).await,
-            Command::CutOff { answer } => {
-                self.is_cut_off = true;
-                self.step(Event::CutOff).await;
-                reply(answer, Ok(()));
-            }
-            Command::SetAttributes { changes, answer } => self.set_attributes(changes, answer).await,
-            Command::Pause { change, answer } => {
-                self.pauses.push(change);
-                let request = self.expect(answer);
-                self.step(Event::Paused { request }).await;
-            }
-            Command::Follow { from, to, answer } => reply(answer, Ok(self.follow(from, *to).await)),
-            Command::Reveal { answer } => {
-                self.reveal();
-                reply(answer, Ok(()));
-            }
-            Command::HandOver { answer } => {
-                let request = self.expect(answer);
-                self.step(Event::HandedOver { request }).await;
-            }
-            Command::LockLost { answer } => {
-                self.step(Event::LockLost).await;
-                reply(answer, Ok(()));
-            }
-        }
     }
 
     /// Reports what has happened, and does what the core says.
@@ -304,7 +235,7 @@ impl Task {
     fn show(&mut self) {
         let version = self.version();
         if version != self.sources.base.inode {
-            self.sources.base = Arc::new(Base::new(&self.shared.client, version, None));
+            self.sources.base = Arc::new(StoredVersion::new(&self.shared.client, version, None));
         }
         if self.hidden.is_some() && !self.core.is_changed() {
             return;
@@ -342,7 +273,7 @@ impl Task {
             Output::Abandon => self.stream = None,
             Output::Forget(stage) => {
                 self.sources.stages.remove(&stage);
-                self.sources.settled.remove(&stage);
+                self.sources.versions.remove(&stage);
             }
             // It was told with the step.
             Output::Reread => {}
@@ -379,7 +310,7 @@ impl Task {
             place: self.place.clone(),
             anchored: self.mount.upgrade().and_then(|mount| mount.names().anchored(self.node)),
             given: VersionAttributes { new, more },
-            sources: Sources { reads_ahead: true, ..self.sources.clone() },
+            sources: self.sources.clone(),
             moved: self.moved.clone(),
         }
     }
@@ -395,7 +326,7 @@ impl Task {
 
     async fn end_publication(&mut self, ended: Result<UploadOutcome, JoinError>) {
         let Some(Publishing { is_stream, began_at, .. }) = self.publication.take() else { return };
-        let UploadOutcome { event, published_at, stream } = ended.unwrap_or_else(|error| {
+        let UploadOutcome { event, published_at, stream, reader } = ended.unwrap_or_else(|error| {
             tracing::error!(%error, "a publication ended early");
             UploadOutcome::with(if is_stream {
                 Event::StreamLost(Errno::IO)
@@ -421,6 +352,10 @@ impl Task {
             // As the cluster will say from now on.
             self.attributes.changed_at = published_at;
         }
+        if let Some(reader) = reader {
+            self.sources.base =
+                Arc::new(StoredVersion::new(&self.shared.client, reader.inode(), Some(reader)));
+        }
         self.step(event).await;
         for request in std::mem::take(&mut self.later) {
             self.serve(request).await;
@@ -442,8 +377,8 @@ impl Task {
         let Some(mut stream) = self.stream.take() else { return Event::StreamLost(Errno::IO) };
         match self.upload().bury(&mut stream).await {
             Ok(death) => {
-                let settled = Settled::new(&self.shared.client, death, &self.shared.tasks);
-                self.sources.settled.insert(stage, Arc::new(settled));
+                let settled = StoredVersion::temporary(&self.shared.client, death, &self.shared.tasks);
+                self.sources.versions.insert(stage, Arc::new(settled));
                 Event::Settled(stage)
             }
             Err(error) => {
@@ -483,9 +418,10 @@ impl Task {
             Err(errno) => return reply(answer, Err(errno)),
         };
         let (sources, file) = (self.sources.clone(), self.place.name.clone());
+        let shared = Arc::clone(&self.shared);
         // Others need not wait for the cluster.
         self.shared.tasks.spawn(async move {
-            let read = sources.read(&parts).await.map_err(|error| {
+            let read = sources.read(&parts, &shared.recent).await.map_err(|error| {
                 tracing::warn!(file = %String::from_utf8_lossy(&file), %error, "read failed");
                 error.errno()
             });

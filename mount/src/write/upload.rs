@@ -1,17 +1,19 @@
 //! Makes versions of what programs have written. It runs beside the task that owns the file, and tells it how it has ended.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::{
-    AttributeChanges, ClientError, Death, Directory, FileWriter, MoreAttributes, NewAttributes, Refusal,
-    Replace,
+    AttributeChanges, ClientError, Death, Directory, FileReader, FileWriter, MoreAttributes, NewAttributes,
+    Refusal, Replace,
 };
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::UNPUBLISHED;
+use eggs_mount_core::file::draft::Part;
 use eggs_mount_core::file::plan::{Contents, Plan, PlanStep, WINDOW_BYTES};
 use eggs_mount_core::file::publish::{Publication, Version};
 use eggs_mount_core::file::{Event, Newest};
@@ -24,12 +26,13 @@ use tokio::time::sleep;
 
 use crate::backend::errors::{Failure, errno, is_passing};
 use crate::write::shared::{Activity, Shared};
-use crate::write::sources::Sources;
-use crate::write::staging::local;
+use crate::write::sources::{Sources, StoredVersion};
 
 /// Between tries to publish while the cluster is away. The client has tried for long before each.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Changes of a long file that are not published are not worth a copy of more than this.
+/// The memory that a version counts for what it borrows. The writer may copy some of that.
+const BORROWING_BYTES: u64 = 8 << 20;
+/// Without sharing, changes of a long file that are not published are not worth a copy of more than this.
 const BURIED_COPY_MAX: u64 = 64 << 20;
 /// How unfinished contents are called in the dead map if something else has the name.
 const UNFINISHED: &[u8] = b".unfinished";
@@ -67,6 +70,10 @@ impl VersionAttributes {
 pub(super) struct Stream {
     pub writer: FileWriter,
     given: VersionAttributes,
+    /// The writer may borrow.
+    shares: bool,
+    /// The versions that it borrows from. No loan keeps them before it is published.
+    pub lenders: BTreeMap<InodeId, Arc<StoredVersion>>,
     /// It has one of [`Shared::streams`], for which others may wait.
     is_while_written: bool,
     /// Its part of the memory for writers.
@@ -93,11 +100,13 @@ pub(super) struct UploadOutcome {
     pub published_at: Option<Time>,
     /// The stream, if it can be used again.
     pub stream: Option<Stream>,
+    /// The new version, if it has borrowed. It knows from where, which saves the next one requests.
+    pub reader: Option<FileReader>,
 }
 
 impl UploadOutcome {
     pub fn with(event: Event) -> UploadOutcome {
-        UploadOutcome { event, published_at: None, stream: None }
+        UploadOutcome { event, published_at: None, stream: None, reader: None }
     }
 }
 
@@ -123,45 +132,55 @@ impl Upload {
     /// Writes a whole file that has no name yet. `room`: that of a stream. Any other file waits for its own.
     pub async fn write(&self, plan: &Plan, room: Option<OwnedSemaphorePermit>) -> Result<Stream, Failure> {
         let is_while_written = room.is_some();
+        let (directory, name) = self.destination().await?;
+        let shares = directory.shares_contents();
+        let stored = if shares { plan.size().min(plan.staged() + BORROWING_BYTES) } else { plan.size() };
         let room = match room {
             Some(room) => room,
-            None => self.shared.room(plan.size(), &self.moved).await?,
+            None => self.shared.room(stored, &self.moved).await?,
         };
-        let (directory, name) = self.destination().await?;
         let replace = if self.sources.base.inode == UNPUBLISHED { Replace::Refuse } else { Replace::File };
-        let new = directory.make(name).replace(replace).size_hint(plan.size());
+        let new = directory.make(name).replace(replace).size_hint(stored);
         let writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
-        let mut stream = Stream { writer, given: self.given.clone(), is_while_written, _room: room };
+        let mut stream = Stream {
+            writer,
+            given: self.given.clone(),
+            shares,
+            lenders: BTreeMap::new(),
+            is_while_written,
+            _room: room,
+        };
         self.extend(&mut stream, plan).await?;
         Ok(stream)
     }
 
     /// Writes the part of the file that follows what the writer has.
     pub async fn extend(&self, stream: &mut Stream, plan: &Plan) -> Result<(), Failure> {
-        for step in plan.steps() {
+        let Stream { writer, shares, lenders, is_while_written, .. } = stream;
+        let mut note = |_| {
+            self.moved.note();
+            self.shared.streamed.fetch_add(u64::from(*is_while_written), Ordering::Relaxed);
+        };
+        // A window fetches the short ranges in it together, if they must be copied anyway.
+        for step in plan.steps(if *shares { 1 } else { WINDOW_BYTES }) {
             match step {
-                PlanStep::Hole { end } => self.write_zeros(&mut stream.writer, end).await?,
+                PlanStep::Hole { end } => writer.write_zeros(end - writer.written()).await?,
+                PlanStep::Borrow(Part { range, source }) => {
+                    let version = self.sources.version(source.origin)?;
+                    let reader = version.reader().await?;
+                    writer
+                        .write_range(reader, source.at..source.at + (range.end - range.start), &mut note)
+                        .await?;
+                    if *shares {
+                        lenders.insert(version.inode, Arc::clone(version));
+                    }
+                }
                 PlanStep::Bytes(parts) => {
-                    let bytes = self.sources.read(&parts).await?;
-                    stream.writer.write(&bytes).await?;
+                    writer.write(&self.sources.read(&parts, &self.shared.recent).await?).await?;
                 }
             }
-            self.moved.note();
-            self.shared.streamed.fetch_add(u64::from(stream.is_while_written), Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Writes zeros up to `end`.
-    async fn write_zeros(&self, writer: &mut FileWriter, end: u64) -> Result<(), Failure> {
-        let length = end.saturating_sub(writer.written());
-        if length > WINDOW_BYTES {
-            // Long holes are not sent.
-            let hole = self.shared.staging.hole(end).await.map_err(local)?;
-            writer.write_file(hole, &mut |_| self.moved.note()).await?;
-        } else if length > 0 {
-            writer.write(&vec![0; length as usize]).await?;
+            note(0);
         }
         Ok(())
     }
@@ -189,7 +208,7 @@ impl Upload {
         };
         loop {
             let error = match self.finish(&publication.contents, stream.take()).await {
-                Ok(mut written) => match self.link(&mut written, expected).await {
+                Ok(mut written) => match self.link(&mut written, expected, publication.only_grows).await {
                     Ok(ended) => {
                         let is_published = matches!(ended.event, Event::Published(_));
                         let is_left = publication.contents.is_stream() && !is_published;
@@ -242,7 +261,13 @@ impl Upload {
     }
 
     /// Gives a file that was written the name, if that leads to `expected`. It fails if some of what was written is lost.
-    async fn link(&self, written: &mut Stream, expected: InodeId) -> Result<UploadOutcome, ClientError> {
+    async fn link(
+        &self,
+        written: &mut Stream,
+        expected: InodeId,
+        only_grows: bool,
+    ) -> Result<UploadOutcome, ClientError> {
+        written.writer.only_appends(only_grows);
         loop {
             // A fence stays when its lock is gone.
             if let Some(fence) = self.shared.locks.fence(&self.place, self.given.more.identity) {
@@ -255,7 +280,12 @@ impl Upload {
                         true => self.shared.changed_at(published.inode).await,
                         false => published.created_at,
                     };
+                    let reader = match written.lenders.is_empty() {
+                        true => None,
+                        false => written.writer.reader(&published).await.ok(),
+                    };
                     return Ok(UploadOutcome {
+                        reader,
                         published_at: Some(at),
                         ..UploadOutcome::with(Event::Published(version))
                     });
@@ -344,7 +374,8 @@ impl Upload {
         self.anchored = None;
         let mut upwards = path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]);
         let buried = loop {
-            if plan.copied() > BURIED_COPY_MAX {
+            let is_long = plan.unchanged() > BURIED_COPY_MAX;
+            if is_long && self.destination().await.is_ok_and(|(there, _)| !there.shares_contents()) {
                 break Err(Failure::Refused(Errno::FBIG));
             }
             let buried = match self.finish(&contents, stream.take()).await {

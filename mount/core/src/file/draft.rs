@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A place in which the shell keeps bytes that no published version has: a staging file, or a version without a name.
+/// A place in which the shell keeps bytes that the base does not have: a staging file, or another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StageId(pub u32);
 
@@ -16,10 +16,19 @@ pub enum Origin {
     /// The version that the drafts change.
     Base,
     Stage(StageId),
+    /// Another version in the cluster: what was streamed and has no name, or the source of a copy.
+    Version(StageId),
     /// The writer that sends new contents to the cluster while they are written. What it has taken cannot be read from it.
     Stream,
     /// Nowhere: these bytes are zeros.
     Zeros,
+}
+
+impl Origin {
+    /// Whether the cluster has the bytes, so that a new version may borrow them.
+    pub fn is_stored(self) -> bool {
+        matches!(self, Origin::Base | Origin::Version(_))
+    }
 }
 
 /// Where the first byte of a range is. The others follow it there.
@@ -143,15 +152,15 @@ impl Draft {
         self.pieces.get(&0).is_some_and(|piece| piece.end == streamed && piece.source == whole)
     }
 
-    /// Whether it changes or cuts off one of the first `end` bytes of what is below.
-    pub fn changes_before(&self, end: u64) -> bool {
-        self.kept < end || self.pieces.range(..end).next().is_some()
-    }
-
     /// Whether it adds to the end of the file, wherever that is, and takes nothing away from any version.
     pub fn only_appends(&self) -> bool {
         let first = self.pieces.first_key_value().map_or(self.below, |(&start, _)| start);
         self.is_appended && !self.is_sized && first >= self.below
+    }
+
+    /// Whether the file begins with all of what is below.
+    pub fn only_grows(&self) -> bool {
+        self.kept >= self.below && self.pieces.range(..self.below).next().is_none()
     }
 
     pub fn uses_stream(&self) -> bool {
@@ -160,7 +169,7 @@ impl Draft {
 
     pub fn stages(&self) -> impl Iterator<Item = StageId> {
         self.pieces.values().filter_map(|piece| match piece.source.origin {
-            Origin::Stage(stage) => Some(stage),
+            Origin::Stage(stage) | Origin::Version(stage) => Some(stage),
             _ => None,
         })
     }
@@ -179,8 +188,9 @@ impl Draft {
         self.change(range, source, appends);
     }
 
-    pub fn zero(&mut self, range: Range<u64>) {
-        self.change(range, Source::ZEROS, false);
+    /// Gives a range zeros, or the bytes of another version.
+    pub fn refer(&mut self, range: Range<u64>, source: Source) {
+        self.change(range, source, false);
     }
 
     fn end_run(&mut self) {
@@ -223,7 +233,7 @@ impl Draft {
         // Otherwise a program that reads what it writes would have all of the file copied for each write.
         self.end_run();
         for piece in self.pieces.values_mut().filter(|piece| piece.source.origin == Origin::Stream) {
-            piece.source.origin = Origin::Stage(stage);
+            piece.source.origin = Origin::Version(stage);
         }
     }
 

@@ -115,6 +115,8 @@ struct Handle {
     has_changes: bool,
     /// A descriptor of it was closed, and another one stayed.
     was_closed: bool,
+    /// As far as is known, its last descriptor was closed. A mapping may be left.
+    is_closed: bool,
     /// It was opened by a shell, or by another program, for the output of the one that writes.
     is_redirected: bool,
     /// The last process that closed a descriptor of it did so because of a signal.
@@ -158,6 +160,7 @@ impl Handles {
             has_written: false,
             has_changes: opener.creates,
             was_closed: false,
+            is_closed: false,
             is_redirected: false,
             end: None,
         };
@@ -172,11 +175,19 @@ impl Handles {
         self.guard = self.guard.max(guard);
     }
 
-    /// `fcntl` can set and clear `O_APPEND` at any time.
-    pub fn set_appends(&mut self, id: HandleId, appends: bool) {
+    pub fn is_guarded(&self) -> bool {
+        self.guard != Guard::None
+    }
+
+    /// A descriptor of the handle was written to. `fcntl` can set and clear `O_APPEND` at any time.
+    pub fn wrote(&mut self, id: HandleId, appends: bool) {
         if let Some(handle) = self.open.get_mut(&id) {
-            handle.opener.appends = appends;
+            (handle.opener.appends, handle.is_closed) = (appends, false);
         }
+    }
+
+    pub fn is_closed(&self, id: HandleId) -> bool {
+        self.open.get(&id).is_some_and(|handle| handle.is_closed)
     }
 
     pub fn have_writers(&self) -> bool {
@@ -247,7 +258,7 @@ impl Handles {
     /// A close about which nothing had to be found out.
     pub fn close_unseen(&mut self, id: HandleId) -> Close {
         if let Some(handle) = self.open.get_mut(&id) {
-            (handle.was_closed, handle.end) = (true, None);
+            (handle.was_closed, handle.is_closed, handle.end) = (true, true, None);
         }
         Close::Later
     }
@@ -272,6 +283,7 @@ impl Handles {
             Closer::Living { has_another: true, .. } if redirects || was_closed => false,
             Closer::Living { opener_has_it, .. } => !opener_has_it,
         };
+        handle.is_closed = is_last;
         match is_last && self.want_publication() {
             true => Close::Publish,
             false => Close::Later,

@@ -13,26 +13,29 @@
 //! [`Event::Published`], [`Event::Changed`], [`Event::Refused`] or [`Event::StreamLost`].
 //!
 //! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in which steps),
-//! [`handles`] (what a close means), `waiters` (who waits for a version).
+//! [`handles`] (what a close means), [`pace`] (what is shown before its close), `waiters` (who waits for a version).
 //!
 //! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `mount/core/tests/mount/file.rs` checks them.
 //!
-//! Not here yet: spans that versions share ([`plan`]), and files whose directory this mount holds. Under a hold, a close will be
+//! Not here yet: files whose directory this mount holds. Under a hold, a close will be
 //! answered before the publication; that is an answer to [`Event::Flushed`] in [`FileCore::step`] that does not wait.
 
 pub mod draft;
+mod events;
 pub mod handles;
+pub mod pace;
 pub mod plan;
 pub mod publish;
 mod waiters;
 
 use std::ops::Range;
-use std::time::Duration;
 
-use self::draft::{Part, Source, StageId};
+use self::draft::{Origin, Part, Source, StageId};
+pub use self::events::{Destination, Event, Newest, Output, WriteKind};
 use self::handles::{Close, Closer, Guard, Handles, Left, Look, Opener};
+use self::pace::{Pace, Shape};
 use self::plan::{Contents, Plan};
-use self::publish::{Layers, Publication, Streams, Target, Unready, Version};
+use self::publish::{Layers, Streams, Target, Unready, Version};
 use self::waiters::Waiters;
 use crate::errno::Errno;
 use crate::request::{HandleId, RequestId};
@@ -53,108 +56,6 @@ pub struct Rules {
     pub whole_files: bool,
 }
 
-/// How a program writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteKind {
-    AtOffset,
-    /// The bytes go to the end of the file, wherever that is when they are published.
-    Append,
-    /// They were changed in mapped memory, and stay where they are, whatever the flags of the handle say.
-    Page,
-}
-
-/// Where the bytes of a write go ([`FileCore::place`]).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination {
-    pub range: Range<u64>,
-    pub target: Target,
-    pub kind: WriteKind,
-}
-
-/// What the name of a file leads to, if that is not what was expected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Newest {
-    pub version: Version,
-    /// It is a version of the same file, and not another file.
-    pub is_same_file: bool,
-}
-
-/// What has happened. Requests are answered by an [`Output::Reply`] each.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// A program has the file open, for reading too.
-    Opened { handle: HandleId, opener: Opener },
-    /// The bytes are where [`FileCore::place`] said.
-    Wrote { handle: HandleId, to: Destination },
-    /// The file was cut or made longer, as [`FileCore::prepare_resize`] allowed.
-    Resized { handle: Option<HandleId>, size: u64 },
-    /// These bytes are zeros now, as [`FileCore::prepare_hole`] allowed. A range that goes beyond its end makes the file longer.
-    Zeroed { handle: HandleId, range: Range<u64> },
-    /// A descriptor was closed. `closer` is what was found out, if [`FileCore::look`] asked for it.
-    Flushed { request: RequestId, handle: HandleId, closer: Option<Closer> },
-    /// Somebody asks for what was written so far to be published.
-    Synced { request: RequestId },
-    /// The same before a lock goes to another host. What killed writers have left half-way stays unpublished.
-    HandedOver { request: RequestId },
-    /// The changes so far were made under a lock that has lapsed. They are given up when the publication under way has ended.
-    LockLost,
-    /// A file of [`FileCore::unnamed`] gets a name by its first publication. If that is refused, it has none again.
-    Named { request: RequestId },
-    /// The last descriptor of a handle is gone, which is reported once. The answer comes when what it left is published, or was given
-    /// up.
-    Released { request: RequestId, handle: HandleId },
-    /// A request that waits was answered with an error, because nothing has moved for too long. What it waits for goes on.
-    GaveUp { request: RequestId },
-    /// While a release waits, nothing has moved for the whole grace time. If another mount has saved the file since, the publication under
-    /// way does not replace that, unless a program still waits for it.
-    Delayed,
-    /// The mount has ended. Programs that have not closed the file yet cannot finish it. A release of each handle follows.
-    CutOff,
-    /// It is time to show others how logs have grown. `since`: the end of the last publication, or the beginning.
-    LogsDue { since: Duration },
-    /// The name is about to be changed. The answer comes when nothing is on its way to it. Nothing will be until
-    /// [`Event::Resumed`].
-    Paused { request: RequestId },
-    /// The name was changed, or was not. `is_named`: the file still has one.
-    Resumed { is_named: bool },
-    /// A newer version of the same file was seen.
-    Seen(Version),
-    /// The publication under way has ended with this version.
-    Published(Version),
-    /// The publication under way was refused, as the name leads to something else: to nothing, or to this.
-    Changed(Option<Newest>),
-    /// The publication under way was refused for another reason.
-    Refused(Errno),
-    /// All that was streamed is in this stage.
-    Settled(StageId),
-    /// The writer of the stream has failed, perhaps while it published. What it had is gone.
-    StreamLost(Errno),
-}
-
-/// What the shell does.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
-    /// Answers a request.
-    Reply { request: RequestId, result: Result<(), Errno> },
-    /// Makes a version and gives it the name. The writer of a stream that is refused is used again.
-    Publish(Publication),
-    /// Puts all that was streamed into this stage. Its end is [`Event::Settled`] or [`Event::StreamLost`].
-    Settle(StageId),
-    /// Removes the name, if it leads to the last published version. The program that made the file was killed before it had
-    /// written it.
-    Remove,
-    /// Puts what will not be published where it can be undeleted, if that works.
-    Bury(Contents),
-    /// Gives up the writer of the stream.
-    Abandon,
-    /// Frees a stage: nothing in it is needed any more.
-    Forget(StageId),
-    /// Makes the kernel forget the file's contents: other bytes have changed than those that were written here.
-    Reread,
-    /// Logs that changes will never be published. Programs that wait are answered.
-    Lost(Errno),
-}
-
 /// What has become of the file's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Name {
@@ -171,6 +72,7 @@ pub struct FileCore {
     rules: Rules,
     layers: Layers,
     handles: Handles,
+    pace: Pace,
     waiters: Waiters,
     /// Those that wait for the name to be left alone.
     pausing: Vec<RequestId>,
@@ -201,6 +103,7 @@ impl FileCore {
             rules,
             layers: Layers::new(base),
             handles,
+            pace: Pace::default(),
             waiters: Waiters::default(),
             pausing: Vec::new(),
             pauses: 0,
@@ -293,6 +196,17 @@ impl FileCore {
         }
     }
 
+    /// Whether bytes can be made those of another version at once. Returns a stage for a version that has none yet.
+    pub fn prepare_borrow(&self, range: &Range<u64>) -> Result<StageId, Unready> {
+        self.prepare_hole(range)?;
+        self.layers.prepare_borrow(range.start)
+    }
+
+    /// Whether pages of a handle come from a mapping after which no close will publish them.
+    pub fn is_only_mapped(&self, handle: HandleId) -> bool {
+        self.handles.is_closed(handle) && !self.handles.is_guarded() && self.is_named()
+    }
+
     /// Who opened a handle.
     pub fn opener(&self, handle: HandleId) -> Option<Opener> {
         self.handles.opener(handle)
@@ -330,25 +244,12 @@ impl FileCore {
                     self.layers.touch();
                 }
             }
-            Event::Wrote { handle, to } => {
-                let appends = to.kind == WriteKind::Append;
-                self.layers.write(to.range, to.target, appends);
-                self.changed(Some(handle), true);
-                match to.kind {
-                    WriteKind::Page => self.handles.page_changed(),
-                    WriteKind::AtOffset | WriteKind::Append => self.handles.set_appends(handle, appends),
-                }
-                if to.target == Target::NewStream {
-                    self.forget(outputs);
-                }
+            Event::Wrote { handle, to, shape } => self.wrote(handle, to, shape, outputs),
+            Event::Borrowed { handle, range, stage, at } => {
+                self.refer(handle, range, Source { origin: Origin::Version(stage), at });
             }
             Event::Resized { handle, size } => self.resize(handle, size, outputs),
-            Event::Zeroed { handle, range } => {
-                if !range.is_empty() {
-                    self.layers.zero(range);
-                    self.changed(Some(handle), true);
-                }
-            }
+            Event::Zeroed { handle, range } => self.refer(handle, range, Source::ZEROS),
             Event::Flushed { request, handle, closer } => self.flush(request, handle, closer, outputs),
             Event::Synced { request } => self.wait(request, true, outputs),
             Event::HandedOver { request } => self.hand_over(request, outputs),
@@ -366,9 +267,8 @@ impl FileCore {
                 }
             }
             Event::CutOff => self.handles.cut_off(),
-            Event::LogsDue { since } => {
-                let is_log = self.size() > 0 && self.handles.have_only_appended(self.layers.only_append());
-                self.is_due |= self.layers.is_changed() && is_log && self.layers.is_worth_a_copy(since);
+            Event::LogsDue { since, shares } => {
+                self.is_due |= self.end_round() && (shares || self.layers.is_worth_a_copy(since));
             }
             Event::Paused { request } => {
                 self.pauses += 1;
@@ -408,6 +308,35 @@ impl FileCore {
         }
     }
 
+    fn wrote(&mut self, handle: HandleId, to: Destination, shape: Shape, outputs: &mut Vec<Output>) {
+        let appends = to.kind == WriteKind::Append;
+        self.pace.wrote(to.range.end - to.range.start, shape, to.range.start == self.size());
+        self.layers.write(to.range, to.target, appends);
+        self.changed(Some(handle), true);
+        match to.kind {
+            WriteKind::Page => self.handles.page_changed(),
+            WriteKind::AtOffset | WriteKind::Append => self.handles.wrote(handle, appends),
+        }
+        if to.target == Target::NewStream {
+            self.forget(outputs);
+        }
+    }
+
+    fn refer(&mut self, handle: HandleId, range: Range<u64>, source: Source) {
+        if !range.is_empty() {
+            self.pace.wrote(range.end - range.start, Shape::Bulk, range.start == self.size());
+            self.layers.refer(range, source);
+            self.changed(Some(handle), true);
+        }
+    }
+
+    /// Returns whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the output of a program.
+    fn end_round(&mut self) -> bool {
+        let is_output = self.pace.end_round(self.handles.is_guarded()) && !self.rules.whole_files;
+        let is_log = is_output || self.handles.have_only_appended(self.layers.only_append());
+        is_log && self.size() > 0 && self.layers.is_changed() && self.handles.want_publication()
+    }
+
     fn changed(&mut self, handle: Option<HandleId>, has_written: bool) {
         self.handles.changed(handle, has_written);
         self.refused = None;
@@ -422,7 +351,9 @@ impl FileCore {
             outputs.push(Output::Abandon);
         }
         self.changed(handle, false);
+        self.pace.patched();
         if size == 0 {
+            self.pace = Pace::default();
             self.forget(outputs);
         }
     }
@@ -555,6 +486,7 @@ impl FileCore {
         }
         (self.is_due, self.is_new) = (false, false);
         self.layers.seal();
+        self.pace.sealed();
         self.handles.sealed();
         self.publish(outputs);
         self.layers.under_way().is_none()

@@ -1,14 +1,16 @@
-//! How a draft becomes a version: steps for a writer, in the order of the file, each with a bounded number of bytes.
+//! How a draft becomes a version: steps for a writer, in the order of the file, each with a bounded number of bytes in memory.
 //!
-//! What is unchanged is read from the base and written again. When versions can share spans, whole spans of the base will be steps
-//! of their own here.
+//! Holes and what the cluster has already are steps of their own, so that a change costs what was changed.
 
 use std::ops::Range;
 
-use super::draft::{Origin, Part, Source};
+use super::draft::{Origin, Part};
 
 /// Bytes that are put together in memory at once.
 pub const WINDOW_BYTES: u64 = 4 << 20;
+
+/// Fewer zeros than a page are written like other bytes.
+const HOLE_BYTES_MIN: u64 = 4096;
 
 /// What a new version is made of.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,10 +35,23 @@ pub struct Plan {
 /// What a writer does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanStep {
-    /// Writes zeros up to this offset. There are more of them than fit a window.
+    /// Leaves a hole up to this offset.
     Hole { end: u64 },
+    /// Takes a range of a version that the cluster has. The writer copies it if it cannot borrow it.
+    Borrow(Part),
     /// Writes these parts, at most [`WINDOW_BYTES`] together.
     Bytes(Vec<Part>),
+}
+
+impl PlanStep {
+    /// The offset in the file at which the next step begins.
+    pub fn end(&self) -> u64 {
+        match self {
+            PlanStep::Hole { end } => *end,
+            PlanStep::Borrow(part) => part.range.end,
+            PlanStep::Bytes(parts) => parts.last().map_or(0, |part| part.range.end),
+        }
+    }
 }
 
 #[doc(hidden)]
@@ -60,14 +75,24 @@ impl Plan {
         self.parts.last().map_or(0, |part| part.range.end)
     }
 
-    /// Bytes that are read from the base only to be written again.
-    pub fn copied(&self) -> u64 {
-        let copied = self.parts.iter().filter(|part| part.source.origin == Origin::Base);
-        copied.map(|part| part.range.end - part.range.start).sum()
+    /// Bytes that it takes from the base.
+    pub fn unchanged(&self) -> u64 {
+        self.bytes_of(|origin| origin == Origin::Base)
     }
 
-    pub fn steps(&self) -> Steps<'_> {
-        Steps { parts: &self.parts, at: self.parts.first().map_or(0, |part| part.range.start) }
+    /// Bytes that only this host has.
+    pub fn staged(&self) -> u64 {
+        self.bytes_of(|origin| matches!(origin, Origin::Stage(_)))
+    }
+
+    fn bytes_of(&self, counts: impl Fn(Origin) -> bool) -> u64 {
+        let parts = self.parts.iter().filter(|part| counts(part.source.origin));
+        parts.map(|part| part.range.end - part.range.start).sum()
+    }
+
+    /// Ranges of versions that are shorter than `borrowed_min` are read, and written with their neighbours.
+    pub fn steps(&self, borrowed_min: u64) -> Steps<'_> {
+        Steps { parts: &self.parts, at: self.parts.first().map_or(0, |part| part.range.start), borrowed_min }
     }
 }
 
@@ -77,6 +102,21 @@ pub struct Steps<'a> {
     /// Those that are not done; the first one may be done in part.
     parts: &'a [Part],
     at: u64,
+    borrowed_min: u64,
+}
+
+impl Steps<'_> {
+    /// The step of a part that needs no window.
+    fn own_step(&self, part: &Part) -> Option<PlanStep> {
+        let length = part.range.end - part.range.start;
+        match part.source.origin {
+            Origin::Zeros if length >= HOLE_BYTES_MIN => Some(PlanStep::Hole { end: part.range.end }),
+            origin if origin.is_stored() && length >= self.borrowed_min => {
+                Some(PlanStep::Borrow(part.clone()))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl Iterator for Steps<'_> {
@@ -84,14 +124,14 @@ impl Iterator for Steps<'_> {
 
     fn next(&mut self) -> Option<PlanStep> {
         let (first, rest) = self.parts.split_first()?;
-        if is_hole(first, self.at) {
+        if let Some(step) = self.own_step(first) {
             (self.parts, self.at) = (rest, first.range.end);
-            return Some(PlanStep::Hole { end: self.at });
+            return Some(step);
         }
         let end = self.at.saturating_add(WINDOW_BYTES);
         let mut window = Vec::new();
         while let Some((part, rest)) = self.parts.split_first() {
-            if self.at == end || is_hole(part, self.at) {
+            if self.at == end || self.own_step(part).is_some() {
                 break;
             }
             let range = self.at..part.range.end.min(end);
@@ -103,10 +143,6 @@ impl Iterator for Steps<'_> {
         }
         Some(PlanStep::Bytes(window))
     }
-}
-
-fn is_hole(part: &Part, at: u64) -> bool {
-    part.source == Source::ZEROS && part.range.end - at > WINDOW_BYTES
 }
 
 /// What must be read for parts that are put together in memory. Parts that are near each other at their origin are read together
@@ -129,7 +165,7 @@ pub fn fetches(parts: &[Part]) -> Vec<Fetch> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::draft::StageId;
+    use super::super::draft::{Source, StageId};
     use super::*;
 
     fn part(range: Range<u64>, origin: Origin, at: u64) -> Part {
@@ -147,8 +183,8 @@ mod tests {
             part(long..long + 1, stage, 7),
         ];
         let plan = Plan::new(parts);
-        assert_eq!((plan.size(), plan.copied()), (long + 1, WINDOW_BYTES - 5));
-        let steps: Vec<PlanStep> = plan.steps().collect();
+        assert_eq!((plan.size(), plan.unchanged(), plan.staged()), (long + 1, WINDOW_BYTES - 5, 11));
+        let steps: Vec<PlanStep> = plan.steps(WINDOW_BYTES).collect();
         let expected = [
             PlanStep::Bytes(vec![part(0..10, stage, 0), part(10..WINDOW_BYTES, Origin::Base, 10)]),
             PlanStep::Bytes(vec![part(WINDOW_BYTES..WINDOW_BYTES + 5, Origin::Base, WINDOW_BYTES)]),
@@ -156,7 +192,11 @@ mod tests {
             PlanStep::Bytes(vec![part(long..long + 1, stage, 7)]),
         ];
         assert_eq!(steps, expected);
-        assert_eq!(Plan::new(Vec::new()).steps().count(), 0);
+        assert_eq!(
+            plan.steps(1).nth(1),
+            Some(PlanStep::Borrow(part(10..WINDOW_BYTES + 5, Origin::Base, 10)))
+        );
+        assert_eq!(Plan::new(Vec::new()).steps(1).count(), 0);
     }
 
     #[test]

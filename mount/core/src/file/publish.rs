@@ -15,8 +15,8 @@ use super::draft::{Draft, Origin, Part, Source, StageId, parts};
 use super::plan::{Contents, Plan};
 use crate::errno::Errno;
 
-/// Each publication of a log copies all of it, and the version before takes room for as long as the past is kept. So a log that grows
-/// slowly is copied no faster than this on average, and no more often.
+/// Without sharing, each publication of a log copies all of it, and the version before takes room for as long as the past is kept. So a log
+/// that grows slowly is copied no faster than this on average, and no more often.
 const LOG_BYTES_PER_SECOND: u64 = 16 << 10;
 const LOGS_EVERY_MIN: Duration = Duration::from_secs(60);
 
@@ -36,6 +36,8 @@ pub struct Publication {
     pub contents: Contents,
     /// What the name must lead to; `None`: to nothing.
     pub expected: Option<InodeId>,
+    /// The new version begins with all of that one, so programs that read it on other hosts may follow (MT-17).
+    pub only_grows: bool,
 }
 
 /// Where the bytes of a write go.
@@ -103,6 +105,8 @@ pub(crate) struct Layers {
     streamed: u64,
     /// They are not how the file begins any more, so the stream can only be settled.
     is_stream_stale: bool,
+    /// Its publication was refused. The writer can try that again, but takes no more bytes.
+    is_stream_ended: bool,
     /// Where the draft's bytes go. In this stage, and only there, every byte is at the offset it has in the file.
     stage: StageId,
     unused: StageId,
@@ -123,6 +127,7 @@ impl Layers {
             stream: Stream::None,
             streamed: 0,
             is_stream_stale: false,
+            is_stream_ended: false,
             stage: StageId(0),
             unused: StageId(1),
             stages: BTreeSet::new(),
@@ -228,7 +233,7 @@ impl Layers {
     pub fn prepare_change(&self, start: u64) -> Result<(), Unready> {
         match self.stream {
             Stream::Lost(errno) => Err(Unready::Failed(errno)),
-            Stream::Open if self.is_stream_stale || start < self.streamed => {
+            Stream::Open if self.is_stream_stale || self.is_stream_ended || start < self.streamed => {
                 Err(Unready::Settle(self.unused))
             }
             Stream::None | Stream::Open | Stream::Sealed => Ok(()),
@@ -247,6 +252,7 @@ impl Layers {
         self.draft.write(range, source, appends);
         if target == Target::NewStream {
             (self.stream, self.streamed, self.is_stream_stale) = (Stream::Open, 0, false);
+            self.is_stream_ended = false;
         }
         if origin == Origin::Stream {
             self.draft.streamed(self.streamed..end);
@@ -264,8 +270,18 @@ impl Layers {
         is_abandoned
     }
 
-    pub fn zero(&mut self, range: Range<u64>) {
-        self.draft.zero(range);
+    /// Whether a range from `start` on can refer to another version. Returns a stage for a version that has none yet.
+    pub fn prepare_borrow(&self, start: u64) -> Result<StageId, Unready> {
+        self.target(start, Streams::None, 0).map(|_| self.unused)
+    }
+
+    /// Gives a range zeros, or the bytes of another version.
+    pub fn refer(&mut self, range: Range<u64>, source: Source) {
+        if let Origin::Version(stage) = source.origin {
+            self.unused = self.unused.max(StageId(stage.0 + 1));
+            self.stages.insert(stage);
+        }
+        self.draft.refer(range, source);
     }
 
     /// What was streamed is in this stage now.
@@ -301,7 +317,7 @@ impl Layers {
         let draft = &self.sealed.as_ref()?.draft;
         let contents = self.contents(draft);
         let expected = self.base.map(|base| base.inode);
-        Some(contents.map(|contents| Publication { contents, expected }))
+        Some(contents.map(|contents| Publication { contents, expected, only_grows: draft.only_grows() }))
     }
 
     fn contents(&self, draft: &Draft) -> Result<Contents, Unready> {
@@ -359,7 +375,8 @@ impl Layers {
     pub fn reopen(&mut self) {
         let Some(sealed) = self.sealed.take() else { return };
         let newer = std::mem::replace(&mut self.draft, Draft::on(0));
-        self.is_stream_stale |= sealed.draft.size() != self.streamed || newer.changes_before(self.streamed);
+        self.is_stream_stale |= sealed.draft.size() != self.streamed || !newer.is_blank();
+        self.is_stream_ended = true;
         self.draft = sealed.draft.then(newer);
         if self.stream == Stream::Sealed {
             self.stream = Stream::Open;

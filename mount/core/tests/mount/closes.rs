@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use eggs_mount_core::file::handles::{Closer, Opener};
+use eggs_mount_core::file::pace::Shape;
 use eggs_mount_core::file::plan::Contents;
 use eggs_mount_core::file::publish::Version;
 use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules, WriteKind};
@@ -41,7 +42,7 @@ fn written(size: u64, appends: bool) -> FileCore {
     let opener = Opener { thread: 7, writes: true, appends, ..Opener::default() };
     quietly(&mut core, Event::Opened { handle: FILE, opener });
     let to = core.place(0, 5, if appends { WriteKind::Append } else { WriteKind::AtOffset }).unwrap();
-    quietly(&mut core, Event::Wrote { handle: FILE, to });
+    quietly(&mut core, Event::Wrote { handle: FILE, to, shape: Shape::Record });
     core
 }
 
@@ -70,7 +71,7 @@ fn a_close_does_not_publish_what_another_program_still_writes() {
         assert!(core.step(Event::Opened { handle, opener }).is_empty());
     }
     let to = core.place(0, 5, WriteKind::AtOffset).unwrap();
-    assert!(core.step(Event::Wrote { handle: writer, to }).is_empty());
+    assert!(core.step(Event::Wrote { handle: writer, to, shape: Shape::Record }).is_empty());
     let mut flush = |handle, n| {
         let (request, closer) = (RequestId(n), Some(Closer::DONE));
         core.step(Event::Flushed { request, handle, closer })
@@ -153,7 +154,7 @@ fn logs_are_published_as_often_as_they_are_worth_a_copy() {
         (1024 * MIB, 18 * HOUR, false),
         (1024 * MIB, 19 * HOUR, true),
     ] {
-        let due = Event::LogsDue { since: Duration::from_secs(since) };
+        let due = Event::LogsDue { since: Duration::from_secs(since), shares: false };
         let mut core = written(size, true);
         assert_eq!(publishes(&core.step(due.clone())), is_due, "{size} bytes after {since} s");
         // Nothing else is published before its close.
@@ -164,7 +165,7 @@ fn logs_are_published_as_often_as_they_are_worth_a_copy() {
 #[test]
 fn a_log_that_was_refused_is_tried_again() {
     let mut core = written(1000, true);
-    let due = |since| Event::LogsDue { since: Duration::from_secs(since) };
+    let due = |since| Event::LogsDue { since: Duration::from_secs(since), shares: false };
     assert!(publishes(&core.step(due(60))));
     quietly(&mut core, Event::Refused(Errno::NOSPC));
     quietly(&mut core, due(5));
@@ -184,7 +185,7 @@ fn emptied(size: Option<u64>, rules: Rules) -> FileCore {
 
 fn write(core: &mut FileCore) {
     let to = core.place(core.size(), 5, WriteKind::AtOffset).unwrap();
-    quietly(core, Event::Wrote { handle: FILE, to });
+    quietly(core, Event::Wrote { handle: FILE, to, shape: Shape::Record });
 }
 
 #[test]
@@ -250,12 +251,76 @@ fn a_file_without_a_name_is_published_only_when_it_gets_one_that_is_free() {
     let opener = Opener { thread: 7, writes: true, creates: true, ..Opener::default() };
     quietly(&mut core, Event::Opened { handle: FILE, opener });
     let to = core.place(0, 5, WriteKind::AtOffset).unwrap();
-    quietly(&mut core, Event::Wrote { handle: FILE, to });
+    quietly(&mut core, Event::Wrote { handle: FILE, to, shape: Shape::Record });
     let (request, taken) = (RequestId(3), Errno::EXIST);
     for (end, result) in [(Event::Refused(taken), Err(taken)), (Event::Published(version(1, 5)), Ok(()))] {
         assert_eq!(core.step(Event::Synced { request }), [Output::Reply { request, result: Ok(()) }]);
         assert!(publishes(&core.step(Event::Named { request })));
         assert!(core.step(end).contains(&Output::Reply { request, result }));
         assert_eq!((core.is_named(), core.size()), (result.is_ok(), 5));
+    }
+}
+
+const ROUND_ENDS: Event = Event::LogsDue { since: Duration::ZERO, shares: true };
+const LINE: &[u8] = b"epoch 1: loss 0.5\n";
+
+/// Makes the writes of each round at the end of the file. Returns a `+` for each round that ends with a publication, otherwise a `-`.
+fn shown(core: &mut FileCore, rounds: &[&[&[u8]]]) -> String {
+    let mut shown = String::new();
+    for (writes, number) in rounds.iter().zip(2..) {
+        for data in *writes {
+            let to = core.place(core.size(), data.len() as u64, WriteKind::AtOffset).unwrap();
+            quietly(core, Event::Wrote { handle: FILE, to, shape: Shape::of(data) });
+        }
+        shown.push(if publishes(&core.step(ROUND_ENDS)) { '+' } else { '-' });
+        let _ = core.step(Event::Published(version(number, core.size())));
+    }
+    shown
+}
+
+#[test]
+fn output_is_shown_while_it_grows_and_a_copy_is_not() {
+    let text = LINE.repeat(2000);
+    let (buffer, block, packet, record) = (&text[..4096], &text[..16384], &[1; 1448][..], &[1; 60][..]);
+    let new = |rounds: &[&[&[u8]]]| shown(&mut emptied(None, RULES), rounds);
+    assert_eq!(new(&[&[], &[LINE], &[], &[LINE; 20_000]]), "-+-+", "lines");
+    assert_eq!(new(&[&[buffer], &[buffer], &[&text]]), "+++", "buffered output");
+    assert_eq!(new(&[&[record], &[], &[record], &[record]]), "--++", "records");
+    assert_eq!(new(&[&[block; 99], &[LINE]]), "-+", "lines after a burst");
+    assert_eq!(new(&[&[buffer; 99], &[buffer], &[buffer], &[buffer]]), "---+", "buffers after a burst");
+    assert_eq!(new(&[&[buffer; 99], &[buffer], &[], &[], &[]]), "-----", "a copy that stalls");
+    assert_eq!(new(&[&[block, buffer][..]; 5]), "-----", "a slow copy of text");
+    assert_eq!(new(&[&[packet, record][..]; 5]), "-----", "a slow download");
+    assert!(publishes(&written(1024 * MIB, true).step(ROUND_ENDS)), "a log of any size");
+    assert_eq!(shown(&mut written(9, false), &[&[LINE], &[LINE]]), "--", "a change in place");
+}
+
+#[test]
+fn output_replaces_older_contents_only_if_it_keeps_growing() {
+    assert_eq!(shown(&mut emptied(Some(9), RULES), &[&[LINE], &[], &[LINE], &[LINE]]), "--++");
+    for size in [None, Some(9)] {
+        let mut whole = emptied(size, Rules { whole_files: true, ..RULES });
+        assert_eq!(shown(&mut whole, &[&[LINE], &[LINE]]), "--");
+    }
+    // Neither a round nor a lock publishes what a killed writer has left.
+    let mut core = emptied(Some(9), RULES);
+    assert_eq!(shown(&mut core, &[&[LINE]]), "-");
+    write(&mut core);
+    assert!(!publishes(&close(&mut core, CLOSE, KILLED)));
+    quietly(&mut core, ROUND_ENDS);
+    assert!(!publishes(&core.step(Event::HandedOver { request: RequestId(3) })));
+}
+
+#[test]
+fn changes_under_a_lost_lock_are_never_published() {
+    assert!(buries(&written(9, false).step(Event::LockLost)));
+    for end in [changed(true), Event::Refused(Errno::IO), Event::Published(version(2, 9))] {
+        let mut core = closed(false);
+        write(&mut core);
+        quietly(&mut core, Event::Synced { request: RequestId(3) });
+        quietly(&mut core, Event::LockLost);
+        let outputs = core.step(end);
+        assert!(buries(&outputs) && !publishes(&outputs) && !core.is_changed(), "{outputs:?}");
+        assert!(outputs.contains(&Output::Reply { request: RequestId(3), result: Err(Errno::IO) }));
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use eggs_mount_core::file::draft::{Origin, Part, StageId};
 use eggs_mount_core::file::handles::{Closer, Look, Opener};
+use eggs_mount_core::file::pace::Shape;
 use eggs_mount_core::file::plan::{Contents, Plan, PlanStep};
 use eggs_mount_core::file::publish::{Publication, Streams, Target, Unready, Version};
 use eggs_mount_core::file::{Event, FileCore, Newest, Output, Rules, WriteKind};
@@ -17,6 +18,7 @@ use eggs_proto::{InodeId, InodeType, ShardId};
 const STREAM_AFTER: u64 = 8;
 /// Offsets are below this, so that changes often meet.
 const OFFSETS: u64 = 40;
+const BORROWED_MIN: u64 = 4;
 const STEPS: usize = 80;
 
 /// SplitMix64 (Steele, Lea, Flood, 2014).
@@ -160,6 +162,8 @@ struct Mount {
     core: FileCore,
     stages: BTreeMap<StageId, Vec<Option<u8>>>,
     stream: Option<Vec<u8>>,
+    /// The writer of the stream was asked to publish, so it takes no more bytes.
+    has_ended_stream: bool,
     /// The writer of the stream has failed.
     has_lost_stream: bool,
     publication: Option<Publication>,
@@ -197,6 +201,7 @@ impl Mount {
             written: 0,
             stages: BTreeMap::new(),
             stream: None,
+            has_ended_stream: false,
             has_lost_stream: false,
             publication: None,
             sealed: None,
@@ -227,7 +232,7 @@ impl Mount {
             match part.source.origin {
                 Origin::Base => bytes.extend(&base[at..at + length]),
                 Origin::Zeros => bytes.resize(bytes.len() + length, 0),
-                Origin::Stage(stage) => {
+                Origin::Stage(stage) | Origin::Version(stage) => {
                     let stored = &self.stage(stage)[at..at + length];
                     bytes.extend(stored.iter().map(|byte| byte.expect("a byte that nobody has written")));
                 }
@@ -239,9 +244,13 @@ impl Mount {
 
     /// Adds to the beginning of a file what a plan says.
     fn follow(&mut self, cluster: &Cluster, mut contents: Vec<u8>, plan: &Plan) -> Vec<u8> {
-        for step in plan.steps() {
+        for step in plan.steps(BORROWED_MIN) {
             match step {
                 PlanStep::Hole { end } => contents.resize(end as usize, 0),
+                PlanStep::Borrow(part) => {
+                    assert!(part.source.origin.is_stored() && part.range.start == contents.len() as u64);
+                    contents.extend(self.bytes(cluster, &[part]));
+                }
                 PlanStep::Bytes(parts) => {
                     assert_eq!(parts[0].range.start, contents.len() as u64);
                     contents.extend(self.bytes(cluster, &parts));
@@ -372,6 +381,7 @@ impl Mount {
                 }
             }
             target => {
+                assert!(!std::mem::take(&mut self.has_ended_stream) || target == Target::NewStream);
                 let stream = self.stream.take().filter(|_| target == Target::Stream).unwrap_or_default();
                 let from = stream.len();
                 let gap = self.core.gap(from as u64, to.range.start).expect("it was not streamed yet");
@@ -391,7 +401,8 @@ impl Mount {
         self.handles[n].has_written = true;
         let at = (!handle.opener.appends).then_some(offset);
         self.made(handle.id, Change::Write { at, bytes });
-        self.step(Event::Wrote { handle: handle.id, to });
+        let shape = [Shape::Lines, Shape::Text, Shape::Record, Shape::Bulk][start % 4];
+        self.step(Event::Wrote { handle: handle.id, to, shape });
     }
 
     /// What the unsealed changes are made to.
@@ -425,6 +436,21 @@ impl Mount {
         let handle = self.handles[n].id;
         self.made(handle, Change::Write { at: Some(start), bytes: vec![0; length as usize] });
         self.step(Event::Zeroed { handle, range });
+    }
+
+    /// Copies from the middle of another version.
+    fn borrow(&mut self, n: usize, start: u64, length: u64) {
+        let (range, at) = (start..start + length, self.made % 5);
+        let Some(stage) = self.ask(|core| core.prepare_borrow(&range)) else { return };
+        let version: Vec<u8> = (0..20).map(|n| (self.made + n) as u8).collect();
+        *self.stage(stage) = version.iter().copied().map(Some).collect();
+        self.handles[n].has_written = true;
+        let handle = self.handles[n].id;
+        self.made(
+            handle,
+            Change::Write { at: Some(start), bytes: version[at..][..length as usize].to_vec() },
+        );
+        self.step(Event::Borrowed { handle, range, stage, at: at as u64 });
     }
 
     fn flush(&mut self, n: usize, closer: Closer) {
@@ -493,14 +519,14 @@ impl Mount {
     fn publish(&mut self, cluster: &mut Cluster, is_refused: bool) {
         let Some(publication) = self.publication.take() else { return };
         if let Contents::Stream(rest) = &publication.contents {
+            assert!(!std::mem::replace(&mut self.has_ended_stream, true) || rest.size() == 0);
             let stream = self.stream.take().expect("no stream");
             self.stream = Some(self.follow(cluster, stream, rest));
         }
         if is_refused {
             self.reopen();
-            self.has_lost_stream = publication.contents.is_stream() && self.asked.is_multiple_of(2);
-            if self.has_lost_stream {
-                self.stream = None;
+            if publication.contents.is_stream() && self.asked.is_multiple_of(2) {
+                (self.stream, self.has_lost_stream) = (None, true);
                 return self.step(Event::StreamLost(Errno::IO));
             }
             return self.step(Event::Refused(Errno::NOSPC));
@@ -515,6 +541,12 @@ impl Mount {
         };
         let sealed = self.sealed.take().expect("nothing was sealed");
         assert_eq!(contents, replay(cluster.contents(cluster.name), &sealed), "MT-5: {sealed:?}");
+        assert!(
+            !publication.only_grows || contents.starts_with(&cluster.contents(cluster.name)),
+            "MT-17: {sealed:?}"
+        );
+        let appends = |made: &Made| matches!(made.change, Change::Write { at: None, .. });
+        assert!(publication.only_grows || !sealed.iter().all(appends), "readers would not follow {sealed:?}");
         let file = cluster.file(publication.expected);
         let version = match self.bug {
             Some(Bug::SaysPublished) => Version { inode: InodeId::ROOT, size: contents.len() as u64 },
@@ -620,7 +652,7 @@ impl World {
         let n = self.random.below(self.mounts[m].handles.len() as u64) as usize;
         let handle = self.mounts[m].handles[n];
         let (offset, length) = (self.random.below(OFFSETS), 1 + self.random.below(8));
-        match self.random.below(16) {
+        match self.random.below(17) {
             0..=6 if handle.opener.writes => {
                 let byte = b'a' + (self.opened % 26) as u8;
                 // Often in order, so that there are streams.
@@ -650,8 +682,14 @@ impl World {
                 let request = mount.request(Request::Sync(mount.made));
                 mount.step(Event::Synced { request });
             }
-            12 => self.mounts[m].step(Event::LogsDue { since: Duration::from_secs(60 * (length % 2)) }),
+            12 => {
+                let (since, shares) = (Duration::from_secs(60 * (length % 2)), self.random.one_in(2));
+                self.mounts[m].step(Event::LogsDue { since, shares });
+            }
             13 => self.rename_or_unlink(m),
+            14 if handle.opener.writes && self.kind != Kind::Appending => {
+                self.mounts[m].borrow(n, offset, length);
+            }
             _ => {
                 let is_refused = self.random.one_in(6);
                 self.mounts[m].publish(&mut self.cluster, is_refused);

@@ -2,22 +2,24 @@
 //!
 //! New contents of a long file go to the cluster at once, through a stream. A few files may do that at a time, since each takes much
 //! memory. Others are kept on the disk of this host, until half of the room for that is used: the rest is for files that cannot be
-//! streamed. Then they wait for a stream, and so does whatever else is written in order, on top of a version that must be copied for it.
+//! streamed. Then they wait for a stream, and so does whatever else is written in order, on top of a version that may have to be copied for it.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use eggs_mount_core::file::pace::Shape;
 use eggs_mount_core::file::publish::{Streams, Target};
 use eggs_mount_core::file::{Destination, Event, FileCore, WriteKind};
 use eggs_mount_core::{Errno, HandleId};
+use eggs_proto::limits::LENDERS_MAX;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Task, reply};
 use crate::backend::errors::errno;
-use crate::write::file::{Command, Write};
+use crate::write::file::{Borrow, Command, Write};
 use crate::write::staging::local;
 
 /// What a program may do when it is run. A change of the file takes that away.
@@ -88,7 +90,7 @@ impl Task {
             written = self.try_write(&write, Streams::OfAnyRun, None).await;
         }
         match written {
-            Ok(()) => reply(write.answer, Ok(())),
+            Ok(()) => self.answer_write(write),
             // The end of the publication frees its stages, or lets a stream begin.
             Err(Unwritten::Full) if self.publication.is_some() => self.later.push(Command::Write(write)),
             Err(Unwritten::Full) => reply(write.answer, Err(Errno::NOSPC)),
@@ -150,7 +152,7 @@ impl Task {
             self.xattrs.retain(|(name, _)| name != CAPABILITIES);
         }
         self.touch();
-        self.step(Event::Wrote { handle, to }).await;
+        self.step(Event::Wrote { handle, to, shape: Shape::of(data) }).await;
         Ok(())
     }
 
@@ -204,6 +206,24 @@ impl Task {
             self.step(Event::StreamLost(errno)).await;
         }
         written
+    }
+
+    pub(super) async fn borrow(
+        &mut self,
+        Borrow { handle, range, version, at }: Borrow,
+    ) -> Result<(), Errno> {
+        let unused = self.ask(|core| core.prepare_borrow(&range)).await?;
+        let versions = &mut self.sources.versions;
+        let stage = match versions.iter().find(|(_, known)| known.inode == version.inode) {
+            Some((&stage, _)) => stage,
+            None if versions.len() >= LENDERS_MAX => return Err(Errno::OPNOTSUPP),
+            None => unused,
+        };
+        versions.entry(stage).or_insert(version);
+        self.xattrs.retain(|(name, _)| name != CAPABILITIES);
+        self.touch();
+        self.step(Event::Borrowed { handle, range, stage, at }).await;
+        Ok(())
     }
 
     pub(super) async fn resize(&mut self, handle: HandleId, size: u64) -> Result<(), Errno> {

@@ -1,0 +1,56 @@
+//! Publications that no close or fsync asks for: those of output that grows, and of mappings that have outlived their descriptors.
+//!
+//! When such a mapping ends, the kernel sends its changed pages and waits for the answers. The release follows only after the program has
+//! gone on. So the answer to the latest page is held back, and if no other page follows, it is given after the publication.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_mount_core::file::{Event, WriteKind};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::time::sleep;
+
+use super::{Task, reply};
+use crate::write::file::Write;
+
+/// The kernel has sent all changed pages if none comes for this long.
+const PAGES_PAUSE: Duration = Duration::from_millis(5);
+/// The kernel also sends pages while a mapping lasts. Without sharing, only a file up to this size is worth a copy each time.
+const MAPPED_COPY_MAX: u64 = 4 << 20;
+
+/// Ends with whether versions of the file share their contents.
+pub(super) type Timer = BoxFuture<'static, bool>;
+
+impl Task {
+    pub(super) fn timer(&self, time: Duration) -> Timer {
+        let (shared, directory) = (Arc::clone(&self.shared), self.place.directory);
+        let timer = async move {
+            sleep(time).await;
+            shared.directory(directory).await.is_ok_and(|directory| directory.shares_contents())
+        };
+        timer.boxed()
+    }
+
+    /// Answers a write that was made, unless it may be the last page of a mapping.
+    pub(super) fn answer_write(&mut self, write: Write) {
+        // To drop pages, the kernel sends one after the other.
+        let is_dropped = || self.mount.upgrade().is_none_or(|mount| mount.notices.is_dropping(self.node));
+        if write.kind != WriteKind::Page || !self.core.is_only_mapped(write.handle) || is_dropped() {
+            return reply(write.answer, Ok(()));
+        }
+        if let Some(earlier) = self.last_page.replace(write.answer) {
+            reply(earlier, Ok(()));
+        }
+        self.pages_pause = Some(self.timer(PAGES_PAUSE));
+    }
+
+    pub(super) async fn publish_pages(&mut self, shares: bool) {
+        let Some(answer) = self.last_page.take() else { return };
+        if !shares && self.core.size() > MAPPED_COPY_MAX {
+            return reply(answer, Ok(()));
+        }
+        let request = self.expect(answer);
+        self.step(Event::HandedOver { request }).await;
+    }
+}

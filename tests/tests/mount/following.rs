@@ -1,0 +1,132 @@
+//! What another host sees of a file before its writer closes it, and what an open file follows (MT-17).
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use eggs_tests::{TOO_LONG, Up, bytes, can_mount, scratch, until};
+
+use super::writing::script;
+use super::{has, names, two_mounts};
+
+/// Runs a test with the same directory in two mounts.
+fn on_two_hosts(options: &[&str], test: impl FnOnce(&Path, &Path)) {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let [one, other] = two_mounts(up.address(), folder.path(), options);
+    test(one.path(), other.path());
+    other.stop();
+    one.stop();
+    up.stop();
+}
+
+fn append(path: &Path, line: &str) {
+    OpenOptions::new().append(true).create(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+}
+
+/// Reads on as `tail -f` does.
+#[track_caller]
+fn assert_next(mut file: &File, expected: &str) {
+    let mut read = String::new();
+    until(expected, TOO_LONG, || {
+        file.read_to_string(&mut read).unwrap();
+        (read.len() >= expected.len()).then_some(())
+    });
+    assert_eq!(read, expected);
+}
+
+#[test]
+fn an_open_file_follows_growth_and_nothing_else() {
+    on_two_hosts(&["--meta-ttl", "0"], |here, there| {
+        append(&here.join("log"), "first\n");
+        let mut tail = File::open(there.join("log")).unwrap();
+        let number = tail.metadata().unwrap().ino();
+        assert_next(&tail, "first\n");
+        for n in 0..9 {
+            let line = format!("line {n}\n").repeat(1 + 200 * n);
+            append(&here.join("log"), &line);
+            // A listing or an open may meet the new version first.
+            match n % 3 {
+                0 => assert_eq!(names(there), ["log"]),
+                1 => assert!(fs::read_to_string(there.join("log")).unwrap().ends_with(&line)),
+                _ => {}
+            }
+            assert_next(&tail, &line);
+            assert_eq!(fs::metadata(there.join("log")).unwrap().ino(), number);
+        }
+
+        fs::rename(here.join("log"), here.join("log.1")).unwrap();
+        append(&here.join("log"), "another file\n");
+        append(&here.join("log.1"), "rotated\n");
+        assert_next(&tail, "rotated\n");
+
+        let (size, rewritten) = (tail.metadata().unwrap().len(), bytes(200_000, 1));
+        fs::write(here.join("log.1"), &rewritten).unwrap();
+        append(&here.join("log.1"), "more\n");
+        assert_eq!((tail.metadata().unwrap().len(), tail.read(&mut [0]).unwrap()), (size, 0));
+        assert!(fs::read(there.join("log.1")).unwrap().starts_with(&rewritten));
+    });
+}
+
+#[test]
+fn a_log_that_both_hosts_append_to_is_followed() {
+    on_two_hosts(&[], |here, there| {
+        let (here, there) = (here.join("log"), there.join("log"));
+        append(&here, "first\n");
+        let tail = File::open(&there).unwrap();
+        assert_next(&tail, "first\n");
+        for _ in 0..2 {
+            append(&here, "far\n");
+            append(&there, "near\n");
+            assert_next(&tail, "far\nnear\n");
+            append(&here, "far again\n");
+            assert_next(&tail, "far again\n");
+        }
+    });
+}
+
+#[test]
+fn output_is_shown_while_it_grows_and_a_copy_is_not() {
+    on_two_hosts(&[], |here, there| {
+        let long = "an earlier line\n".repeat(200_000);
+        fs::write(here.join("long"), &long).unwrap();
+        let mut copy = File::create(here.join("copy")).unwrap();
+        let logs = [File::create(here.join("new")), OpenOptions::new().append(true).open(here.join("long"))]
+            .map(Result::unwrap);
+        let tails = ["new", "long"].map(|name| File::open(there.join(name)).unwrap());
+        assert_next(&tails[1], &long);
+        for line in ["epoch 1\n", "epoch 2\n"] {
+            copy.write_all(&long.as_bytes()[..32 << 10]).unwrap();
+            logs.iter().for_each(|mut log| log.write_all(line.as_bytes()).unwrap());
+            tails.iter().for_each(|tail| assert_next(tail, line));
+        }
+        assert!(fs::read(there.join("copy")).unwrap().is_empty());
+        drop(copy);
+        assert_eq!(fs::read(there.join("copy")).unwrap().len(), 64 << 10);
+    });
+}
+
+#[test]
+fn a_mapping_is_stored_when_its_program_has_ended() {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    if version < vec![6, 16] {
+        return eggs_testkit::skip(format_args!("this kernel does not wait for the pages of a mapping"));
+    }
+    if !has("python3") {
+        return;
+    }
+    on_two_hosts(&[], |here, there| {
+        for byte in 1..=5u8 {
+            script("mapping.py", &[&here.join("f"), Path::new(&byte.to_string())]).ok();
+            assert!(
+                fs::read(there.join("f")).unwrap() == [[byte; 4096], [0; 4096]].concat().repeat(128),
+                "{byte}"
+            );
+        }
+    });
+}
