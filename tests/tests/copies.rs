@@ -353,6 +353,48 @@ fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
 }
 
 #[test]
+fn cp_borrows_unless_policies_or_options_ask_for_blocks() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, runtime, contents) = (up.ctl(), runtime(), bytes(300_000, 1));
+    let client = runtime.block_on(up.client());
+    until("the new cluster shares", TOO_LONG, || {
+        runtime.block_on(client.directory("/")).unwrap().shares_contents().then_some(())
+    });
+    ctl.ok("mkdir /d /off /mirrored");
+    ctl.ok("policy set /off share=off");
+    ctl.ok("policy set /mirrored span=64M:mirror2");
+    ctl.run_with(["put", "-", "/d/f"], &contents).ok();
+    let original = ctl.ok("stat --json /d/f").json()["inode"].clone();
+    let copies = [
+        ("/d/f /d/g", "/d/g", true),
+        ("-r /d /tree", "/tree/g", true),
+        ("--reflink=never /tree/g /own", "/own", false),
+        ("/tree/g /off", "/off/g", false),
+        ("/tree/g /mirrored", "/mirrored/g", false),
+    ];
+    for (words, copy, borrows) in copies {
+        ctl.ok(&format!("cp {words}"));
+        let stat = ctl.ok(&format!("stat --json {copy}")).json();
+        assert_eq!(
+            (stat["pieces"][0]["source"] == original, stat["spans"] == json!([])),
+            (borrows, borrows),
+            "{stat}"
+        );
+    }
+    ctl.ok("rm -r /d");
+    ctl.ok("purge --yes /d");
+    for (_, copy, _) in &copies[1..] {
+        assert!(ctl.ok(&format!("cat {copy}")).stdout == contents);
+    }
+    let why = ctl.ok("why --json /tree/g").json();
+    assert!(why["read"]["crc_right"] == true && why["spans"][0]["fetches"][0].is_object(), "{why}");
+    ctl.ok("verify /tree/g");
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
 fn links_are_followed_where_they_are_elsewhere() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

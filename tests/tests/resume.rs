@@ -48,6 +48,15 @@ impl World {
         World { up, runtime, client, folder }
     }
 
+    /// `cp` stores all bytes again, so it can be interrupted.
+    fn without_sharing() -> World {
+        let world = World::start();
+        let root = || world.runtime.block_on(world.client.directory("/")).unwrap();
+        until("the new cluster shares", LIMIT, || root().shares_contents().then_some(()));
+        world.up.ctl().ok("policy set / share=off");
+        world
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -212,7 +221,7 @@ fn the_space_of_an_interrupted_put_can_be_given_back() {
 
 #[test]
 fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
-    let world = World::start();
+    let world = World::without_sharing();
     let contents = large(10);
     fs::write(world.path("big"), &contents).unwrap();
     fs::set_permissions(world.path("big"), Permissions::from_mode(0o640)).unwrap();
@@ -255,7 +264,7 @@ fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
 
 #[test]
 fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
-    let world = World::start();
+    let world = World::without_sharing();
     let (old, new) = (large(11), large(12));
     fs::write(world.path("big"), &old).unwrap();
     world.run("put big /big").ok();

@@ -20,7 +20,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::contents::reader::ahead::Ahead;
 use crate::contents::reader::stream::FileStream;
-use crate::contents::resolver::{EXTENTS_MAX, Resolver};
+use crate::contents::resolver::{Chunk, EXTENTS_MAX, Resolver};
 use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, optional};
@@ -247,7 +247,8 @@ impl FileReader {
     /// Nothing but the cells needed.
     pub(crate) async fn read_exactly(&self, offset: u64, length: usize) -> Result<Bytes> {
         let end = offset.saturating_add(length as u64).min(self.size());
-        self.resolver().read(offset.min(end)..end).await.map(join)
+        let chunks = self.resolver().read(offset.min(end)..end).await?;
+        Ok(join(chunks.into_iter().map(Chunk::into_bytes).collect()))
     }
 
     /// The whole file; `Invalid` if it is longer than `limit`.

@@ -38,6 +38,22 @@ pub(crate) enum Chunk {
     Hole(u64),
 }
 
+impl Chunk {
+    pub fn sum(&self) -> Crc {
+        match self {
+            Chunk::Bytes(bytes) => Crc::of(bytes),
+            Chunk::Hole(length) => Crc::of_zeros(*length),
+        }
+    }
+
+    pub fn into_bytes(self) -> Bytes {
+        match self {
+            Chunk::Bytes(bytes) => bytes,
+            Chunk::Hole(length) => BytesMut::zeroed(length as usize).freeze(),
+        }
+    }
+}
+
 /// Reads for one open file. Later versions of that file may share its catalog.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
@@ -105,10 +121,7 @@ impl Resolver {
         let mut ranges = Ranges::from([(self.reading.file, range)]);
         while !ranges.is_empty() {
             for chunk in self.read_some(&mut ranges, BATCH_BYTES).await? {
-                *sum = sum.then(match chunk {
-                    Chunk::Bytes(bytes) => Crc::of(&bytes),
-                    Chunk::Hole(length) => Crc::of_zeros(length),
-                });
+                *sum = sum.then(chunk.sum());
             }
         }
         Ok(())
@@ -119,13 +132,10 @@ impl Resolver {
     }
 
     /// A range inside the open file.
-    pub async fn read(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
+    pub async fn read(&self, range: Range<u64>) -> Result<Vec<Chunk>> {
         let (mut ranges, mut read) = (Ranges::from([(self.reading.file, range)]), Vec::new());
         while !ranges.is_empty() {
-            read.extend(self.read_some(&mut ranges, u64::MAX).await?.into_iter().map(|chunk| match chunk {
-                Chunk::Bytes(bytes) => bytes,
-                Chunk::Hole(length) => BytesMut::zeroed(length as usize).freeze(),
-            }));
+            read.extend(self.read_some(&mut ranges, u64::MAX).await?);
         }
         Ok(read)
     }

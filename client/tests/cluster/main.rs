@@ -4,6 +4,7 @@ mod leaders;
 mod metrics;
 mod new_entry;
 mod past;
+mod pieces;
 mod promised;
 mod resume;
 

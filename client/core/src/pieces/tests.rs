@@ -383,7 +383,7 @@ fn assert_cheap(first_size: u64, length: u64, written_bytes_max: u64) {
     assert!(cost.written_bytes <= written_bytes_max);
     assert!(cost.pieces_mean <= 24 && cost.depth_max <= 16);
     assert!(cost.opened_max <= 300 && cost.cached_max <= 2048);
-    assert!(cost.kept_percent <= 600);
+    assert!(cost.kept_percent <= 400);
 }
 
 #[test]
@@ -393,15 +393,15 @@ fn cost_of_lines_of_a_log() {
 
 #[test]
 fn cost_of_pages_of_a_log() {
-    assert_cheap(0, 4096, 7 * 4096);
+    assert_cheap(0, 4096, 6 * 4096);
 }
 
 #[test]
 fn cost_of_pages_of_a_small_database() {
-    assert_cheap(1 << 20, 4096, 7 * 4096);
+    assert_cheap(1 << 20, 4096, 6 * 4096);
 }
 
 #[test]
 fn cost_of_pages_of_a_large_database() {
-    assert_cheap(4 << 30, 4096, 7 * 4096);
+    assert_cheap(4 << 30, 4096, 6 * 4096);
 }

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use super::FileReader;
 use crate::contents::local_file;
 use crate::contents::local_file::blocking;
+use crate::contents::resolver::Chunk;
 use crate::error::{ClientError, Result};
 
 /// The part of a file that a local file already has, from the first byte on.
@@ -101,9 +102,10 @@ impl FileReader {
     ) -> Result<u64> {
         let output = Arc::new(output);
         let mut stream = self.stream(sum.length).unsummed();
-        while let Some(pieces) = stream.next_segment().await? {
+        while let Some(chunks) = stream.next_segment().await? {
+            let bytes = Vec::from_iter(chunks.into_iter().map(Chunk::into_bytes));
             let output = output.clone();
-            let wrote = blocking(move || local_file::write_all(&output, &pieces, sum)).await?;
+            let wrote = blocking(move || local_file::write_all(&output, &bytes, sum)).await?;
             sum = wrote.map_err(|error| self.on_output(error))?;
             progress(sum.length);
         }

@@ -6,12 +6,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use eggs_client_core::crc::Crc;
 use eggs_client_core::pieces::{Extent, SpanRange};
 use eggs_client_core::span::Body;
 use futures_util::future::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::contents::reader::Open;
+use crate::contents::resolver::Chunk;
 use crate::error::{ClientError, Result};
 
 /// Bytes a stream fetches as one: several messages from each block.
@@ -23,12 +25,12 @@ pub struct FileStream {
     open: Arc<Open>,
     /// Bytes before this are in flight, ready, or given out.
     scheduled: u64,
-    in_flight: VecDeque<(u64, AbortOnDropHandle<Result<Vec<Bytes>>>)>,
+    in_flight: VecDeque<(u64, AbortOnDropHandle<Result<Vec<Chunk>>>)>,
     ready: VecDeque<Bytes>,
     /// Fetched ahead; it grows with what is read, when it began small.
     window: u64,
     /// Of everything given out, when that began at 0.
-    crc: Option<crc32fast::Hasher>,
+    crc: Option<Crc>,
     failed: Option<ClientError>,
 }
 
@@ -40,7 +42,7 @@ impl FileStream {
             window: open.resolver.reading.client.shared.options.read_ahead.max(1),
             in_flight: VecDeque::new(),
             ready: VecDeque::new(),
-            crc: (offset == 0).then(crc32fast::Hasher::new),
+            crc: (offset == 0).then(Crc::default),
             failed: None,
             open,
         }
@@ -65,15 +67,15 @@ impl FileStream {
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         while self.ready.is_empty() {
             match self.next_segment().await? {
-                Some(pieces) => self.ready = pieces.into(),
+                Some(chunks) => self.ready = chunks.into_iter().map(Chunk::into_bytes).collect(),
                 None => return Ok(None),
             }
         }
         Ok(self.ready.pop_front())
     }
 
-    /// Several pieces at once.
-    pub(crate) fn next_segment(&mut self) -> BoxFuture<'_, Result<Option<Vec<Bytes>>>> {
+    /// All of the next segment.
+    pub(crate) fn next_segment(&mut self) -> BoxFuture<'_, Result<Option<Vec<Chunk>>>> {
         Box::pin(async move {
             if let Some(error) = &self.failed {
                 return Err(error.clone());
@@ -87,24 +89,24 @@ impl FileStream {
         })
     }
 
-    async fn advance(&mut self) -> Result<Option<Vec<Bytes>>> {
+    async fn advance(&mut self) -> Result<Option<Vec<Chunk>>> {
         self.schedule().await?;
         let Some((_, segment)) = self.in_flight.pop_front() else {
             return match self.crc.take() {
-                Some(crc) => self.open.check_crc(crc.finalize()).map(|()| None),
+                Some(crc) => self.open.check_crc(crc.value).map(|()| None),
                 None => Ok(None),
             };
         };
         let failed = |error: tokio::task::JoinError| self.open.corrupt(error.to_string());
-        let pieces = segment.await.map_err(failed)??;
+        let chunks = segment.await.map_err(failed)??;
         let most = self.open.resolver.reading.client.shared.options.read_ahead.max(1);
         self.window = self.window.saturating_mul(2).min(most);
         // Before the consumer works on these, more are on their way.
         self.schedule().await?;
         if let Some(crc) = &mut self.crc {
-            pieces.iter().for_each(|piece| crc.update(piece));
+            *crc = chunks.iter().map(Chunk::sum).fold(*crc, Crc::then);
         }
-        Ok(Some(pieces))
+        Ok(Some(chunks))
     }
 
     async fn schedule(&mut self) -> Result<()> {

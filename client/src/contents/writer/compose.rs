@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use eggs_client_core::crc::Crc;
 use eggs_client_core::pieces::{Catalog, LenderGone, Lending, LendingStep, Recipe};
 use eggs_proto::{InodeId, ShardError, policy};
@@ -23,6 +24,8 @@ use crate::types::Published;
 
 /// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored instead.
 const ZERO_SPAN_BYTES_MIN: usize = 64 << 10;
+/// So much is read for a short range that is copied, because the next ones are mostly in the same cells.
+const WINDOW_BYTES: usize = 4 * ZERO_SPAN_BYTES_MIN;
 /// A whole file of up to this size is copied about as fast as it is borrowed, and its copy is read faster.
 const COPIED_FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -38,6 +41,8 @@ pub(super) struct Composer {
     sources: BTreeMap<InodeId, FileReader>,
     /// That of the first of them.
     catalog: Option<Arc<Mutex<Catalog>>>,
+    /// What was read for the last short range that was copied: a file, an offset and its bytes from there.
+    window: (InodeId, u64, Bytes),
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +75,16 @@ impl Composer {
         matches!(self.stage, Stage::Lending(_))
     }
 
+    /// A range of at most [`WINDOW_BYTES`].
+    async fn read_short(&mut self, source: &FileReader, range: Range<u64>) -> Result<Bytes> {
+        let (file, start, bytes) = &mut self.window;
+        if *file != source.inode() || range.start < *start || range.end > *start + bytes.len() as u64 {
+            (*file, *start, *bytes) =
+                (source.inode(), range.start, source.read_part(range.start, WINDOW_BYTES).await?);
+        }
+        Ok(bytes.slice((range.start - *start) as usize..(range.end - *start) as usize))
+    }
+
     /// No loan keeps the sources before the file ends.
     pub fn hold_sources(&self) {
         self.sources.values().for_each(FileReader::hold);
@@ -88,11 +103,15 @@ impl Directory {
         Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
     }
 
+    fn is_in_cluster_of(&self, source: &FileReader) -> bool {
+        source.resolver().reading.client.cluster_id() == self.client.cluster_id()
+    }
+
     async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
         let resolver = source.resolver();
         Ok(self.shares_contents()
             && source.metadata().is_file()
-            && resolver.reading.client.cluster_id() == self.client.cluster_id()
+            && self.is_in_cluster_of(source)
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
     }
 }
@@ -105,7 +124,7 @@ impl FileWriter {
     pub fn write_zeros(&mut self, length: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.check_room(length)?;
-            if self.note(length, |recipe, own| recipe.zeros(own, length)) {
+            if length == 0 || self.note(length, |recipe, own| recipe.zeros(own, length)) {
                 return Ok(());
             }
             if length < ZERO_SPAN_BYTES_MIN.min(self.span_max()) as u64 {
@@ -137,7 +156,7 @@ impl FileWriter {
         progress: &'a mut (dyn FnMut(u64) + Send),
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (file, size) = (source.inode(), source.size());
+            let size = source.size();
             let Some(length) = range.end.checked_sub(range.start).filter(|_| range.end <= size) else {
                 return Err(ClientError::Invalid(format!(
                     "{}: a source of {size} bytes has no range {range:?}",
@@ -145,23 +164,41 @@ impl FileWriter {
                 )));
             };
             self.check_room(length)?;
-            self.failed = true;
-            let may_borrow =
-                self.composer.sources.contains_key(&file) || self.directory.may_borrow(source).await?;
-            self.failed = false;
-            if may_borrow && self.note(length, |recipe, own| recipe.borrow(own, file, size, range.clone())) {
-                self.composer.sources.insert(file, source.clone());
-                self.composer.catalog.get_or_insert_with(|| source.resolver().catalog.clone());
-                progress(self.written());
-                return Ok(());
+            if length > 0 {
+                self.borrow_or_copy(source, range, progress).await.inspect_err(|_| self.failed = true)?;
             }
-            let mut ranges = Ranges::from([(file, range)]);
-            while !ranges.is_empty() {
-                self.copy_some(source.resolver(), &mut ranges).await.inspect_err(|_| self.failed = true)?;
-                progress(self.written());
-            }
+            progress(self.written());
             Ok(())
         })
+    }
+
+    async fn borrow_or_copy(
+        &mut self,
+        source: &FileReader,
+        range: Range<u64>,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<()> {
+        let (file, length) = (source.inode(), range.end - range.start);
+        let resolver = source.resolver();
+        // Inodes of another cluster may have the same ids.
+        let is_here = self.directory.is_in_cluster_of(source);
+        if ((is_here && self.composer.sources.contains_key(&file))
+            || self.directory.may_borrow(source).await?)
+            && self.note(length, |recipe, own| recipe.borrow(own, file, source.size(), range.clone()))
+        {
+            self.composer.sources.insert(file, source.clone());
+            self.composer.catalog.get_or_insert_with(|| resolver.catalog.clone());
+        } else if is_here && length < ZERO_SPAN_BYTES_MIN as u64 {
+            let bytes = self.composer.read_short(source, range).await?;
+            self.write(&bytes).await?;
+        } else {
+            let mut ranges = Ranges::from([(file, range)]);
+            while !ranges.is_empty() {
+                self.copy_some(resolver, &mut ranges).await?;
+                progress(self.written());
+            }
+        }
+        Ok(())
     }
 
     /// Opens the file that this writer has published. The reader knows what the readers of its sources knew, so a line of versions

@@ -10,6 +10,7 @@ use super::FileWriter;
 use crate::contents::eden::{InProgress, Prepared, Spare, changed};
 use crate::contents::local_file::{blocking, read_span};
 use crate::contents::reader::stream::FileStream;
+use crate::contents::resolver::Chunk;
 use crate::error::{ClientError, Result};
 use crate::types::{CreateOptions, Unfinished};
 use crate::{Client, Directory, FileReader};
@@ -59,20 +60,21 @@ impl FileWriter {
         mut stream: FileStream,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
-        loop {
-            let pieces = match stream.next_segment().await {
-                Ok(Some(pieces)) => pieces,
-                Ok(None) => return Ok(()),
-                Err(error) => {
-                    self.failed = true;
-                    return Err(error);
+        // Segments cut long holes.
+        let mut hole = 0;
+        while let Some(chunks) = stream.next_segment().await.inspect_err(|_| self.failed = true)? {
+            for chunk in chunks {
+                match chunk {
+                    Chunk::Hole(length) => hole += length,
+                    Chunk::Bytes(bytes) => {
+                        self.write_zeros(std::mem::take(&mut hole)).await?;
+                        self.write(&bytes).await?;
+                    }
                 }
-            };
-            for piece in &pieces {
-                self.write(piece).await?;
             }
-            progress(self.written());
+            progress(self.written() + hole);
         }
+        self.write_zeros(hole).await
     }
 
     /// Writes the blocks of the span in progress again. `span` is what the source has there now.
