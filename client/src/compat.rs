@@ -228,7 +228,9 @@ impl Client {
         after: InodeId,
         limit: u32,
     ) -> Result<pb::ListGarbageReply> {
-        Upkeep::new(self).garbage_of_shard(shard, after, limit).await
+        Upkeep::new(self)
+            .garbage_of_shard(shard, pb::ListGarbage { after_file: after.0, limit, with_loans: false })
+            .await
     }
 
     pub async fn span_of(&self, file: InodeId, offset: u64) -> Result<Option<Span>> {
@@ -260,7 +262,7 @@ impl Client {
     }
 
     pub async fn rewrite(&self, file: InodeId, directory: &Directory) -> Result<Rewrite> {
-        Upkeep::new(self).rewrite(file, directory).await
+        Upkeep::new(self).rewrite(file, directory, eggs_proto::limits::SWAP_SPANS_BEFORE_LOANS).await
     }
 
     pub async fn read_block(

@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use link::connection::Shared;
 use upkeep::Keepers;
 
+pub use admin::fsck::loans::FsckLoans;
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use admin::space::Space;

@@ -491,7 +491,7 @@ pub struct FsckReport {
 #[derive(Debug, Clone)]
 pub struct FsckFinding {
     /// The invariant that is broken ("SH-3"), or what is wrong with the tree ("orphan", "loop", "two names",
-    /// "wrong owner", "not listed", "stuck lock").
+    /// "wrong owner", "not listed", "stuck lock"), or "recovered" if shards still wait for an admin's fsck.
     pub invariant: String,
     /// Where it is broken: "shard 7", "/a/b".
     pub place: String,

@@ -12,13 +12,13 @@ use eggs_janitor_core::collect::Pinned;
 use eggs_janitor_core::effort::Lateness;
 use eggs_janitor_core::share::Headway;
 use eggs_janitor_core::{Disks, Share};
-use eggs_proto::limits::{GRACE, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
+use eggs_proto::limits::{GRACE, LEVEL_LOANS, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockServiceId, Time, flags, pb};
+use eggs_proto::{BlockServiceId, ShardId, Time, flags, pb};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::args::Settings;
 use crate::board::Board;
@@ -44,6 +44,10 @@ pub(crate) struct Context {
     pub garbage: Notify,
     /// Signals that there may be something to repair.
     pub damage: Notify,
+    /// Signals that a shard may have lost loans.
+    pub unsure: Notify,
+    /// The shards that had marked versions in the last round of garbage.
+    pub marked: watch::Sender<BTreeSet<ShardId>>,
     /// The bytes of all blocks that it has written.
     pub bytes_moved: AtomicU64,
     pub headway: Mutex<Headway>,
@@ -76,6 +80,8 @@ impl Context {
             board: Board::default(),
             garbage: Notify::new(),
             damage: Notify::new(),
+            unsure: Notify::new(),
+            marked: watch::Sender::default(),
             bytes_moved: AtomicU64::new(0),
             headway: Mutex::default(),
             found_empty: Mutex::default(),
@@ -112,6 +118,11 @@ impl Context {
     /// Whether the cluster has switched to the level with snapshots and collection.
     pub fn has_past(&self) -> bool {
         self.map.get().level >= LEVEL_PAST
+    }
+
+    /// Whether the cluster has switched to the level at which files share contents.
+    pub fn has_loans(&self) -> bool {
+        self.map.get().level >= LEVEL_LOANS
     }
 
     /// Whether the past is collected, because people have not paused that.

@@ -1,18 +1,22 @@
-//! Erases blocks that no file needs: replaced ones, those of purged files, and those that writers have left.
+//! Erases blocks that no file needs: replaced ones, those of purged files, and those that writers have left. Returns the
+//! loans of such files, too, which may purge their lenders in turn.
 
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use eggs_client::ClientError;
 use eggs_daemon::registry::RegistryCallError;
+use eggs_janitor_core::garbage::{Return, last_file, returns};
 use eggs_janitor_core::{Disks, Presence};
 use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskGarbage as Garbage;
 
 use crate::context::Context;
 
-/// Blocks in one page.
+/// Blocks and loans in one page.
 const PAGE: u32 = 2048;
 /// Shards that are looked at at the same time.
 const SHARDS_IN_FLIGHT: usize = 4;
@@ -22,39 +26,74 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const AT_REST: u32 = 4;
 /// The pause after blocks were replaced, so that those that are replaced meanwhile are erased together.
 const GATHER: Duration = Duration::from_secs(2);
+const UNSURE: &str = "after `eggsctl recover`, purged files keep their space until fsck has run";
+
+/// What a round over all shards has done and found.
+#[derive(Debug, Default)]
+struct Round {
+    erased: u64,
+    /// The blocks that wait on read-only disks.
+    waiting: BTreeMap<ShardId, u64>,
+    /// The shards to look at next, because returned loans have purged files there.
+    next: BTreeSet<ShardId>,
+    /// These get no more loans back in this round, since every try might take a whole deadline.
+    failed: BTreeSet<ShardId>,
+    marked: BTreeSet<ShardId>,
+    /// A shard may have lost loans, and purges no files.
+    is_unsure: bool,
+}
 
 pub(crate) async fn run(context: &Context) {
     let interval = context.settings.garbage_interval.max(INTERVAL_MIN);
-    let (mut wait, mut waited) = (interval, 0);
+    let (mut wait, mut before) = (interval, Round::default());
     loop {
         tokio::select! {
-            () = tokio::time::sleep(wait) => {}
+            () = tokio::time::sleep(if before.next.is_empty() { wait } else { Duration::ZERO }) => {}
             () = context.garbage.notified() => tokio::time::sleep(GATHER.min(interval)).await,
         }
         context.until_it_works().await;
-        let shards =
-            stream::iter(ShardId::all()).map(|shard| async move { (shard, collect(context, shard).await) });
-        let mut shards = shards.buffer_unordered(SHARDS_IN_FLIGHT);
-        let (mut erased, mut waiting) = (0, 0);
-        while let Some((shard, result)) = shards.next().await {
-            match result {
-                Ok((went, wait)) => (erased, waiting) = (erased + went, waiting + wait),
-                Err(error) => tracing::debug!(%shard, %error, "garbage not collected yet"),
-            }
+        let round = Round::go(context, interval).await;
+        round.tell(context, &before);
+        context.marked.send_replace(round.marked.clone());
+        if round.is_unsure {
+            context.unsure.notify_waiters();
         }
-        if std::mem::replace(&mut waited, waiting) != waiting && waiting > 0 {
+        wait = if round.erased > 0 { interval } else { (wait * 2).min(interval * AT_REST) };
+        before = round;
+    }
+}
+
+impl Round {
+    /// Looks at all shards. Then it follows chains of loans, until the other shards have waited for `interval`.
+    async fn go(context: &Context, interval: Duration) -> Round {
+        let round = Mutex::new(Round { next: ShardId::all().collect(), ..Round::default() });
+        collect_next(context, &round).await;
+        let began = Instant::now();
+        while !round.lock().next.is_empty() && began.elapsed() < interval {
+            collect_next(context, &round).await;
+        }
+        round.into_inner()
+    }
+
+    fn tell(&self, context: &Context, before: &Round) {
+        let waiting: u64 = self.waiting.values().sum();
+        if waiting > 0 && self.waiting != before.waiting {
             tracing::info!(
                 blocks = waiting,
                 "unneeded blocks on read-only disks are erased once the disks take writes"
             );
         }
-        wait = if erased > 0 { interval } else { (wait * 2).min(interval * AT_REST) };
-        if erased > 0 {
-            tracing::info!(blocks = erased, "erased unneeded blocks");
-            metrics::counter!("eggs_janitor_erased_blocks_total").increment(erased);
+        if self.erased > 0 {
+            tracing::info!(blocks = self.erased, "erased unneeded blocks");
+            metrics::counter!("eggs_janitor_erased_blocks_total").increment(self.erased);
+        }
+        if self.erased > 0 || self.is_unsure != before.is_unsure {
             context.board.update(Garbage, 0, context.now(), |task| {
-                task.spans_done += erased;
-                task.state = format!("blocks erased since the start: {}", task.spans_done);
+                task.spans_done += self.erased;
+                task.state = match self.is_unsure {
+                    true => UNSURE.to_owned(),
+                    false => format!("blocks erased since the start: {}", task.spans_done),
+                };
             });
         }
     }
@@ -74,32 +113,72 @@ pub(crate) async fn follow_others(context: &Context) {
     }
 }
 
-/// Erases the garbage of a shard. Returns how many blocks were erased, and how many wait on read-only disks.
-async fn collect(context: &Context, shard: ShardId) -> Result<(u64, u64), ClientError> {
-    let (mut after, mut went, mut waiting) = (InodeId::NULL, 0, 0);
+async fn collect_next(context: &Context, round: &Mutex<Round>) {
+    let shards = std::mem::take(&mut round.lock().next);
+    let of_shard = |shard| async move {
+        if let Err(error) = collect(context, shard, round).await {
+            tracing::debug!(%shard, %error, "garbage not collected yet");
+        }
+    };
+    stream::iter(shards).for_each_concurrent(SHARDS_IN_FLIGHT, of_shard).await;
+}
+
+/// Erases the blocks and returns the loans that a shard lists as garbage.
+async fn collect(context: &Context, shard: ShardId, round: &Mutex<Round>) -> Result<(), ClientError> {
+    round.lock().waiting.remove(&shard);
+    let mut after = InodeId::NULL;
     loop {
-        let page = context.upkeep.garbage_of_shard(shard, after, PAGE).await?;
-        let Some(last) = page.blocks.last() else { return Ok((went, waiting)) };
-        after = InodeId(last.file);
-        let more = page.more;
+        let op = pb::ListGarbage { after_file: after.0, limit: PAGE, with_loans: true };
+        let page = context.upkeep.garbage_of_shard(shard, op).await?;
+        round.lock().marked.extend(page.has_marked.then_some(shard));
+        round.lock().is_unsure |= page.loans_unsure_since != 0;
+        let Some(last) = last_file(&page) else { return Ok(()) };
+        after = last;
+        return_loans(context, shard, &page.loans, round).await?;
         let disks = match disks_of(context, &page.blocks).await {
             Ok(disks) => disks,
             Err(error) => {
                 tracing::debug!(%shard, %error, "garbage not collected yet: which disks there are is not known");
-                return Ok((went, waiting));
+                return Ok(());
             }
         };
         let sorted = Sorted::of(page.blocks, &disks);
-        waiting += sorted.read_only;
-        let erased = erase(context, sorted).await;
-        went += erased.len() as u64;
-        if !erased.is_empty() {
-            context.upkeep.forget_garbage(shard, erased).await?;
+        if sorted.read_only > 0 {
+            *round.lock().waiting.entry(shard).or_default() += sorted.read_only;
         }
-        if !more {
-            return Ok((went, waiting));
+        let erased = erase(context, sorted).await;
+        let count = erased.len() as u64;
+        context.upkeep.forget_garbage(shard, erased).await?;
+        round.lock().erased += count;
+        if !page.more {
+            return Ok(());
         }
     }
+}
+
+/// Returns the loans that a shard has listed, as far as their lenders' shards answer.
+async fn return_loans(
+    context: &Context,
+    listed_by: ShardId,
+    loans: &[pb::GarbageLoan],
+    round: &Mutex<Round>,
+) -> Result<(), ClientError> {
+    for Return { shard, op, forget } in returns(loans) {
+        if round.lock().failed.contains(&shard) {
+            continue;
+        }
+        match context.upkeep.return_loans(shard, op).await {
+            Ok(purged) => {
+                round.lock().next.extend((purged > 0).then_some(shard));
+                context.upkeep.forget_loans(listed_by, forget).await?;
+            }
+            Err(error) => {
+                tracing::debug!(%shard, %error, "loans not returned yet");
+                round.lock().failed.insert(shard);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The disks of these blocks. An unknown disk may be gone for good, or newer than the map here. So the map is requested

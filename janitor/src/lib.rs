@@ -3,9 +3,9 @@
 //! `eggs-janitor-core` decides what to do and in which order (JA-1 …). This crate has [`service`] (its life), `context`
 //! (what all parts have in common), `board` (what it is doing, for people), `budget` (how fast, how much memory), and a
 //! file for each kind of work: `repair` (rounds), `find` (what needs repair), `fix` (one span), `lost` (disks that are
-//! away), `risk` (files without redundancy), `scrub`, `garbage`, `rebalance`, `spread`, `restripe`, `collect` (deleted
-//! files and old versions that nothing keeps any more), `snapshots` (those that policies ask for). `jobs` has the jobs
-//! that people gave the janitor.
+//! away), `risk` (files without redundancy), `scrub`, `garbage`, `rebalance`, `spread`, `restripe`, `marked` (versions that keep
+//! too much alive), `collect` (deleted files and old versions that nothing keeps any more), `snapshots` (those that policies ask for),
+//! `recovered` (loans that `recover` may have lost). `jobs` has the jobs that people gave the janitor.
 //!
 //! It stores nothing on disk. The metadata has the places of blocks and the times of checks, and the registry has the
 //! progress of jobs. So a killed janitor continues where it was, or another one takes its place. If two of them work at
@@ -22,7 +22,9 @@ mod garbage;
 mod jobs;
 mod lost;
 mod lost_spans;
+mod marked;
 mod rebalance;
+mod recovered;
 mod repair;
 mod restripe;
 mod risk;

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use eggs_janitor_core::SpanKey;
 use eggs_janitor_core::queue::QUEUE_MAX;
+use eggs_proto::InodeId;
 
 use crate::context::Context;
 
 /// The most files that are named at once.
 const NAMED_MAX: usize = 16;
+/// The most files that are asked for their borrowers. Repair waits meanwhile.
+const ASKED_MAX: usize = 256;
 
 /// The lost spans that a round has found, each once. Beyond the size of the queue they are not distinguished (JA-5).
 #[derive(Debug, Default)]
@@ -38,7 +41,7 @@ impl LostSpans {
     }
 
     /// Shows their number, and names new ones in the log.
-    pub fn tell(&self, context: &Context, before: &LostSpans) {
+    pub async fn tell(&self, context: &Context, before: &LostSpans) {
         // The janitors of `eggsctl up` have one gauge together.
         metrics::gauge!("eggs_janitor_lost_spans").increment(self.all.len() as f64 - before.all.len() as f64);
         let elsewhere = self.elsewhere.len() as u64;
@@ -47,30 +50,49 @@ impl LostSpans {
         });
         let (spans, files) = self.new_since(before);
         if spans > 0 {
+            let borrowers = borrowers(context, &files).await;
             tracing::error!(
                 spans,
-                files,
+                files = named(&files),
+                borrowers = (!borrowers.is_empty()).then(|| named(&borrowers)),
                 "spans have lost more blocks than their parity; `eggsctl verify -r /` lists their files"
             );
         }
     }
 
     /// The number of new spans, and their files.
-    fn new_since(&self, before: &LostSpans) -> (usize, String) {
+    fn new_since(&self, before: &LostSpans) -> (usize, BTreeSet<InodeId>) {
         let new = || self.all.difference(&before.all);
-        let files: BTreeSet<_> = new().map(|key| key.file).collect();
-        let mut named = files.iter().take(NAMED_MAX).map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        if files.len() > NAMED_MAX {
-            named.push_str(&format!(" and {} more", files.len() - NAMED_MAX));
-        }
-        (new().count(), named)
+        (new().count(), new().map(|key| key.file).collect())
     }
+}
+
+/// Files that borrow from these, also through others, as far as the shards answer.
+async fn borrowers(context: &Context, files: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
+    let mut found = BTreeSet::new();
+    if !context.has_loans() {
+        return found;
+    }
+    let mut lenders: Vec<InodeId> = files.iter().take(NAMED_MAX).copied().collect();
+    for asked in 0..ASKED_MAX {
+        let Some(&lender) = lenders.get(asked) else { break };
+        let Ok(page) = context.upkeep.borrowers(lender, InodeId::NULL, ASKED_MAX as u32).await else { break };
+        let borrowers = page.into_iter().flat_map(|page| page.borrowers).map(InodeId);
+        lenders.extend(borrowers.filter(|&borrower| found.insert(borrower)));
+    }
+    found
+}
+
+fn named(files: &BTreeSet<InodeId>) -> String {
+    let mut named = files.iter().take(NAMED_MAX).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if files.len() > NAMED_MAX {
+        named.push_str(&format!(" and {} more", files.len() - NAMED_MAX));
+    }
+    named
 }
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::InodeId;
-
     use super::*;
 
     fn key(file: u64, offset: u64) -> SpanKey {
@@ -97,14 +119,15 @@ mod tests {
         let (mut before, mut now) = (LostSpans::default(), LostSpans::default());
         before.insert(key(1, 0), false);
         now.extend(&before);
-        assert_eq!(now.new_since(&before), (0, String::new()));
+        assert_eq!(now.new_since(&before), (0, BTreeSet::new()));
         now.insert(key(1, 100), false);
         now.insert(key(1, 200), false);
-        assert_eq!(now.new_since(&before), (2, InodeId(1).to_string()));
+        assert_eq!(now.new_since(&before), (2, [InodeId(1)].into()));
         for file in 0..100 {
             now.insert(key(file, 300), false);
         }
-        let (spans, named) = now.new_since(&before);
+        let (spans, files) = now.new_since(&before);
+        let named = named(&files);
         assert!(spans == 102 && named.ends_with("and 84 more"), "{spans} {named}");
     }
 }

@@ -123,7 +123,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         if share == Share::NONE || (services.is_empty() && !reports) {
             context.headway.lock().pause();
             pause = PAUSE;
-            LostSpans::default().tell(context, &lost);
+            LostSpans::default().tell(context, &lost).await;
             lost = LostSpans::default();
             tokio::time::sleep(LOOK).await;
             continue;
@@ -145,7 +145,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         if found.is_err() || round.is_overtaken() {
             lost_now.extend(&lost);
         }
-        lost_now.tell(context, &lost);
+        lost_now.tell(context, &lost).await;
         lost = lost_now;
         if done > 0 && failed == 0 && found.is_ok() {
             pause = PAUSE;

@@ -1,5 +1,7 @@
 //! Rewrites files below a directory whose policies have changed since.
 //!
+//! Files with pieces wait for a second pass. By then their lenders in the tree are rewritten, so most of them can go on sharing.
+//!
 //! The cursor of a job is the path to its present place: for each directory on the way the id and the name that was
 //! reached. The registry gets it with every heartbeat, and a janitor that starts continues there.
 //!
@@ -9,8 +11,9 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_client::upkeep::Change;
 use eggs_client::{Client, ClientError, Directory, ListOptions};
-use eggs_proto::limits::SWAP_SPANS_MAX;
+use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, pb};
 use pb::JanitorTaskKind::JanitorTaskRestripe as Restripe;
 use prost::Message;
@@ -35,15 +38,26 @@ struct Position {
     after: Bytes,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+enum Pass {
+    /// The first one, which rewrites plain files.
+    Plain = 0,
+    /// The same, once it has met a file with pieces.
+    MetPieces = 1,
+    Pieces = 2,
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct Cursor {
     #[prost(message, repeated, tag = "1")]
     way: Vec<Position>,
+    #[prost(enumeration = "Pass", tag = "2")]
+    pass: i32,
 }
 
 impl Cursor {
     /// The first part of the way, as far as there is room for it.
-    fn of(way: &[Position]) -> Cursor {
+    fn of(way: &[Position], pass: Pass) -> Cursor {
         let mut room = CURSOR_BYTES_MAX;
         let fits = |position: &&Position| {
             let bytes = position.encoded_len() + 4;
@@ -58,7 +72,7 @@ impl Cursor {
             // The directory with this name is not done, so the next run must begin a little before it.
             last.after.truncate(last.after.len().saturating_sub(1));
         }
-        Cursor { way: told }
+        Cursor { way: told, pass: pass.into() }
     }
 }
 
@@ -113,16 +127,17 @@ pub(crate) async fn run(context: &Context) {
 async fn work(context: &Context, job: &pb::Job) {
     let mut progress = job.progress.clone().unwrap_or(pb::JobProgress { id: job.id, ..Default::default() });
     let cursor = Cursor::decode(progress.cursor.clone()).unwrap_or_default();
-    let mut way = cursor.way;
+    let (mut pass, mut way) = (cursor.pass(), cursor.way);
+    let top = || Position { directory: job.directory, after: Bytes::new() };
     if way.is_empty() {
-        way.push(Position { directory: job.directory, after: Bytes::new() });
+        way.push(top());
     }
     let mut directories = Directories::default();
     while !way.is_empty() {
         if !jobs::goes_on(context, job) {
             return;
         }
-        match page(context, &mut directories, &mut progress, &mut way, job).await {
+        match page(context, &mut directories, &mut progress, &mut way, &mut pass, job).await {
             Ok(()) => {}
             Err(error) if gone(&error) => drop(way.pop()),
             Err(error) => {
@@ -131,7 +146,10 @@ async fn work(context: &Context, job: &pb::Job) {
                 return;
             }
         }
-        progress.cursor = Cursor::of(&way).encode_to_vec().into();
+        if way.is_empty() && pass == Pass::MetPieces {
+            (way, pass) = (vec![top()], Pass::Pieces);
+        }
+        progress.cursor = Cursor::of(&way, pass).encode_to_vec().into();
         jobs::tell(context, job, &progress, &format!("below {}", job.path));
     }
     progress.done = true;
@@ -157,6 +175,7 @@ async fn page(
     directories: &mut Directories,
     progress: &mut pb::JobProgress,
     way: &mut Vec<Position>,
+    pass: &mut Pass,
     job: &pb::Job,
 ) -> Result<(), ClientError> {
     let directory = directories.last_of(way, &context.client).await?;
@@ -175,7 +194,7 @@ async fn page(
             return Ok(());
         }
         if entry.target.is_file() {
-            match file(context, directory, entry.target).await {
+            match file(context, directory, entry.target, pass).await {
                 Ok(0) => {}
                 Ok(bytes) => {
                     progress.files_done += 1;
@@ -193,19 +212,49 @@ async fn page(
 }
 
 /// Rewrites a file if it would be stored differently now. Returns the written bytes; 0 if it stays as it is.
-async fn file(context: &Context, directory: &Directory, file: InodeId) -> Result<u64, ClientError> {
-    let spans = context.client.spans(file).await?;
-    if !directory.would_store_otherwise(&spans) {
-        return Ok(0);
+async fn file(
+    context: &Context,
+    directory: &Directory,
+    file: InodeId,
+    pass: &mut Pass,
+) -> Result<u64, ClientError> {
+    let has_pieces = context.upkeep.attributes_of(file).await?.is_some_and(|file| file.own_size.is_some());
+    let change = match (has_pieces, *pass == Pass::Pieces) {
+        (false, false) => context.upkeep.change_of_spans(file, directory).await?,
+        (true, true) => context.upkeep.change_of_pieces(file, directory).await?,
+        (true, false) => {
+            *pass = Pass::MetPieces;
+            Change::Nothing
+        }
+        (false, true) => Change::Nothing,
+    };
+    match change {
+        Change::Nothing => Ok(0),
+        // The policies of its borrowers are not known, and may ask for the parity that it has.
+        Change::LessParity if is_lent(context, file).await? => Err(ClientError::Invalid(format!(
+            "other files share the contents of inode {file}, and would lose parity with it"
+        ))),
+        Change::Layout | Change::LessParity => rewrite(context, directory, file).await,
     }
-    if file.shard() != directory.inode().shard() {
-        let words = format!("inode {file} was moved here from another shard: copy it instead");
-        return Err(ClientError::Invalid(words));
-    }
-    let size = spans.iter().map(|span| u64::from(span.size)).sum();
-    can_be_swapped(file, spans.len() as u64, directory.spans_to_store(size))?;
-    drop(spans);
-    let mut rewrite = context.upkeep.rewrite(file, directory).await?;
+}
+
+async fn is_lent(context: &Context, file: InodeId) -> Result<bool, ClientError> {
+    Ok(context.has_loans()
+        && context
+            .upkeep
+            .borrowers(file, InodeId::NULL, 1)
+            .await?
+            .is_some_and(|page| !page.borrowers.is_empty()))
+}
+
+/// Gives a file plain spans, as the policies of the directory are. Returns its size.
+pub(crate) async fn rewrite(
+    context: &Context,
+    directory: &Directory,
+    file: InodeId,
+) -> Result<u64, ClientError> {
+    let spans_max = if context.has_loans() { SWAP_SPANS_MAX } else { SWAP_SPANS_BEFORE_LOANS };
+    let mut rewrite = context.upkeep.rewrite(file, directory, spans_max).await?;
     while let Some(bytes) = rewrite.read().await? {
         // Waits for each piece, so that repairs get their turn.
         context.repair.take(bytes.len() as u64).await;
@@ -217,39 +266,20 @@ async fn file(context: &Context, directory: &Directory, file: InodeId) -> Result
     Ok(written)
 }
 
-/// The shard refuses to swap more spans at once. This must be known before the file is written.
-fn can_be_swapped(file: InodeId, has: u64, would_have: u64) -> Result<(), ClientError> {
-    match has.max(would_have) {
-        spans if spans > SWAP_SPANS_MAX as u64 => Err(ClientError::Invalid(format!(
-            "inode {file} has {has} spans and would have {would_have}, of {SWAP_SPANS_MAX} that can be swapped at once: copy \
-             it instead"
-        ))),
-        _ => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_too_many_spans_is_refused_before_it_is_written() {
-        let max = SWAP_SPANS_MAX as u64;
-        assert!(can_be_swapped(InodeId(5), max, max).is_ok());
-        assert!(can_be_swapped(InodeId(5), max + 1, 1).is_err(), "as it is");
-        assert!(can_be_swapped(InodeId(5), 1, max + 1).is_err(), "as it would be");
-    }
-
-    #[test]
     fn a_way_too_long_for_a_cursor_is_told_as_far_as_it_goes() {
         let way: Vec<Position> =
             (0..5000).map(|directory| Position { directory, after: "name".into() }).collect();
-        let cursor = Cursor::of(&way);
+        let cursor = Cursor::of(&way, Pass::Plain);
         assert!(cursor.encoded_len() <= CURSOR_BYTES_MAX && cursor.way.len() > 500);
         let (last, before) = cursor.way.split_last().unwrap();
         assert_eq!(before, &way[..before.len()]);
         assert_eq!(last.after, "nam", "what is below 'name' is not done");
-        assert_eq!(Cursor::of(&way[..3]).way, way[..3]);
+        assert_eq!(Cursor::of(&way[..3], Pass::Plain).way, way[..3]);
     }
 
     #[test]
@@ -258,9 +288,10 @@ mod tests {
             Position { directory: 1, after: "a".into() },
             Position { directory: 2, after: Bytes::new() },
         ];
-        let cursor = Cursor { way };
+        let cursor = Cursor::of(&way, Pass::Plain);
         let bytes = cursor.encode_to_vec();
         assert_eq!(bytes, b"\x0a\x0c\x09\x01\0\0\0\0\0\0\0\x12\x01a\x0a\x09\x09\x02\0\0\0\0\0\0\0");
         assert_eq!(Cursor::decode(&bytes[..]).unwrap(), cursor);
+        assert_eq!(Cursor::of(&[], Pass::Pieces).encode_to_vec(), b"\x10\x02");
     }
 }

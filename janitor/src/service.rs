@@ -12,7 +12,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::args::Settings;
 use crate::context::Context;
-use crate::{collect, garbage, lost, rebalance, repair, restripe, risk, scrub, snapshots, spread};
+use crate::{
+    collect, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub, snapshots, spread,
+};
 
 /// The pause between attempts to reach the cluster, which may be starting.
 const RETRY: Duration = Duration::from_millis(500);
@@ -84,7 +86,7 @@ impl Service {
                 || tracing::info!("registered"),
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 12] = [
+            let kinds: [BoxFuture<'_, ()>; 14] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
@@ -93,6 +95,8 @@ impl Service {
                 Box::pin(garbage::follow_others(&context)),
                 Box::pin(rebalance::run(&context)),
                 Box::pin(restripe::run(&context)),
+                Box::pin(marked::run(&context)),
+                Box::pin(recovered::run(&context)),
                 Box::pin(spread::run(&context)),
                 Box::pin(collect::run(&context)),
                 Box::pin(collect::count::run(&context)),

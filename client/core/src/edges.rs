@@ -4,6 +4,7 @@
 //! parent to child, each once. A cluster may have any number of them, and `fsck` reads the two sides at different places and times. So
 //! [`Edges`] adds what directories say and subtracts what names say, in a table whose size does not depend on the number of edges. What
 //! both say cancels out, and the rest can be read from the table unless it is too much.
+//! Loans between shards are compared in the same table, as edges from lender to borrower.
 //!
 //! This is an invertible Bloom lookup table (Goodrich and Mitzenmacher 2011). Each edge is in three cells. An edge that is alone in a cell
 //! can be read there, and is then taken out of the other two, where it may leave another one alone.
@@ -22,6 +23,13 @@ pub struct Difference {
     pub child: InodeId,
     /// 1: the parent owns the child, and has no name for it. Below 0: the parent has that many names too many for the child.
     pub surplus: i64,
+}
+
+impl Difference {
+    /// Whether it is a loan of the parent to the child. Above 0 only the lender knows it.
+    pub fn is_loan(&self) -> bool {
+        !self.child.is_directory()
+    }
 }
 
 /// A part of all edges, chosen by a hash.
@@ -87,6 +95,16 @@ impl Edges {
     /// A name in the parent leads to this directory.
     pub fn named(&mut self, parent: InodeId, child: InodeId) {
         self.add(parent, child, -1);
+    }
+
+    /// The lender's shard has this loan.
+    pub fn lent(&mut self, lender: InodeId, borrower: InodeId) {
+        self.add(lender, borrower, 1);
+    }
+
+    /// The borrower's shard lists this loan.
+    pub fn borrowed(&mut self, lender: InodeId, borrower: InodeId) {
+        self.add(lender, borrower, -1);
     }
 
     fn add(&mut self, parent: InodeId, child: InodeId, times: i64) {

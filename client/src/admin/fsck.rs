@@ -2,7 +2,8 @@
 //!
 //! The shards check their rows, each on one view of its state. What takes several shards is checked here ([`survey`]): whether the owner
 //! of each directory has a name for it and no other directory has one ([`names`]), whether its way up leads to the root, and whether the
-//! transactions that hold locks still run. A cluster may have billions of directories, so they are not kept in memory.
+//! transactions that hold locks still run. A cluster may have billions of directories, so they are not kept in memory. The only
+//! thing that fsck mends is [`loans`].
 //!
 //! A tree that changes while it is looked at looks wrong in places. So what is suspected is looked at again until it is right, or has been
 //! wrong for longer than any operation leaves it so.
@@ -13,6 +14,7 @@
 //! distinguish them from others at the same place. A directory has no name only if its owner had none for it
 //! at any instant since fsck began.
 
+pub(crate) mod loans;
 mod names;
 mod survey;
 
@@ -20,13 +22,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client_core::edges::Share;
+use eggs_client_core::edges::{Difference, Share};
 use eggs_proto::{InodeId, ShardId, Time, TransactionId, pb};
 use eggs_wire_core::ask::shortened;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
+use self::loans::{FsckLoans, LoanCheck};
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::locked::Moves;
@@ -81,17 +84,28 @@ impl Client {
     /// Checks every shard's invariants, and then the tree. Finds directories that have another owner
     /// than the directory they are found in, directories that no name leads to, and locks of transactions
     /// that are over. The cluster may be in use.
-    pub async fn fsck(&self, mut progress: impl FnMut(FsckProgress) + Send) -> Result<FsckReport> {
+    ///
+    /// As far as the caller's role allows, it also makes missing loans of shared contents again, and ends those that no file needs.
+    pub async fn fsck(&self, progress: impl FnMut(FsckProgress) + Send) -> Result<FsckReport> {
+        Ok(self.fsck_with_loans(progress).await?.0)
+    }
+
+    /// As [`Client::fsck`], and says what it has found of shared contents.
+    pub async fn fsck_with_loans(
+        &self,
+        mut progress: impl FnMut(FsckProgress) + Send,
+    ) -> Result<(FsckReport, FsckLoans)> {
         self.check_tree(&mut progress).await
     }
 
     fn check_tree<'a>(
         &'a self,
         progress: &'a mut (dyn FnMut(FsckProgress) + Send),
-    ) -> BoxFuture<'a, Result<FsckReport>> {
+    ) -> BoxFuture<'a, Result<(FsckReport, FsckLoans)>> {
         Box::pin(async move {
             let began = self.now();
             let (mut report, mut stays, mut left_out) = (FsckReport::default(), Vec::new(), 0);
+            let mut loans = LoanCheck::begin(self).await?;
             let mut shares = vec![Share::ALL];
             while stays.len() < FINDINGS_MAX
                 && let Some(share) = shares.pop()
@@ -100,9 +114,14 @@ impl Client {
                 let mut suspicions = Vec::new();
                 if share == Share::ALL {
                     (report, suspicions, left_out) = (survey.report, survey.suspicions, survey.left_out);
+                    (loans.counts.nameless_files, loans.unlent) = (survey.nameless_files, survey.unlent);
                 }
                 match survey.edges.differences() {
-                    Some(differences) => suspicions.extend(self.suspect(differences).await?),
+                    Some(differences) => {
+                        let (of_loans, of_names) = differences.into_iter().partition(Difference::is_loan);
+                        loans.mend(of_loans, &mut report).await?;
+                        suspicions.extend(self.suspect(of_names).await?);
+                    }
                     // So much is wrong, or has changed meanwhile, that it takes a pass for each part of the edges.
                     None => shares.extend(share.split()),
                 }
@@ -110,6 +129,8 @@ impl Client {
                 stays.extend(held);
                 left_out += more;
             }
+            loans.is_whole &= shares.is_empty();
+            let loans = loans.end(&mut report).await?;
             // A directory without a name may be in a loop, too, and is reported once.
             let mut lost = BTreeSet::new();
             stays.retain(|suspicion| match suspicion {
@@ -134,7 +155,7 @@ impl Client {
                 let (invariant, place, message) = self.words(&suspicion, &mut paths).await;
                 report.add(invariant.to_owned(), place, message);
             }
-            Ok(report)
+            Ok((report, loans))
         })
     }
 

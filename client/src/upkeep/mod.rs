@@ -3,7 +3,9 @@
 
 mod collecting;
 mod keepers;
+mod loans;
 mod repair;
+mod rewrite;
 mod shards;
 mod trial;
 
@@ -13,7 +15,8 @@ pub use crate::names::levels::walk_levels;
 pub use collecting::DeadEntries;
 pub use keepers::Keepers;
 pub use repair::BlockVerdict;
-pub use shards::{Placement, Rewrite};
+pub use rewrite::{Change, Rewrite};
+pub use shards::Placement;
 
 /// The janitor's calls. Nearly all of them need [`crate::Options::secret`].
 #[derive(Debug, Clone)]

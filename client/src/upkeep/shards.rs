@@ -1,17 +1,12 @@
 //! What the janitor asks the shards about files and blocks: which files and blocks there are, placing copies and swapping them
 //! in, and recording what was checked and erased. Nearly all of it needs the cluster secret.
 
-use bytes::Bytes;
-use eggs_client_core::layout::Storage;
-use eggs_proto::limits::{BATCH_OPS_MAX, CLASS_EMPTY};
+use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, pb};
 
-use crate::Directory;
-use crate::contents::reader::stream::FileStream;
-use crate::contents::writer::FileWriter;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::types::{CreateOptions, Span};
+use crate::types::Span;
 use crate::upkeep::Upkeep;
 
 /// A file of copies that will become blocks of a span.
@@ -58,19 +53,15 @@ impl Upkeep {
         Ok(page)
     }
 
-    /// Blocks of a shard that are not needed any more, from files after `after`.
+    /// Blocks and loans of a shard that are not needed any more.
     pub async fn garbage_of_shard(
         &self,
         shard: ShardId,
-        after: InodeId,
-        limit: u32,
+        op: pb::ListGarbage,
     ) -> Result<pb::ListGarbageReply> {
-        let page = self
-            .client
-            .shared
-            .ask_shard(shard, pb::ListGarbage { after_file: after.0, limit, with_loans: false })
-            .await?;
-        if page.more && page.blocks.last().is_none_or(|last| last.file <= after.0) {
+        let page = self.client.shared.ask_shard(shard, op).await?;
+        let last = page.blocks.last().map(|block| block.file).max(page.loans.last().map(|loan| loan.file));
+        if page.more && last <= Some(op.after_file) {
             return Err(ClientError::protocol("a page of garbage does not follow the one before"));
         }
         Ok(page)
@@ -86,7 +77,7 @@ impl Upkeep {
     /// cluster secret, this works also for a file that is being written.
     pub async fn span_of(&self, file: InodeId, offset: u64) -> Result<Option<Span>> {
         let in_writing = self.client.shared.options.secret.is_some();
-        let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing, knows_pieces: false };
+        let op = pb::GetSpans { file: file.0, offset, limit: 1, in_writing, knows_pieces: true };
         let page = if_found(self.client.shared.ask_about(file, op).await)?;
         Ok(page.and_then(|page| page.spans.into_iter().next()))
     }
@@ -167,15 +158,6 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Begins to store the contents of a file again, as the policies of the directory are. The directory must
-    /// be on the file's shard.
-    pub async fn rewrite(&self, file: InodeId, directory: &Directory) -> Result<Rewrite> {
-        let reader = self.client.open_inode(file).await?;
-        let options = CreateOptions { size_hint: Some(reader.size()), ..CreateOptions::default() };
-        let writer = FileWriter::nameless(directory, format!("inode {file}, rewritten"), &options);
-        Ok(Rewrite { file, stream: reader.stream(0), writer })
-    }
-
     async fn write_ops(&self, shard: ShardId, ops: Vec<write_op::Op>) -> Result<Vec<pb::WriteResult>> {
         if ops.is_empty() {
             return Ok(Vec::new());
@@ -184,66 +166,10 @@ impl Upkeep {
     }
 }
 
-/// A file that is being stored again, at the pace of the caller that reads and writes it. If this is dropped
-/// before its end, nothing has changed.
-#[derive(Debug)]
-pub struct Rewrite {
-    file: InodeId,
-    stream: FileStream,
-    writer: FileWriter,
-}
-
-impl Rewrite {
-    /// The next bytes of the file; `None` at the end.
-    pub async fn read(&mut self) -> Result<Option<Bytes>> {
-        self.stream.next().await
-    }
-
-    /// Stores what was read.
-    pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.writer.write(bytes).await
-    }
-
-    /// Replaces the contents of the file by what was written, without readers noticing. Returns the number of
-    /// bytes.
-    pub async fn finish(self) -> Result<u64> {
-        self.writer.replace(self.file).await
-    }
-}
-
 fn done(result: pb::WriteResult, file: u64) -> Result<()> {
     match result.result {
         Some(write_result::Result::Error(_)) | None => Err(refusal(result.result, file)),
         Some(_) => Ok(()),
-    }
-}
-
-/// For the janitor. They are hidden, and stay on this type so that programs written for 0.1.0 compile.
-#[doc(hidden)]
-impl Directory {
-    /// The number of spans that a new file of `size` bytes would have here.
-    pub fn spans_to_store(&self, size: u64) -> u64 {
-        size.div_ceil(u64::from(self.rules.span_bytes_max().max(1)))
-    }
-
-    /// Whether a new file here would be stored otherwise than one of these spans: in other spans, with other
-    /// parity, in another class or in other cells.
-    pub fn would_store_otherwise(&self, spans: &[Span]) -> bool {
-        let (last, max) = (spans.len().saturating_sub(1), self.rules.span_bytes_max());
-        spans.iter().enumerate().any(|(n, span)| {
-            let cut = if n == last { span.size > max } else { span.size != max };
-            cut || match (&span.blocks, self.rules.storage(span.size)) {
-                // Zeros are stored one way.
-                (None, _) if span.storage_class == u32::from(CLASS_EMPTY) => false,
-                (None, Ok(Storage::Inline)) => false,
-                (Some(is), Ok(Storage::Blocks { layout, storage_class })) => {
-                    span.storage_class != u32::from(storage_class)
-                        || [is.data, is.parity, is.stripes, is.cell_size].map(|n| n as usize)
-                            != [layout.data(), layout.parity(), layout.stripes(), layout.cell_size()]
-                }
-                _ => true,
-            }
-        })
     }
 }
 
@@ -257,7 +183,7 @@ fn refusal(result: Option<write_result::Result>, file: u64) -> ClientError {
 }
 
 /// A page goes on where the one before ended.
-fn follows(after: InodeId, ids: impl Iterator<Item = u64>, more: bool) -> Result<()> {
+pub(super) fn follows(after: InodeId, ids: impl Iterator<Item = u64>, more: bool) -> Result<()> {
     let mut last = after.0;
     for id in ids {
         if id <= last {

@@ -230,7 +230,7 @@ impl<'a> Look<'a> {
             if attributes.held_until > context.now().0 {
                 return Ok(Fate::Postponed);
             }
-            bytes = attributes.size;
+            bytes = attributes.own_size.unwrap_or(attributes.size);
         }
         let op = pb::PurgeInode {
             directory: self.directory.0,

@@ -4,18 +4,21 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use eggs_client::FsckReport;
+use eggs_client::{FsckLoans, FsckReport};
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::count;
+use crate::output::{count, counts};
 
 /// Check the whole cluster's metadata; exit code 1 when something is wrong
 ///
 /// Every shard checks its rows, and every directory must have one name and lead up to the root. The cluster may be in
-/// use, so what looks wrong is checked again until it is certain. Nothing is changed.
+/// use, so what looks wrong is checked again until it is certain.
+///
+/// It changes only loans, which keep a file stored while others share its contents. Run by an admin, it makes missing loans again and
+/// ends those that no file needs.
 ///
 /// The number of directories includes deleted ones, which are not reached from the root.
 #[derive(Debug, Args)]
@@ -35,6 +38,10 @@ struct JsonReport {
     directories_reached: u64,
     entries: u64,
     orphans: u64,
+    /// Purged files that stay because others share their contents.
+    nameless_files: u64,
+    loans_returned: u64,
+    loans_restored: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -50,7 +57,7 @@ impl Fsck {
         let bar = std::io::stderr().is_terminal().then(indicatif::ProgressBar::new_spinner);
         let started = Instant::now();
         let report = client
-            .fsck(|progress| {
+            .fsck_with_loans(|progress| {
                 if let Some(bar) = bar.as_ref().filter(|_| started.elapsed() > Duration::from_secs(1)) {
                     bar.set_message(format!(
                         "{} shards, {} rows, {} directories, {} findings",
@@ -66,16 +73,23 @@ impl Fsck {
         if let Some(bar) = bar {
             bar.finish_and_clear();
         }
-        let report = report?;
+        let (report, loans) = report?;
         let out = &context.out;
         if !report.findings.is_empty() {
             out.fail();
         }
         if self.json.json {
-            out.json(&json(report))
+            out.json(&json(report, loans))
         } else {
             for finding in &report.findings {
                 out.line(format_args!("{}: {}: {}", finding.place, finding.invariant, finding.message))?;
+            }
+            if let Some(counted) = counts([
+                (loans.nameless_files, "purged file still in use", "purged files still in use"),
+                (loans.restored, "loan made again", "loans made again"),
+                (loans.returned, "needless loan ended", "needless loans ended"),
+            ]) {
+                out.line(format_args!("shared contents: {counted}"))?;
             }
             out.line(summary(&report))
         }
@@ -99,7 +113,7 @@ fn summary(report: &FsckReport) -> String {
     )
 }
 
-fn json(report: FsckReport) -> JsonReport {
+fn json(report: FsckReport, loans: FsckLoans) -> JsonReport {
     let findings = report.findings.into_iter();
     JsonReport {
         clean: findings.len() == 0,
@@ -117,5 +131,8 @@ fn json(report: FsckReport) -> JsonReport {
         directories_reached: report.directories_reached,
         entries: report.entries,
         orphans: report.orphans,
+        nameless_files: loans.nameless_files,
+        loans_returned: loans.returned,
+        loans_restored: loans.restored,
     }
 }

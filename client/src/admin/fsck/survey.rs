@@ -36,11 +36,14 @@ pub(super) type Owned = (InodeId, Option<InodeId>);
 /// What a pass has found so far.
 pub(super) struct Survey<'a> {
     pub report: FsckReport,
-    /// What directories say of their owners, and names of directories.
+    /// What directories say of their owners, names of directories, and both sides of loans.
     pub edges: Edges,
     pub suspicions: Vec<Suspicion>,
     /// How many there were besides.
     pub left_out: usize,
+    pub nameless_files: u64,
+    /// The shards where some of those have no loans.
+    pub unlent: BTreeSet<ShardId>,
     progress: &'a mut (dyn FnMut(FsckProgress) + Send),
 }
 
@@ -68,6 +71,14 @@ impl Survey<'_> {
             let name = Bytes::copy_from_slice(&lock.name);
             self.suspect(Suspicion::StuckLock(shard, pb::HeldLock { name, ..lock }));
         }
+        for loan in page.lent {
+            self.edges.lent(InodeId(loan.lender), InodeId(loan.borrower));
+        }
+        for loan in page.borrowed {
+            self.edges.borrowed(InodeId(loan.lender), InodeId(loan.borrower));
+        }
+        self.nameless_files = self.nameless_files.saturating_add(page.nameless_files);
+        self.unlent.extend((!page.unlent.is_empty()).then_some(shard));
         self.report.shards_checked += u32::from(page.cursor.is_empty());
         self.tell();
     }
@@ -101,7 +112,15 @@ impl Client {
         progress: &'a mut (dyn FnMut(FsckProgress) + Send),
     ) -> Result<Survey<'a>> {
         let (report, edges) = (FsckReport::default(), Edges::new(share));
-        let survey = Mutex::new(Survey { report, edges, suspicions: Vec::new(), left_out: 0, progress });
+        let survey = Mutex::new(Survey {
+            report,
+            edges,
+            suspicions: Vec::new(),
+            left_out: 0,
+            nameless_files: 0,
+            unlent: BTreeSet::new(),
+            progress,
+        });
         let shards = stream::iter(ShardId::all()).map(|shard| self.survey_shard(shard, lost, &survey));
         shards.buffer_unordered(SHARDS_IN_FLIGHT).try_collect::<()>().await?;
         Ok(survey.into_inner())

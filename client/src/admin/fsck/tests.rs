@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use eggs_client_core::edges::Difference;
 use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{ClusterId, InodeType, ServiceError, ShardError};

@@ -1,0 +1,190 @@
+//! Loans between shards: each one that a borrower needs exists (LN-1), and no others stay (LN-2).
+//!
+//! The survey finds the loans that only one side knows. In a busy cluster, most of those were made or returned meanwhile. No pause is
+//! needed to tell them apart, because the state of a loan only moves from pending over needed to over: a loan that is absent between two
+//! looks that find it needed is missing, and one that is over can be returned at any time.
+//!
+//! After `recover` a shard may lack loans, and purges no file until all were made again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use eggs_client_core::edges::Difference;
+use eggs_proto::limits::LENDERS_MAX;
+use eggs_proto::pb::{LoanState, write_op, write_result};
+use eggs_proto::{InodeId, ShardId, pb};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::Client;
+use crate::error::{ClientError, Refusal, Result};
+use crate::types::FsckReport;
+use crate::upkeep::Upkeep;
+
+const REQUESTS_IN_FLIGHT: usize = 16;
+
+/// What [`Client::fsck_with_loans`] has found of shared contents. A file that uses bytes of another one has a *loan* of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FsckLoans {
+    /// Purged files that stay because others use their bytes.
+    pub nameless_files: u64,
+    /// Loans that no file needed any more.
+    pub returned: u64,
+    /// Loans that were missing, and were made again.
+    pub restored: u64,
+}
+
+/// What has become of a loan that only one side knew.
+#[derive(Debug)]
+enum Verdict {
+    Right,
+    Returned,
+    Restored,
+    /// It is missing, and this user may not make it.
+    Missing,
+    LenderGone,
+}
+
+/// The part of one fsck that is about loans.
+pub(super) struct LoanCheck<'a> {
+    client: &'a Client,
+    upkeep: Upkeep,
+    /// The shards that may lack loans, and since when.
+    unsure: BTreeMap<ShardId, u64>,
+    /// The shards that have nameless files without loans.
+    pub unlent: BTreeSet<ShardId>,
+    /// False if loans may still be missing.
+    pub is_whole: bool,
+    pub counts: FsckLoans,
+}
+
+impl<'a> LoanCheck<'a> {
+    /// Call this before the survey: only borrowers that are read after a shard's recovery tell all that it has lost.
+    pub async fn begin(client: &'a Client) -> Result<LoanCheck<'a>> {
+        let asked = stream::iter(ShardId::all()).map(|shard| async move {
+            let page =
+                client.shared.ask_shard(shard, pb::Check { cursor: Bytes::new(), limit_rows: 1 }).await;
+            page.map(|page| (shard, page.loans_unsure_since))
+        });
+        let mut unsure: BTreeMap<ShardId, u64> =
+            asked.buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await?;
+        unsure.retain(|_, since| *since != 0);
+        let (upkeep, counts) = (Upkeep::new(client), FsckLoans::default());
+        Ok(LoanCheck { client, upkeep, unsure, unlent: BTreeSet::new(), is_whole: true, counts })
+    }
+
+    /// Looks again at loans that only one side knew, and mends them.
+    pub async fn mend(&mut self, differences: Vec<Difference>, report: &mut FsckReport) -> Result<()> {
+        let this = &*self;
+        let looks = stream::iter(differences.clone()).map(|loan| this.mend_one(loan.parent, loan.child));
+        let verdicts: Vec<Verdict> = looks.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+        for (Difference { parent: lender, child: borrower, .. }, verdict) in
+            differences.into_iter().zip(verdicts)
+        {
+            self.counts.returned += u64::from(matches!(verdict, Verdict::Returned));
+            self.counts.restored += u64::from(matches!(verdict, Verdict::Restored));
+            self.is_whole &= !matches!(verdict, Verdict::Missing);
+            let wrong = match verdict {
+                // After `recover` this is expected.
+                Verdict::Restored if self.unsure.is_empty() => {
+                    "which had no loan for it; the loan was made again"
+                }
+                Verdict::Missing => "which has no loan for it; run fsck as an admin to make the loan again",
+                Verdict::LenderGone => {
+                    "which is gone; `eggsctl verify -r /` names the files that cannot be read"
+                }
+                Verdict::Right | Verdict::Returned | Verdict::Restored => continue,
+            };
+            let message = format!("file {borrower} uses bytes of {lender}, {wrong}");
+            report.add("LN-1".to_owned(), format!("shard {}", borrower.shard()), message);
+        }
+        Ok(())
+    }
+
+    async fn mend_one(&self, lender: InodeId, borrower: InodeId) -> Result<Verdict> {
+        let loan = pb::Loan { lender: lender.0, borrower: borrower.0 };
+        let state = self.state(loan).await?;
+        let next = self.upkeep.borrowers(lender, InodeId(borrower.0.saturating_sub(1)), 1).await?;
+        match (state, next.is_some_and(|next| next.borrowers.first() == Some(&borrower.0))) {
+            (LoanState::Over, true) => {
+                let returned = self.give_back(lender.shard(), vec![loan]).await?;
+                Ok(returned.map_or(Verdict::Right, |_| Verdict::Returned))
+            }
+            (LoanState::Needed, false) => self.restore(loan).await,
+            // The writer may have a receipt for a loan that was lost.
+            (LoanState::Pending, false) if self.unsure.contains_key(&lender.shard()) => {
+                self.restore(loan).await
+            }
+            _ => Ok(Verdict::Right),
+        }
+    }
+
+    async fn restore(&self, loan: pb::Loan) -> Result<Verdict> {
+        let (shard, op) = (InodeId(loan.lender).shard(), write_op::Op::Lend(pb::Lend { loans: vec![loan] }));
+        let verdict = match if_allowed(self.upkeep.write(shard, op).await)? {
+            None => Verdict::Missing,
+            Some(write_result::Result::Lend(reply)) if reply.receipts.is_empty() => Verdict::LenderGone,
+            Some(write_result::Result::Lend(_)) => Verdict::Restored,
+            Some(_) => return Err(ClientError::other_reply("lend")),
+        };
+        match (self.state(loan).await?, verdict) {
+            // The janitor had returned it.
+            (LoanState::Over, _) => self.give_back(shard, vec![loan]).await.map(|_| Verdict::Right),
+            (LoanState::Pending, Verdict::LenderGone) => Ok(Verdict::Right),
+            (_, verdict) => Ok(verdict),
+        }
+    }
+
+    async fn state(&self, loan: pb::Loan) -> Result<LoanState> {
+        let op = pb::GetLoanStates { loans: vec![loan] };
+        let reply = self.client.shared.ask_about(InodeId(loan.borrower), op).await?;
+        reply.states().next().ok_or_else(|| ClientError::other_reply("loans"))
+    }
+
+    async fn give_back(&self, shard: ShardId, loans: Vec<pb::Loan>) -> Result<Option<u64>> {
+        if_allowed(self.upkeep.return_loans(shard, pb::ReturnLoans { loans }).await)
+    }
+
+    /// Lets recovered shards purge files again, beginning with those that have waited for it.
+    pub async fn end(mut self, report: &mut FsckReport) -> Result<FsckLoans> {
+        for (&shard, &unsure_since) in &self.unsure {
+            let trust = write_op::Op::TrustLoans(pb::TrustLoans { unsure_since });
+            if !self.is_whole || if_allowed(self.upkeep.write(shard, trust).await)?.is_none() {
+                let message = "purged files keep their space until an admin's fsck has checked all loans";
+                report.add("recovered".to_owned(), "/".to_owned(), message.to_owned());
+                return Ok(self.counts);
+            }
+            // Files may have been purged since the survey.
+            self.unlent.insert(shard);
+        }
+        for &shard in &self.unlent {
+            let purged = self.purge_unlent(shard).await?;
+            self.counts.nameless_files = self.counts.nameless_files.saturating_sub(purged);
+        }
+        Ok(self.counts)
+    }
+
+    /// Purges the nameless files that have no loans. Returns their number.
+    async fn purge_unlent(&self, shard: ShardId) -> Result<u64> {
+        let (mut cursor, mut purged) = (Bytes::new(), 0);
+        loop {
+            let page = self.client.check_page(shard, &cursor).await?;
+            for files in page.unlent.chunks(LENDERS_MAX) {
+                let loans = files.iter().map(|&lender| pb::Loan { lender, borrower: 0 }).collect();
+                purged += self.give_back(shard, loans).await?.unwrap_or(0);
+            }
+            cursor = page.cursor;
+            if cursor.is_empty() {
+                return Ok(purged);
+            }
+        }
+    }
+}
+
+/// `None`: this user may only check.
+fn if_allowed<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,111 @@
+//! Requests about shared contents: loans, the nameless files that they keep, and the versions that writers have marked.
+
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ShardId, Time, pb};
+
+use super::shards::follows;
+use crate::Directory;
+use crate::error::{ClientError, Result, if_found};
+use crate::upkeep::Upkeep;
+
+impl Upkeep {
+    /// Ends loans of files of a shard. Returns how many nameless files were purged with them.
+    pub async fn return_loans(&self, shard: ShardId, op: pb::ReturnLoans) -> Result<u64> {
+        match self.write(shard, write_op::Op::ReturnLoans(op)).await? {
+            write_result::Result::Collect(reply) => Ok(reply.files),
+            _ => Err(ClientError::other_reply("return")),
+        }
+    }
+
+    /// Tells a shard that loans of its garbage were returned.
+    pub async fn forget_loans(&self, shard: ShardId, op: pb::ForgetGarbage) -> Result<()> {
+        self.write(shard, write_op::Op::ForgetGarbage(op)).await.map(drop)
+    }
+
+    /// The files after `after` that borrow from a file. `None`: it is gone.
+    pub async fn borrowers(
+        &self,
+        lender: InodeId,
+        after: InodeId,
+        limit: u32,
+    ) -> Result<Option<pb::ListLoansReply>> {
+        let op = pb::ListLoans { lender: lender.0, after_borrower: after.0, limit };
+        if_found(self.client.shared.ask_about(lender, op).await)
+    }
+
+    /// Those of these files that were purged and stay for their borrowers, each with the bytes that it stores.
+    pub async fn nameless(&self, mut files: Vec<InodeId>) -> Result<Vec<(InodeId, u64)>> {
+        files.sort_unstable_by_key(|file| file.shard());
+        let (mut rest, mut nameless) = (&files[..], Vec::new());
+        while let Some(shard) = rest.first().map(|file| file.shard()) {
+            let asked = rest.iter().take(BATCH_OPS_MAX).take_while(|file| file.shard() == shard);
+            let asked: Vec<u64> = asked.map(|file| file.0).collect();
+            let page = self.client.open_page(shard, &asked).await?;
+            rest = &rest[page.len()..];
+            let found = page.into_iter().filter_map(|opened| opened.attributes).filter(|file| file.nameless);
+            nameless.extend(found.map(|file| (InodeId(file.inode), file.own_size.unwrap_or(file.size))));
+        }
+        Ok(nameless)
+    }
+
+    /// The marked versions of a shard after `after`, in the order of their ids.
+    pub async fn marked_of_shard(
+        &self,
+        shard: ShardId,
+        after: InodeId,
+        limit: u32,
+    ) -> Result<pb::ListMarkedReply> {
+        let page = self.client.shared.ask_shard(shard, pb::ListMarked { after_file: after.0, limit }).await?;
+        follows(after, page.files.iter().map(|marked| marked.file), page.more)?;
+        Ok(page)
+    }
+
+    /// Takes the marks off versions of a shard.
+    pub async fn unmark(&self, shard: ShardId, files: Vec<u64>) -> Result<()> {
+        for files in files.chunks(BATCH_OPS_MAX) {
+            self.write(shard, write_op::Op::Unmark(pb::Unmark { files: files.to_vec() })).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a version that was made at this time is known to be dead under the name that it was published with.
+    pub async fn has_died(&self, marked: &pb::MarkedFile, made_at: Time) -> Result<bool> {
+        // Only versions that were replaced while it was written come before it.
+        const DEATHS: u32 = 16;
+        let op = pb::List {
+            directory: marked.directory,
+            dead: true,
+            after_name: marked.name.clone(),
+            after_died_at: made_at.0,
+            limit: DEATHS,
+            goes_on: true,
+            ..pb::List::default()
+        };
+        let page = if_found(self.client.shared.ask_about(InodeId(marked.directory), op).await)?;
+        Ok(page
+            .is_some_and(|page| page.entries.iter().any(|entry| entry.owned && entry.target == marked.file)))
+    }
+
+    /// The directory whose policies a marked version was written with.
+    ///
+    /// # Errors
+    /// `NotFound`: it was removed, so what it has inherited is not known.
+    pub async fn directory_of_mark(&self, marked: &pb::MarkedFile) -> Result<Directory> {
+        let directory = InodeId(marked.directory);
+        if self.client.stat_inode(directory).await?.parent.is_none_or(InodeId::is_null) {
+            return Err(ClientError::not_found(format!("inode {directory}")));
+        }
+        self.client.directory_inode(directory).await
+    }
+
+    /// Runs one operation. A refusal is an error.
+    pub(crate) async fn write(&self, shard: ShardId, op: write_op::Op) -> Result<write_result::Result> {
+        match self.client.shared.shard_write(shard, vec![op]).await?.pop().and_then(|result| result.result) {
+            Some(write_result::Result::Error(error)) => {
+                Err(ClientError::from_shard(&error, format_args!("shard {shard}")))
+            }
+            result => result.ok_or_else(|| ClientError::other_reply("write")),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Stores the contents of a published file again, in plain spans, and decides whether that would change how they are stored.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::ops::Range;
+
+use bytes::Bytes;
+use eggs_client_core::layout::{LayoutError, Rules, Storage};
+use eggs_proto::limits::{CLASS_EMPTY, PAGE_ENTRIES_MAX};
+use eggs_proto::{InodeId, pb};
+
+use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::types::{CreateOptions, Span};
+use crate::upkeep::Upkeep;
+use crate::{Directory, FileReader, FileStream, FileWriter};
+
+/// Shorter holes are stored as bytes, because a hole costs two spans.
+const HOLE_BYTES_MIN: u64 = 64 << 10;
+
+/// How a rewrite would change the way in which bytes are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Change {
+    Nothing,
+    Layout,
+    /// Some of them would survive the loss of fewer disks.
+    LessParity,
+}
+
+impl Upkeep {
+    /// Begins to store the contents of a file again, as the policies of the directory are. `spans_max`: how many spans its shard swaps.
+    ///
+    /// # Errors
+    /// `TooLarge`: the file has more spans, or would have.
+    pub async fn rewrite(&self, file: InodeId, directory: &Directory, spans_max: usize) -> Result<Rewrite> {
+        let reader = self.client.open_inode(file).await?;
+        let (has, needs) = (self.client.spans(file).await?.len(), directory.spans_to_store(reader.size()));
+        if has > spans_max || needs > spans_max as u64 {
+            let reason = format!(
+                "it has {has} spans and would have {needs}, of {spans_max} that can be swapped at once"
+            );
+            return Err(ClientError::refused(Refusal::TooLarge, reason, format!("inode {file}")));
+        }
+        let holes = longest_holes(&reader, (spans_max - needs as usize) / 2).await?;
+        let options = CreateOptions { size_hint: Some(reader.size()), ..CreateOptions::default() };
+        // A file that was moved may be on another shard than its directory. `StartEden` takes the file instead.
+        let beside = Directory { inode: file, ..directory.clone() };
+        let writer = FileWriter::nameless(&beside, format!("inode {file}, rewritten"), &options);
+        Ok(Rewrite { stream: reader.stream(0), reader, offset: 0, holes, writer })
+    }
+
+    /// What the policies of the directory would change of a file without pieces.
+    pub async fn change_of_spans(&self, file: InodeId, directory: &Directory) -> Result<Change> {
+        Ok(directory.change_of_file(&self.client.spans(file).await?))
+    }
+
+    /// The same for a file with pieces, judged by all files that it reads from. Their spans may have any sizes.
+    pub async fn change_of_pieces(&self, file: InodeId, directory: &Directory) -> Result<Change> {
+        let (mut waiting, mut seen, mut change) = (vec![(file, true)], BTreeSet::new(), Change::Nothing);
+        while let Some((file, is_passed)) = waiting.pop() {
+            // A lender goes when its borrower is restriped.
+            let spans = if_found(self.client.spans(file).await)?.unwrap_or_default();
+            // Writers put small changes into blocks, too.
+            let changes = spans.iter().map(|span| match span.blocks {
+                Some(_) => directory.change_of_span(span, Rules::never_inline),
+                None => directory.change_of_span(span, Rules::storage),
+            });
+            change = changes.fold(change, Change::max);
+            if is_passed {
+                let lenders = if_found(self.lenders(file).await)?.unwrap_or_default();
+                waiting.extend(lenders.into_iter().filter(|&lender| seen.insert(lender)));
+            }
+        }
+        Ok(change)
+    }
+
+    /// The files that the pieces of a file name, and whether reads pass through them to others.
+    async fn lenders(&self, file: InodeId) -> Result<BTreeSet<(InodeId, bool)>> {
+        let (mut offset, mut lenders) = (0, BTreeSet::new());
+        loop {
+            let op = pb::GetPieces { file: file.0, offset, limit: PAGE_ENTRIES_MAX };
+            let page = self.client.shared.ask_about(file, op).await?;
+            let borrowed = page.pieces.iter().filter(|piece| piece.lender != 0);
+            lenders.extend(borrowed.map(|piece| (InodeId(piece.lender), piece.depth > 0)));
+            offset = match page.pieces.iter().fold(page.offset, |end, piece| end.saturating_add(piece.size)) {
+                _ if !page.more => return Ok(lenders),
+                end if end > offset => end,
+                _ => return Err(ClientError::protocol("a page of pieces does not follow the one before")),
+            };
+        }
+    }
+}
+
+/// At most `count` holes of a file, the last one first.
+async fn longest_holes(reader: &FileReader, count: usize) -> Result<Vec<Range<u64>>> {
+    let (mut end, mut longest) = (0, BinaryHeap::new());
+    while end < reader.size() {
+        let start = reader.next_hole(end).await?;
+        end = reader.next_data(start).await?;
+        if end - start >= HOLE_BYTES_MIN {
+            longest.push(Reverse((end - start, start)));
+        }
+        if longest.len() > count {
+            longest.pop();
+        }
+    }
+    let mut holes = Vec::from_iter(longest.into_iter().map(|Reverse((size, start))| start..start + size));
+    holes.sort_unstable_by_key(|hole| Reverse(hole.start));
+    Ok(holes)
+}
+
+/// A file that is being stored again, at the pace of the caller that reads and writes it. If this is dropped
+/// before its end, nothing has changed.
+#[derive(Debug)]
+pub struct Rewrite {
+    reader: FileReader,
+    stream: FileStream,
+    /// Of the next byte to read.
+    offset: u64,
+    /// The holes still to come, the next one last.
+    holes: Vec<Range<u64>>,
+    writer: FileWriter,
+}
+
+impl Rewrite {
+    /// The next bytes of the file; `None` at the end. If all bytes before a hole were written, this stores the hole and skips it.
+    pub async fn read(&mut self) -> Result<Option<Bytes>> {
+        while let Some(hole) = self.holes.pop_if(|hole| hole.start == self.offset) {
+            if self.writer.written() == hole.start {
+                self.writer.write_zeros(hole.end - hole.start).await?;
+                self.offset = hole.end;
+            }
+            self.stream = self.reader.stream(self.offset);
+        }
+        let Some(mut bytes) = self.stream.next().await? else { return Ok(None) };
+        if let Some(hole) = self.holes.last() {
+            bytes.truncate(usize::try_from(hole.start - self.offset).unwrap_or(usize::MAX));
+        }
+        self.offset += bytes.len() as u64;
+        Ok(Some(bytes))
+    }
+
+    /// Stores what was read.
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.writer.write(bytes).await
+    }
+
+    /// Replaces the contents of the file by what was written, without readers noticing. Returns the number of
+    /// bytes.
+    pub async fn finish(self) -> Result<u64> {
+        self.writer.replace(self.reader.inode()).await
+    }
+}
+
+/// For the janitor. They are hidden, and stay on this type so that programs written for 0.1.0 compile.
+#[doc(hidden)]
+impl Directory {
+    /// The number of spans that a new file of `size` bytes would have here.
+    pub fn spans_to_store(&self, size: u64) -> u64 {
+        size.div_ceil(u64::from(self.rules.span_bytes_max().max(1)))
+    }
+
+    /// Whether a new file here would be stored otherwise than one of these spans: in other spans, with other
+    /// parity, in another class or in other cells.
+    pub fn would_store_otherwise(&self, spans: &[Span]) -> bool {
+        self.change_of_file(spans) != Change::Nothing
+    }
+
+    fn change_of_file(&self, spans: &[Span]) -> Change {
+        // Only a hole and the end of the file cut a span short.
+        let is_short =
+            |pair: &[Span]| pair[0].size < self.rules.span_bytes_max() && !pair.iter().any(is_hole);
+        let cut = if spans.windows(2).any(is_short) { Change::Layout } else { Change::Nothing };
+        spans.iter().map(|span| self.change_of_span(span, Rules::storage)).fold(cut, Change::max)
+    }
+
+    fn change_of_span(
+        &self,
+        span: &Span,
+        storage: fn(&Rules, u32) -> Result<Storage, LayoutError>,
+    ) -> Change {
+        let size = span.size.min(self.rules.span_bytes_max());
+        let is_same = match (&span.blocks, storage(&self.rules, size)) {
+            _ if is_hole(span) => return Change::Nothing,
+            (Some(is), Ok(Storage::Blocks { layout, .. })) if layout.parity() < is.parity as usize => {
+                return Change::LessParity;
+            }
+            (Some(is), Ok(Storage::Blocks { layout, storage_class })) => {
+                span.storage_class == u32::from(storage_class)
+                    && [is.data, is.parity, is.stripes, is.cell_size].map(|n| n as usize)
+                        == [layout.data(), layout.parity(), layout.stripes(), layout.cell_size()]
+            }
+            (None, Ok(Storage::Inline)) => true,
+            _ => false,
+        };
+        if is_same && size == span.size { Change::Nothing } else { Change::Layout }
+    }
+}
+
+fn is_hole(span: &Span) -> bool {
+    span.blocks.is_none() && span.storage_class == u32::from(CLASS_EMPTY)
+}

@@ -1,0 +1,74 @@
+//! Restripes the versions that their writers have marked, so that a file that is changed all the time does not keep all its past alive.
+//!
+//! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further requests.
+
+use eggs_client::{ClientError, Refusal};
+use eggs_janitor_core::marked::{Mark, worth_restriping};
+use eggs_proto::{InodeId, ShardId, Time, pb};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+
+use crate::context::{Context, PAGE};
+use crate::find::FILES_IN_FLIGHT;
+use crate::restripe;
+
+pub(crate) async fn run(context: &Context) {
+    let mut found = context.marked.subscribe();
+    while found.changed().await.is_ok() {
+        let shards = found.borrow_and_update().clone();
+        for shard in shards {
+            if let Err(error) = of_shard(context, shard).await {
+                tracing::debug!(%shard, %error, "marked versions not restriped yet");
+            }
+        }
+    }
+}
+
+async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> {
+    let mut after = InodeId::NULL;
+    loop {
+        let page = context.upkeep.marked_of_shard(shard, after, PAGE).await?;
+        let marks = Vec::from_iter(page.files.iter().map(|marked| mark(context, marked)));
+        let marks: Vec<Mark> = stream::iter(marks).buffered(FILES_IN_FLIGHT).try_collect().await?;
+        let worth = worth_restriping(&marks);
+        // First, because the next round would take one of them for the last version of its file.
+        let needless = marks.iter().filter(|mark| !worth.contains(&mark.file)).map(|mark| mark.file.0);
+        context.upkeep.unmark(shard, needless.collect()).await?;
+        for marked in &page.files {
+            after = InodeId(marked.file);
+            if worth.contains(&after) && context.works() {
+                settle(context, marked).await?;
+            }
+        }
+        if !page.more {
+            return Ok(());
+        }
+    }
+}
+
+async fn mark(context: &Context, marked: &pb::MarkedFile) -> Result<Mark, ClientError> {
+    let file = InodeId(marked.file);
+    let Some(attributes) = context.upkeep.attributes_of(file).await? else {
+        return Ok(Mark { file, identity: file.0, is_dead: true, is_lent: false });
+    };
+    // One that was moved counts as living.
+    let is_dead = attributes.nameless
+        || (!marked.is_current && context.upkeep.has_died(marked, Time(attributes.created_at)).await?);
+    let identity = if attributes.identity == 0 { file.0 } else { attributes.identity };
+    Ok(Mark { file, identity, is_dead, is_lent: marked.is_lent })
+}
+
+/// Restripes a version. The mark stays only if another try may succeed.
+async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), ClientError> {
+    let file = InodeId(marked.file);
+    let rewritten = async {
+        let directory = context.upkeep.directory_of_mark(marked).await?;
+        restripe::rewrite(context, &directory, file).await
+    };
+    let Err(error) = rewritten.await else { return Ok(()) };
+    if !error.is_not_found() {
+        tracing::warn!(%file, %error, "a version that keeps older ones alive was not restriped");
+    }
+    let is_final = matches!(error, ClientError::DataLost { .. } | ClientError::Corrupt { .. })
+        || matches!(error.refusal(), Some(Refusal::NotFound | Refusal::TooLarge));
+    if is_final { context.upkeep.unmark(file.shard(), vec![file.0]).await } else { Ok(()) }
+}

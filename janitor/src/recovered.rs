@@ -1,0 +1,24 @@
+//! Runs fsck after `eggsctl recover`. Until it has made lost loans again, the recovered shards free no purged file.
+
+use std::time::Duration;
+
+use crate::context::Context;
+
+/// The pause after a run, since it reads all metadata.
+const PAUSE: Duration = Duration::from_secs(600);
+
+pub(crate) async fn run(context: &Context) {
+    loop {
+        context.unsure.notified().await;
+        match context.client.fsck_with_loans(|_| {}).await {
+            Ok((report, loans)) => {
+                let (restored, findings) = (loans.restored, report.findings.len());
+                tracing::info!(restored, findings, "fsck has checked the loans of recovered shards");
+            }
+            Err(error) => {
+                tracing::warn!(%error, "purged files keep their space until `eggsctl fsck` succeeds");
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
