@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, Death, Deaths, ListOptions, Refusal};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
@@ -16,6 +17,8 @@ use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees}
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
+/// Purged files that are gathered before the shards are asked which of them stay.
+const UNASKED_MAX: usize = 4096;
 
 options! {
     /// Options of [`Trees::purge`]. Without any, it purges all that was deleted, however recently.
@@ -51,6 +54,9 @@ pub struct Purged {
     pub names: u64,
     /// Entries that stay, for example because a snapshot keeps them.
     pub refused: u64,
+    /// Purged files that stay stored while others share their contents, and their bytes. A dry run does not count them.
+    pub shared_files: u64,
+    pub shared_bytes: u64,
 }
 
 impl Trees {
@@ -79,13 +85,22 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         until: options.older_than.map(ago).into_iter().chain(options.before).min(),
         dry_run: options.dry_run,
         purged: Mutex::default(),
+        unasked: Mutex::default(),
+        shared: Mutex::default(),
         is_denied: AtomicBool::new(false),
     });
     let result =
         async { walk::visit(visitor.clone(), visitor.roots(path, living, options.only).await?, run).await };
     let result = result.await;
     *purged = *visitor.purged.lock();
-    result
+    result?;
+    // The borrowers of a file may have been purged after it.
+    let files = [&visitor.unasked, &visitor.shared].map(|files| std::mem::take(&mut *files.lock())).concat();
+    for (_, bytes) in Upkeep::new(run.client()).nameless(files).await.about(path)? {
+        purged.shared_files += 1;
+        purged.shared_bytes = purged.shared_bytes.saturating_add(bytes);
+    }
+    Ok(())
 }
 
 struct PurgeTree {
@@ -94,6 +109,9 @@ struct PurgeTree {
     until: Option<Time>,
     dry_run: bool,
     purged: Mutex<Purged>,
+    /// Purged files that may still be stored, and those that were when their shards were asked.
+    unasked: Mutex<Vec<InodeId>>,
+    shared: Mutex<Vec<InodeId>>,
     /// It was reported that this user may not purge.
     is_denied: AtomicBool,
 }
@@ -247,6 +265,11 @@ impl PurgeTree {
             for (death, purged) in deaths.iter().zip(purged) {
                 entered.broken |= self.run.is_refused(self.note(death, || path.join(&death.name), purged))?;
             }
+            if self.unasked.lock().len() >= UNASKED_MAX {
+                let files = std::mem::take(&mut *self.unasked.lock());
+                let shared = Upkeep::new(self.run.client()).nameless(files).await.about(path)?;
+                self.shared.lock().extend(shared.into_iter().map(|(file, _)| file));
+            }
         }
         Ok(())
     }
@@ -257,6 +280,9 @@ impl PurgeTree {
             (false, _) => purged.names += 1,
             (true, false) => purged.files += 1,
             (true, true) => purged.directories += 1,
+        }
+        if death.owned && death.target.is_file() && !self.dry_run {
+            self.unasked.lock().push(death.target);
         }
         self.run.progress().files(1);
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::cli::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{JsonPath, counts};
+use crate::output::{JsonPath, count, counts, size};
 use crate::progress;
 
 /// Remove deleted files and directories for good
@@ -18,7 +18,8 @@ use crate::progress;
 /// PATH is a directory that exists, everything that was deleted in it and below is purged. Nothing that exists now is
 /// touched, and nothing that a snapshot keeps.
 ///
-/// Purged names disappear from the past, too, and cannot be restored. Their space becomes free.
+/// Purged names disappear from the past, too, and cannot be restored. Their space becomes free, except for files whose contents
+/// are shared with copies or later versions: those stay stored until the last of them is gone.
 ///
 /// Without --yes, the command only counts what would be purged.
 #[derive(Debug, Args)]
@@ -62,6 +63,9 @@ struct JsonReport {
     files: u64,
     directories: u64,
     refused: u64,
+    /// Purged files that stay stored because others share their contents.
+    shared_files: u64,
+    shared_bytes: u64,
 }
 
 impl Purge {
@@ -88,13 +92,18 @@ impl Purge {
             }
             Err(failed) => (*failed.summary(), Some(failed.into_parts().0)),
         };
-        let Purged { names, files, directories, refused, .. } = purged;
+        let Purged { names, files, directories, refused, shared_files, shared_bytes, .. } = purged;
         let counted = counts([
             (files, "file", "files"),
             (directories, "directory", "directories"),
             (names, "old name", "old names"),
         ]);
         let words = match (counted, self.yes) {
+            (Some(counted), true) if shared_files > 0 => format!(
+                "purged {counted}; {} of {} stay stored while other files share them",
+                size(shared_bytes),
+                count(shared_files, "file", "files")
+            ),
             (Some(counted), true) => format!("purged {counted}"),
             (Some(counted), false) => format!("would purge {counted}; add --yes to confirm"),
             (None, _) if error.is_some() => "nothing can be purged".to_owned(),
@@ -102,7 +111,16 @@ impl Purge {
         };
         if self.json.json {
             let path = JsonPath::of(self.path.as_bytes());
-            context.out.json(&JsonReport { path, done: self.yes, names, files, directories, refused })?;
+            context.out.json(&JsonReport {
+                path,
+                done: self.yes,
+                names,
+                files,
+                directories,
+                refused,
+                shared_files,
+                shared_bytes,
+            })?;
         } else if self.yes {
             context.out.line(format_args!("{}: {words}", self.path))?;
         }
