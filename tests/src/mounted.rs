@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 
-use crate::{Process, TOO_LONG, program};
+use crate::{Ctl, Process, TOO_LONG};
 
 /// Connections of the kernel with mount processes, by the minor numbers of their mounts.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
@@ -125,10 +125,17 @@ impl MountedDirectory {
         path: &str,
         options: &[&str],
     ) -> MountedDirectory {
+        MountedDirectory::start_by(&Ctl::new(shuckle), mountpoint, path, options)
+    }
+
+    /// As [`MountedDirectory::start_of`], with the program and the login of `ctl`.
+    ///
+    /// # Panics
+    /// When it does not come to that.
+    pub fn start_by(ctl: &Ctl, mountpoint: &Path, path: &str, options: &[&str]) -> MountedDirectory {
         std::fs::create_dir_all(mountpoint).expect("a mountpoint");
         let mountpoint = mountpoint.canonicalize().expect("a mountpoint");
-        let mut command = program("eggsctl");
-        command.args(["mount", "--foreground", "--shuckle", &shuckle.to_string()]);
+        let mut command = ctl.command(["mount", "--foreground"]);
         command.arg("--cache-dir").arg(mountpoint.with_extension("cache"));
         let process = Process::spawn("mount", command.args(options).arg(&mountpoint).arg(path));
         process.wait_for("mounted", TOO_LONG, |line| line.starts_with("mounted ").then_some(()));

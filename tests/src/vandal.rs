@@ -47,7 +47,7 @@ impl Vandal {
         let reply = self.shards.call(request).await.expect("answer").into_inner();
         let Some(pb::shard_reply::Result::Write(write)) = reply.result else { panic!("{op:?}: {reply:?}") };
         match &write.results[0].result {
-            Some(pb::write_result::Result::Done(_)) => InodeId::NULL,
+            Some(pb::write_result::Result::Done(_) | pb::write_result::Result::Lend(_)) => InodeId::NULL,
             Some(pb::write_result::Result::Link(link)) => InodeId(link.inode),
             other => panic!("{op:?}: {other:?}"),
         }

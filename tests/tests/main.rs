@@ -35,6 +35,7 @@ mod leases;
 mod lifecycle;
 mod limits;
 mod links;
+mod loans;
 mod month;
 mod mount;
 mod mounts;

@@ -1,8 +1,11 @@
 //! The metadata of all hosts but one is gone for good.
 
 use eggs_tests::{
-    Hosts, HostsConfig, Outcome, TOO_LONG, bytes, program, remove_folder, run, scratch, seed, until,
+    Ctl, Hosts, HostsConfig, Outcome, Process, TOO_LONG, bytes, program, remove_folder, run, runtime,
+    scratch, seed, until, until_upgraded,
 };
+
+use crate::loans::lose_loan;
 
 const FILES: u64 = 40;
 const LEFT: usize = 2;
@@ -17,6 +20,40 @@ fn prints(outcome: &Outcome, words: &[&str]) {
     assert!(words.iter().all(|word| text.contains(word)), "not all of {words:?} in: {text}");
 }
 
+/// Copies `/lender` to another shard, and leaves the cluster as if the loan had not reached the last host.
+fn copy_without_loan(hosts: &Hosts) {
+    runtime().block_on(async {
+        let client = hosts.client().await;
+        until_upgraded(&client).await;
+        hosts.ctl().run_with(["put", "-", "/lender"], &bytes(2_000_000, 2)).ok();
+        hosts.ctl().ok("cp /lender /a/b/copy");
+        let (lender, copy) = (client.resolve("/lender").await, client.resolve("/a/b/copy").await);
+        lose_loan(&client, lender.unwrap(), copy.unwrap()).await;
+    });
+}
+
+/// No purged file goes until the janitor's fsck has made the loans again.
+fn purges_wait_for_fsck(hosts: &Hosts) {
+    let ctl = hosts.ctl();
+    ctl.ok("rm /lender /a/f1");
+    assert_eq!(ctl.ok("purge --yes --json /").json()["shared_files"], 2);
+    let mut janitor = program("eggs-janitor");
+    janitor.args([
+        "--listen",
+        "127.0.0.1:0",
+        "--garbage-interval",
+        "1s",
+        "--shuckle",
+        &hosts.shuckles()[LEFT],
+    ]);
+    let janitor = Process::spawn("janitor", janitor.arg("--secret-file").arg(hosts.secret()));
+    janitor.wait_for("fsck", 2 * TOO_LONG, |line| line.contains("restored=1 findings=0").then_some(()));
+    let report = ctl.assert_clean();
+    assert!(report["loans_restored"] == 0 && report["nameless_files"] == 1, "{report}");
+    ctl.ok("rm /a/f2");
+    assert_eq!(ctl.ok("purge --yes --json /").json()["shared_files"], 0);
+}
+
 #[test]
 fn the_last_host_continues_alone_and_takes_others_in() {
     seed();
@@ -27,6 +64,7 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     for n in 0..FILES {
         ctl.run_with(["put", "-", &format!("/a/f{n}")], &bytes(1000, n)).ok();
     }
+    copy_without_loan(&hosts);
     ctl.run_with(["put", "-", "/large"], &bytes(3_000_000, 1)).ok();
     hosts.wait_until_whole();
     recover(&hosts, &[]).refused(&["in use"]);
@@ -66,7 +104,7 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     ctl.ok("mkdir -p /c/d/e");
     ctl.ok("mv /a/f0 /c/d/f0");
     ctl.run_with(["put", "-", "/c/new"], &bytes(1000, FILES)).ok();
-    ctl.assert_clean();
+    purges_wait_for_fsck(&hosts);
 
     for host in 0..LEFT {
         hosts.launch_host(host);
@@ -74,6 +112,7 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     hosts.wait_until_whole();
     hosts.kill_host(LEFT);
     assert!(ctl.ok("cat /large").stdout == bytes(3_000_000, 1));
+    assert!(ctl.ok("cat /a/b/copy").stdout == bytes(2_000_000, 2));
     assert!(ctl.ok("cat /c/new").stdout == bytes(1000, FILES));
     assert_eq!(ctl.names("/c/d"), ["e", "f0"]);
     ctl.assert_clean();
@@ -85,6 +124,6 @@ fn the_last_host_continues_alone_and_takes_others_in() {
         is_said.then(|| drop(outcome.code(3)))
     });
     let port = eggs_testkit::reserve_port();
-    let nowhere = eggs_tests::Ctl::new(port).run(["doctor", "--timeout", "1s"]).code(3);
+    let nowhere = Ctl::new(port).run(["doctor", "--timeout", "1s"]).code(3);
     assert!(!nowhere.stderr.contains("recover"), "no registry runs there: {}", nowhere.stderr);
 }

@@ -8,6 +8,7 @@ mod from_0_1_0;
 mod from_0_2_0;
 mod old_clients;
 mod plain_text;
+mod sharing;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use eggs_client::{CreateOptions, Login};
 use eggs_daemon::VERSION;
-use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, write_private};
+use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, until_upgraded, write_private};
 
 use super::{
-    HOSTS, Upgrade, an_earlier_version_is_refused, formats, placeholders_work, until_placeholders_work,
-    with_release,
+    HOSTS, Upgrade, an_earlier_version_is_refused, formats, placeholders_work, sharing,
+    until_placeholders_work, with_release,
 };
 
 /// Founds a closed cluster with the programs in `old` alone. Returns it, and the login of its admin.
@@ -52,6 +52,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         ctl.run_with(["put", "-", "/site/index"], b"now").ok();
         upgrade.install(1, None);
         assert!(!placeholders_work(&upgrade.hosts, &upgrade.runtime));
+        sharing::is_refused_before_the_switch(&ctl);
         upgrade.compare_replicas();
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 3"; 9], "until here every host can go back");
         upgrade.install(2, None);
@@ -59,6 +60,8 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         upgrade.goes_on();
         let mut hosts = upgrade.finish();
         an_earlier_version_is_refused(&mut hosts, old);
+        runtime().block_on(async { until_upgraded(&hosts.client().await).await });
+        sharing::waits_for_an_admin(&ctl, &old_ctl, folder);
 
         for ctl in [ctl, old_ctl] {
             assert_eq!(ctl.ok("cat /site/index").text(), "now");
