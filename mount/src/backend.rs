@@ -4,6 +4,7 @@ mod dead;
 pub(crate) mod errors;
 mod link;
 mod past;
+mod renaming;
 pub(crate) mod space;
 
 use std::sync::Arc;
@@ -326,6 +327,7 @@ impl Mount {
                 self.files.open(*handle, reader);
                 Answer::Found(found)
             }
+            Call::IsRenaming { thread, .. } => Answer::IsRenaming(self.is_renaming(*thread).await),
             Call::Number => Answer::Number(self.writable.number().await?, file_time(SystemTime::now())),
             Call::GiveName { node, place } => {
                 let file = self.writable.get(*node).ok_or(Errno::NOENT)?;

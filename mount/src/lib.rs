@@ -26,8 +26,8 @@
 //! - **MT-9** Every request is answered once, before its deadline. One that is dropped is answered EIO, and logged. A call
 //!   that waits for the holder of a lock has no deadline.
 //! - **MT-11** A mount process never touches a path in a mount of ours. Of the programs that call it, it reads only `status`, `statm` and
-//!   `fdinfo` in /proc, and `stat` if they are exiting. Except for a first look at `statm`, this is done on threads that no answer
-//!   waits for longer than a second.
+//!   `fdinfo` in /proc, `stat` if they are exiting, and `syscall` if they wait for a look-up. Except for a first look at `statm`, this is
+//!   done on threads that no answer waits for longer than a second.
 //! - **MT-12** Read-ahead, written bytes and publications have a budget each, for all files together. When the budget is used up, a read
 //!   fetches only what it needs, a write that does not fit the staging directory is refused, and a publication waits for others.
 //! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a request keeps a clone open.

@@ -51,7 +51,7 @@ use listing::Listing;
 use locked::Locked;
 pub use locked::{Doubted, Lockable};
 use lookup_open::LookUp;
-use moved::Repeated;
+use moved::Moved;
 use nearby::Nearby;
 use nodes::Nodes;
 use open::Refused;
@@ -92,10 +92,7 @@ pub struct Names {
     changed_names: RecentNames,
     nearby: Nearby,
     walk: Walk,
-    /// Nodes that another host has moved, and until when the kernel may believe their former names ([`moved`]).
-    moved: BTreeMap<NodeId, Duration>,
-    /// By thread: system calls that have met one of them.
-    repeated: BTreeMap<u32, Repeated>,
+    moved: Moved,
     /// The name whose change of attributes the kernel tries once more ([`newest`]).
     refused_change: Option<NameInDir>,
     reachable: Reachable,
@@ -149,8 +146,7 @@ impl Names {
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
             walk: Walk::default(),
-            moved: BTreeMap::new(),
-            repeated: BTreeMap::new(),
+            moved: Moved::default(),
             refused_change: None,
             reachable: Reachable::default(),
             instants: Instants::default(),
@@ -167,7 +163,6 @@ impl Names {
         self.now = now;
         match event {
             Event::Asked { id, request } => {
-                self.end_repeated_by(&request);
                 let next = match self.check_before(&request) {
                     Some(call) => Ok(Next::Ask(call)),
                     None => self.begin(&request),
@@ -329,7 +324,7 @@ impl Names {
         };
         // A publication sets the time of the last change, and the kernel asks for nothing after a close.
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
-        let believed = if is_written || self.awaits_second_stat(node) { Duration::ZERO } else { believed };
+        let believed = if is_written { Duration::ZERO } else { believed };
         let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
         // 1 for a directory says that its subdirectories are not counted.
         let least = u32::from(self.nodes.get(node).is_some_and(|node| node.view != View::Now));

@@ -247,6 +247,8 @@ pub enum Call {
     /// Another mount has published the version `to` over the version `from` of a file that is open for writing here. It moves on if
     /// nothing was changed here. Answers `Done`. Place and handle are those of the [`Call::Open`] that has found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
+    /// Whether a thread waits in rename(2), as /proc says. Its look-up of `name` has found `entry`. Answers `IsRenaming`.
+    IsRenaming { thread: u32, name: Bytes, entry: Entry },
     /// An identity for a file that the cluster does not know yet. Answers `Number`.
     Number,
     /// Publishes a file that was made without a name under one that is free. Answers `Done`.
@@ -291,6 +293,7 @@ pub enum Answer {
     Gone(Time),
     /// With the time of this host.
     Number(u64, Time),
+    IsRenaming(bool),
     Target(Bytes),
     Page(Page),
     /// With whole directories that a walk enters next.

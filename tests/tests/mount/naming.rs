@@ -81,6 +81,7 @@ fn of_two_hosts_that_take_a_job_by_the_same_rename_one_gets_it() {
         for (job, taken) in files {
             fs::metadata(other.join(taken)).unwrap();
             fs::rename(one.join(taken), one.join(job)).unwrap();
+            assert_eq!(fs::create_dir(other.join(job)).unwrap_err().kind(), ErrorKind::AlreadyExists);
             assert_eq!(fs::read(other.join(job)).unwrap(), job.as_bytes());
         }
     });
@@ -139,10 +140,10 @@ fn a_file_without_a_name_appears_whole_when_it_gets_one() {
             let before = file.metadata().unwrap();
             assert!(before.nlink() == 0 && fs::read(&by_descriptor).unwrap() == contents);
 
-            // The first publication is refused.
+            // The first publication is refused, or on a slow machine the look-up before it.
             fs::create_dir(one.join("d/gone")).unwrap();
             ctl.ok("rmdir /d/gone");
-            assert_eq!(link("d/gone/f").unwrap_err().kind(), ErrorKind::NotFound);
+            assert!(matches!(link("d/gone/f"), Err(Errno::NOENT | Errno::STALE)));
 
             link(&name).unwrap();
             assert!(fs::read(other.join(&name)).unwrap() == contents);

@@ -49,15 +49,18 @@ impl Names {
                     self.nearby.have_found(place.directory, self.now);
                 }
                 let open = open.filter(|_| matches!(answer, Ok(Answer::Opened(_))));
-                self.have_looked_up((*view, place), (*thread, open), question, answer)
+                self.have_looked_up((*view, place), (*thread, open), question.asked, answer)
             }
             Call::Nearby { directory, asked_at, .. } => {
                 let (view, place) = (View::Now, NameInDir { directory: *directory, name: name.clone() });
                 match self.have_nearby(&place, (*asked_at, question.asked), answer) {
-                    Some(answer) => self.have_looked_up((view, &place), (*thread, None), question, answer),
+                    Some(answer) => {
+                        self.have_looked_up((view, &place), (*thread, None), question.asked, answer)
+                    }
                     None => Ok(Next::Ask(Call::Lookup { view, place, open: None })),
                 }
             }
+            call @ Call::IsRenaming { .. } => self.have_seen_thread(call, &answer),
             call => {
                 let Answer::Root(past, time) = answer? else { return Err(Errno::IO) };
                 self.have_past(call, *thread, (past, time))
@@ -70,31 +73,19 @@ impl Names {
         &mut self,
         (view, place): (View, &NameInDir),
         (thread, open): (u32, Option<HandleId>),
-        &Question { asked, asked_at, .. }: &Question,
+        asked: u64,
         answer: Outcome,
     ) -> Decision {
         self.walk.forget(place.directory);
         if answer.is_err() {
-            self.end_repeated(thread);
+            self.moved.have_missed(thread);
         }
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {
                 let (version, is_file) = (found.attributes.inode, found.attributes.is_file());
-                let is_now = view == View::Now && self.is_as_asked(view, place, asked);
-                let displaces = is_now && self.note_moved(place, &found.attributes, asked_at);
+                let is_moved = view == View::Now && self.may_fool_rename(thread, place, &found.attributes);
                 let mut entry = self.seen((view, place.clone()), found, asked, self.now);
-                if self.refuses_moved(thread, place, &entry, displaces) {
-                    self.outputs.extend(open.map(Output::Close));
-                    self.nodes.forget(entry.shown.node, 1);
-                    return Err(Errno::STALE);
-                }
                 match open {
-                    _ if is_file && self.follows_refusal(thread, place) => {
-                        (entry.believed, entry.shown.believed) = (Duration::ZERO, Duration::ZERO);
-                        // Another open may still come by the former name.
-                        let has_news = self.opens_after_refusal(thread, entry.shown.node, place);
-                        self.nodes.get_mut(entry.shown.node).ok_or(Errno::STALE)?.has_news = has_news;
-                    }
                     Some(_) => entry.believed = Duration::ZERO,
                     None => self.believe(&entry),
                 }
@@ -102,7 +93,10 @@ impl Names {
                     let open = open.map(|handle| (version, handle));
                     self.have_found_file(thread, place, entry.shown.node, open);
                 }
-                Ok(Next::Reply(Reply::Entry(entry)))
+                Ok(match is_moved {
+                    true => Next::Ask(Call::IsRenaming { thread, name: place.name.clone(), entry }),
+                    false => Next::Reply(Reply::Entry(entry)),
+                })
             }
             Ok(_) => Err(Errno::IO),
             Err(Errno::NOENT) => Ok(match self.stand_in(view, place, asked) {

@@ -183,8 +183,7 @@ impl Names {
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         let (view, inode) = (node.view, node.inode());
         let Some(asked) = asked else { return Err(Errno::STALE) };
-        let is_second =
-            self.is_opened_again(how.thread, asked) || self.opens_after_refusal(how.thread, id, asked);
+        let is_second = self.is_opened_again(how.thread, asked);
         self.refused.remove(&how.thread);
         let place = match node.place.clone() {
             Some(_) if is_second => None,
@@ -209,7 +208,7 @@ impl Names {
     }
 
     /// Whether the kernel repeats an open of this name that was refused.
-    pub(super) fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
+    fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
         self.refused
             .get(&thread)
             .is_some_and(|before| before.place == *place && self.now < before.at + TRIES_AGAIN_FOR)

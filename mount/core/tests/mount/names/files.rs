@@ -86,10 +86,6 @@ fn a_file_that_another_host_has_renamed_is_not_opened_by_its_old_name() {
     // This host hears of the new name first, and the kernel still believes the old one.
     assert_eq!(world.lookup(ROOT, "log.1"), node);
     assert_eq!(world.notices, [Notice::Forget { parent: ROOT, name: "log".into() }]);
-    // One for the stat(2), and one to check the permissions of the open.
-    let Ok(Reply::Attributes(shown)) = world.ask(Request::Attributes { node }) else { panic!() };
-    assert!(shown.believed.is_zero());
-    world.ask(Request::Attributes { node }).unwrap();
     assert_eq!(world.open(node), Err(Errno::STALE));
     let next = world.lookup(ROOT, "log");
     assert!(next != node && world.open(next).is_ok());

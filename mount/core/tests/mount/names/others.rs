@@ -1,9 +1,10 @@
 //! Requests about names that another host has changed while the kernel still believes them.
 
+use eggs_mount_core::request::Renaming;
 use eggs_mount_core::{Errno, NodeId, Reply, Request};
 use eggs_proto::{InodeId, InodeType};
 
-use super::world::{BELIEVED, World, place};
+use super::world::{RENAMERS, World, place};
 
 const ROOT: NodeId = NodeId::ROOT;
 
@@ -30,7 +31,7 @@ fn each_rename_that_comes_second_looks_at_its_old_name_again() {
     for (job, taken) in [("a", "a.taken"), ("b", "b.taken")] {
         known(&mut world, job);
         rename_elsewhere(&mut world, job, taken);
-        for thread in [1, 2] {
+        for thread in RENAMERS {
             assert!(is_refused(&mut world, taken, thread));
             let again = world.ask(Request::Lookup { parent: ROOT, name: job.into(), thread });
             assert!(matches!(again, Ok(Reply::Missing(_))));
@@ -41,18 +42,20 @@ fn each_rename_that_comes_second_looks_at_its_old_name_again() {
 }
 
 #[test]
-fn a_system_call_is_refused_only_once() {
+fn only_a_rename_is_refused_and_only_once() {
     let mut world = World::new();
-    let nodes = ["a", "b", "c", "d"].map(|name| {
-        let (_, node) = known(&mut world, name);
+    for name in ["a", "b", "c", "d"] {
+        known(&mut world, name);
         rename_elsewhere(&mut world, name, &format!("{name}2"));
-        node
-    });
-    assert_eq!(["a2", "a2", "b2"].map(|name| is_refused(&mut world, name, 1)), [true, false, false]);
-    world.ask(Request::Attributes { node: nodes[0] }).unwrap();
-    assert!(is_refused(&mut world, "c2", 1), "this is the next call");
-    world.now += 3 * BELIEVED;
-    assert!(!is_refused(&mut world, "d2", 2), "the former name is not believed any more");
+    }
+    assert_eq!(
+        ["a2", "a2", "b2"].map(|name| is_refused(&mut world, name, RENAMERS[0])),
+        [true, false, false]
+    );
+    let (from, to) = ((ROOT, "a2".into()), (ROOT, "b2".into()));
+    world.ask(Request::Rename { from, to, how: Renaming::Replace }).unwrap();
+    assert!(is_refused(&mut world, "c2", RENAMERS[0]), "this is the next rename");
+    assert!(!is_refused(&mut world, "d2", 7));
 }
 
 #[test]
@@ -61,7 +64,7 @@ fn the_check_of_a_known_name_does_not_use_the_refusal_up() {
     known(&mut world, "job");
     known(&mut world, "current");
     rename_elsewhere(&mut world, "job", "current");
-    assert_eq!([(); 3].map(|()| is_refused(&mut world, "current", 1)), [false, true, false]);
+    assert_eq!([(); 3].map(|()| is_refused(&mut world, "current", RENAMERS[0])), [false, true, false]);
 }
 
 #[test]

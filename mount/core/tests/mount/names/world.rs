@@ -15,6 +15,8 @@ use eggs_mount_core::{
 use eggs_proto::{Device, InodeId, InodeType, ShardId, Time};
 
 pub const USER: Owner = Owner { uid: 1000, gid: 100 };
+/// Threads whose look-ups are those of renames.
+pub const RENAMERS: [u32; 2] = [901, 902];
 pub const BELIEVED: Duration = Duration::from_secs(1);
 
 /// What the cluster holds: living names, and every inode that there ever was.
@@ -120,6 +122,7 @@ impl Cluster {
                 let (place, what) = (place.clone(), New::Directory);
                 self.answer(&Call::Make { place, what, mode: *mode, owner: *owner })?
             }
+            Call::IsRenaming { thread, .. } => Answer::IsRenaming(RENAMERS.contains(thread)),
             Call::Number => {
                 self.made += 1;
                 Answer::Number((1 << 24) + self.made, Time(self.made))
@@ -350,8 +353,7 @@ impl World {
     }
 
     pub fn lookup(&mut self, parent: NodeId, name: &str) -> NodeId {
-        // The kernel tries once more after ESTALE.
-        self.try_lookup(parent, name).or_else(|_| self.try_lookup(parent, name)).unwrap().shown.node
+        self.try_lookup(parent, name).unwrap().shown.node
     }
 
     pub fn open(&mut self, node: NodeId) -> Result<(HandleId, bool), Errno> {
