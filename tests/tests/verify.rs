@@ -231,7 +231,7 @@ fn policies_are_set_as_they_are_printed() {
     prints(&ctl.ok("policy set /p share=off"), &["share=off\n", "keep=30d (inherited)"]);
     assert_eq!(ctl.ok("policy get /p/below --json").json()["effective"]["share"], false);
     prints(&ctl.ok("policy unset /p share"), &["share=on (inherited)"]);
-    ctl.run(["policy", "set", "/p", "share=yes"]).code(2).says(&["on or off"]);
+    assert!(ctl.run(["policy", "set", "/p", "share=yes"]).code(2).stderr.contains("on or off"));
     let wrong = ctl.run(["policy", "set", "/p", "span=1M:inline"]).code(2);
     assert!(wrong.stderr.contains("over the limit"), "{}", wrong.stderr);
     ctl.refused("policy set /none span=1M:2+1", &["/none", "no such file or directory"]);
