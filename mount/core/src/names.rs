@@ -14,6 +14,7 @@
 //! may be older than that change, and is believed for no time at all.
 
 mod attributes;
+mod contested;
 mod dot_eggs;
 mod following;
 mod inherited;

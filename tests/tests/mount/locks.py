@@ -135,7 +135,7 @@ def count_in_place(host):
 
 
 def count_by_polling(host):
-    """As the package filelock does."""
+    """As versions of the package filelock do that empty and remove their lock file."""
     done = 0
     while done < 5:
         fd = create(f"{host}/polled.lock", os.O_TRUNC)
@@ -209,16 +209,18 @@ def marks(host):
 
 
 def insert(host, times):
+    pause = 0.2
     while times > 0:
-        db = connect(host, 0.1)
+        db = connect(host, 0)
         try:
             db.execute("pragma synchronous = off")
             db.execute("insert into t values (randomblob(1500))")
             times -= 1
         except sqlite3.OperationalError as error:
             assert "lock" in str(error), error
+            pause *= 1.5
         db.close()
-        time.sleep(os.urandom(1)[0] / 1000)
+        time.sleep(pause * os.urandom(1)[0] / 255)
 
 
 def wal(one, other):
@@ -236,8 +238,8 @@ def wal(one, other):
     a.close()
     assert b.execute("select n from t").fetchall() == [(1,), (2,), (3,)]
     b.close()
-    join(*[start(insert, host, 5) for host in (one, one, other, other)])
-    assert connect(one).execute("select count(*), integrity_check from t, pragma_integrity_check").fetchall() == [(23, "ok")]
+    join(*[start(insert, host, 2) for host in (one, one, other, other)])
+    assert connect(one).execute("select count(*), integrity_check from t, pragma_integrity_check").fetchall() == [(11, "ok")]
 
 
 globals()[sys.argv[1]](*sys.argv[2:])

@@ -175,6 +175,7 @@ fn sqlite_keeps_every_commit_through_partitions() {
     let (folder, config) =
         (scratch(), HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(1) });
     let cluster = Hosts::start(folder.path(), config);
+    network.on_client(|| cluster.ctl().ok("policy set / span=4K:inline,64M:mirror2"));
     let shuckle = cluster.address(0, "shuckle");
     let mounts = [1, 2].map(|host| {
         network

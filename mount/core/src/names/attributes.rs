@@ -31,9 +31,12 @@ impl Names {
         let found = match answer {
             Ok(Answer::Found(found)) => found,
             Ok(_) => return Err(Errno::IO),
-            // It was purged, or it was a placeholder. An open file stays as it is, and for others the kernel looks the path up again.
+            // It was purged, or it was a placeholder. An open file stays as it is. So does an empty one, or its open could not be
+            // repeated any more (`contested`). For others the kernel looks the path up again.
             Err(Errno::NOENT)
-                if self.nodes.get(id).is_some_and(|node| node.handles > 0 && node.attributes.is_file()) =>
+                if self.nodes.get(id).is_some_and(|node| {
+                    (node.handles > 0 || node.attributes.size == 0) && node.attributes.is_file()
+                }) =>
             {
                 return Ok(false);
             }

@@ -93,7 +93,9 @@ impl Names {
         let (place, handle) = match &question.call {
             Call::Open { place, handle, .. } => (place, *handle),
             // The file has moved on, if it could.
-            Call::Follow { place, handle, .. } => return self.does_not_fit(id, place.as_ref(), *handle, how),
+            Call::Follow { place, handle, .. } => {
+                return self.does_not_fit(&question.request, id, place.as_ref(), *handle, how);
+            }
             _ => return Err(Errno::IO),
         };
         let found = match answer {
@@ -107,7 +109,7 @@ impl Names {
             }
             // Nothing has the name, or something that is no file.
             Err(Errno::NOENT | Errno::ISDIR | Errno::NOTDIR | Errno::LOOP) => {
-                return self.does_not_fit(id, place.as_ref(), handle, how);
+                return self.does_not_fit(&question.request, id, place.as_ref(), handle, how);
             }
             Err(errno) => return Err(errno),
         };
@@ -135,7 +137,7 @@ impl Names {
                 // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look up.
                 node.has_news = false;
             }
-            return self.does_not_fit(id, place.as_ref(), handle, how);
+            return self.does_not_fit(&question.request, id, place.as_ref(), handle, how);
         }
         let until = self.now + self.settings.believed;
         if let Some(links) = found.attributes.links {
@@ -174,6 +176,7 @@ impl Names {
     /// The name leads to something that the node cannot stand for, to nothing, or to a file whose size the kernel does not know.
     fn does_not_fit(
         &mut self,
+        request: &Request,
         id: NodeId,
         asked: Option<&NameInDir>,
         handle: HandleId,
@@ -185,26 +188,34 @@ impl Names {
         let Some(asked) = asked else { return Err(Errno::STALE) };
         let is_second = self.is_opened_again(how.thread, asked);
         self.refused.remove(&how.thread);
+        if is_second && how.changes() && node.attributes.size == 0 && matches!(request, Request::Open { .. })
+        {
+            return self.open_empty(id, asked, how);
+        }
         let place = match node.place.clone() {
             Some(_) if is_second => None,
-            Some(place) if place == *asked => {
-                self.nearby.forget(place.directory);
-                if self.refused.len() >= REFUSED_MAX {
-                    self.refused.retain(|_, refused| self.now < refused.at + TRIES_AGAIN_FOR);
-                }
-                if self.refused.len() < REFUSED_MAX {
-                    self.refused.insert(how.thread, Refused { place, at: self.now });
-                }
-                return Err(Errno::STALE);
-            }
+            Some(place) if place == *asked => return Err(self.refuse_open(how.thread, place)),
             // It was renamed here meanwhile.
             Some(place) => Some(place),
             // It was removed while it was opened, as if the open had come first. What is written to it would be lost.
-            None if how.changes() => return Err(Errno::STALE),
+            None if how.changes() && is_second => return Err(Errno::STALE),
+            None if how.changes() => return Err(self.refuse_open(how.thread, asked.clone())),
             None => None,
         };
         let handle = self.next_handle();
         Ok(Next::Ask(Call::Open { view, place, inode, handle }))
+    }
+
+    /// Makes the kernel look the name up again, and repeat the open.
+    pub(super) fn refuse_open(&mut self, thread: u32, place: NameInDir) -> Errno {
+        self.nearby.forget(place.directory);
+        if self.refused.len() >= REFUSED_MAX {
+            self.refused.retain(|_, refused| self.now < refused.at + TRIES_AGAIN_FOR);
+        }
+        if self.refused.len() < REFUSED_MAX {
+            self.refused.insert(thread, Refused { place, at: self.now });
+        }
+        Errno::STALE
     }
 
     /// Whether the kernel repeats an open of this name that was refused.

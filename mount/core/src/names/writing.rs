@@ -29,10 +29,13 @@ impl Names {
             self.believe(&entry);
             return Ok(Next::Reply(Reply::Created(entry, opened)));
         }
-        if answer == Err(Errno::EXIST) && !how.new {
-            // Somebody else was faster. The kernel looks again, and sees whether this file may be opened.
-            return Err(Errno::STALE);
-        }
+        match &question.call {
+            Call::Lookup { .. } => return self.have_found_existing(question, answer),
+            Call::Make { place, .. } if answer == Err(Errno::EXIST) && !how.new => {
+                return self.create_existing(place, how.thread);
+            }
+            _ => self.refused.remove(&how.thread),
+        };
         let node = self.made(parent, question, answer)?.shown.node;
         let handle = self.next_handle();
         self.begin_open(node, handle, true);
