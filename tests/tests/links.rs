@@ -64,13 +64,13 @@ fn names_come_and_go_and_the_last_purge_leaves_no_block() {
     ctl.ok("rm /other/c");
     assert_eq!((links(&ctl, "/one/a"), links(&ctl, "/one/b")), (1, 1));
     ctl.ok("rm -r /one");
-    ctl.ok("purge -r /one --yes");
+    ctl.ok("purge /one --yes");
     ctl.ok("undelete /other/c");
     assert!(links(&ctl, "/other/c") == 1 && ctl.ok("cat /other/c").stdout == second);
     ctl.assert_clean();
 
     ctl.ok("rm -r /other");
-    ctl.ok("purge -r /other --yes");
+    ctl.ok("purge /other --yes");
     until("all blocks are erased", TOO_LONG, || (blocks(&up) == 0).then_some(()));
     assert_eq!(ctl.assert_clean()["files"], 0);
     up.stop();

@@ -49,11 +49,13 @@ pub(crate) fn attributes<T: Table + ?Sized>(
 
 /// Refuses to read or change contents by a link. A program that does not know links would keep them as those of an inode that never changes.
 pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
-    match inode.is_link() {
-        true => Err(ShardError::UnsupportedVersion
-            .with("a file with hard links needs a newer version of this program")),
-        false => Ok(inode),
+    if !inode.is_link() {
+        return Ok(inode);
     }
+    // Clients take `UnsupportedVersion` for a failure of the whole cluster.
+    let message =
+        format!("inode {inode} is a hard link, which this version cannot follow: upgrade this program");
+    Err(pb::Error { message, ..ShardError::Malformed.bare() })
 }
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {

@@ -72,7 +72,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 /// Only regular files lend and borrow.
 pub(crate) fn regular_file(id: u64) -> Result<InodeId, pb::Error> {
     match InodeId(id) {
-        id if id.is_file() => Ok(id),
+        id if id.is_file() && !id.is_link() => Ok(id),
         id => {
             Err(ShardError::Malformed
                 .with(format_args!("a loan with inode {id}, which is not a regular file")))

@@ -100,6 +100,10 @@ impl Facts {
                 facts.row(shard, &key, value).map_err(|error| format!("shard {shard}: {error}"))?;
             }
         }
+        // The history of names does not know links.
+        if world.cluster.workload == crate::WorkloadKind::Links {
+            return Ok(facts);
+        }
         facts.put_back_purged(&world.common.history.borrow())?;
         placeholders::put_back(&mut facts, recorded)?;
         for versions in facts.versions.values_mut() {

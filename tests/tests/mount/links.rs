@@ -112,8 +112,10 @@ fn cp_tar_and_git_make_links() {
         echo text > other/moved; mkfifo other/moved-pipe; mv other/moved other/moved-pipe one/tree
         cp -al one/tree other/tree
         tar c one/tree other/tree | tar x -C other/unpacked
-        for top in . "$0" "$0/other/unpacked"; do
-            test "$(find $top/one/tree $top/other/tree ! -type d -links 2 -printf '%i\n' | sort | uniq -d | wc -l)" = 5
+        # GNU tar records no links between pipes.
+        for pair in 5:. "5:$0" "3:$0/other/unpacked"; do
+            top=${pair#*:}
+            test "$(find $top/one/tree $top/other/tree ! -type d -links 2 -printf '%i\n' | sort | uniq -d | wc -l)" = ${pair%%:*}
             test "$(cat $top/other/tree/symbolic)" = text; test -p $top/other/tree/moved-pipe
         done
         git init -q one/git; cd one/git; echo text > file; git add file

@@ -94,7 +94,7 @@ fn older_programs_get_no_contents_through_a_link() {
     assert!(matches!(spans, Reply::Error(_)), "{spans:?}");
     let many = shard.read(Read::OpenMany(pb::OpenMany { inodes: vec![made.link] }));
     assert!(matches!(many, Reply::OpenMany(many) if many.inodes[0].error.is_some()));
-    assert_eq!(shard.refused(save(made.link)), ShardError::UnsupportedVersion);
+    assert_eq!(shard.refused(save(made.link)), ShardError::Malformed);
 }
 
 #[test]
