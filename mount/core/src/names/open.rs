@@ -219,7 +219,7 @@ impl Names {
     }
 
     /// Whether the kernel repeats an open of this name that was refused.
-    fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
+    pub(super) fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
         self.refused
             .get(&thread)
             .is_some_and(|before| before.place == *place && self.now < before.at + TRIES_AGAIN_FOR)
