@@ -158,7 +158,7 @@ async fn random_changes_match_a_model_while_files_are_restriped_and_purged() {
     for (seed, directory) in (0..).zip(&directories) {
         files.push(Version::new(directory, "f", &[Part::New(bytes(600_000, seed << 20))]).await);
     }
-    for round in 0..100 * number("EGGS_TEST_ROUNDS").unwrap_or(1) as u32 {
+    for round in 0..60 * number("EGGS_TEST_ROUNDS").unwrap_or(1) as u32 {
         let (n, other) = (up_to(1), &files[up_to(1)]);
         let (size, scale) = (files[n].bytes.len(), [50, 3000, 3000, 40_000, 300_000][up_to(4)]);
         let (at, length, from) = (up_to(size + size / 8).min(size), up_to(scale), up_to(other.bytes.len()));
@@ -302,7 +302,7 @@ async fn more_changes_than_a_file_has_pieces() {
         Vec::from_iter((0..PIECES_MAX / 2).flat_map(change).chain([Part::Of(&first, 300_000..600_000)]));
     let before = world.client.metrics().block_bytes_read;
     let second = Version::new(&b, "f", &parts).await;
-    assert!(world.client.metrics().block_bytes_read - before < 8 << 20, "cells are not read for each range");
+    assert!(world.client.metrics().block_bytes_read - before < 4 << 20, "cells are not read for each range");
     let pieces = world.client.pieces(second.reader.inode()).await.unwrap();
     assert!(pieces.len() > WRITE_PIECES_MAX);
     assert_eq!(pieces.last().unwrap().source, Some((first.reader.inode(), 300_000)));

@@ -17,8 +17,8 @@ use crate::span::{Body, SpanError, StoredSpan, check_page};
 const TRIM_BYTES: usize = 1 << 20;
 /// The spans of one file that survive a trim …
 pub(super) const SPANS_MAX: usize = 2048;
-/// … and its CRCs inside of cells, which are those of 256 MiB.
-const CUTS_MAX: usize = 1 << 16;
+/// … and its CRCs inside of cells. As many are kept for pages, which are those of 256 MiB.
+pub(super) const CUTS_MAX: usize = 1 << 16;
 /// About the memory of a file with one short span.
 const FILE_BYTES: usize = 1024;
 
@@ -109,9 +109,11 @@ pub(super) struct KnownFile {
     pub spans: BTreeMap<u64, Arc<StoredSpan>>,
     /// The CRC of its spans up to the end of each, from the first on …
     pub span_ends: Vec<Crc>,
-    /// … and up to offsets inside of cells that were read.
+    /// … and up to offsets inside of cells that were asked for, …
     pub cuts: BTreeMap<u64, u32>,
-    is_used: bool,
+    /// … and up to the pages of those cells. No question waits for these, so they can go at any time.
+    pub pages: BTreeMap<u64, u32>,
+    pub is_used: bool,
 }
 
 impl KnownFile {

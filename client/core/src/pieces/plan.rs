@@ -20,7 +20,7 @@ use super::{
 use crate::crc::Crc;
 
 /// Parts whose cut cells are asked for together.
-const PARTS_AT_ONCE: usize = 64;
+const PARTS_AT_ONCE: usize = 512;
 /// What a version is counted to keep beside its new bytes: its rows.
 const VERSION_BYTES: u64 = 256;
 

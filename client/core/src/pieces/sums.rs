@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use eggs_proto::InodeId;
 
-use super::catalog::{KnownFile, SPANS_MAX};
+use super::catalog::{CUTS_MAX, KnownFile, SPANS_MAX};
 use super::{Catalog, HOPS_MAX, Lack, Need, PieceError, Source, SpanRange, touched};
 use crate::crc::{Crc, join};
 use crate::span::{Body, StoredSpan};
@@ -50,20 +50,25 @@ impl Catalog {
     }
 
     /// Adds the answer to [`Need::Cell`]: all of [`CutCell::bytes`].
-    pub fn add_cell(&mut self, mut cell: CutCell, bytes: &[u8]) {
+    pub fn add_cell(&mut self, cell: CutCell, bytes: &[u8]) {
         let known = self.files.get_mut(&cell.bytes.file);
         let Some(known) = known.filter(|known| known.composition.is_some() == cell.has_pieces) else {
             return;
         };
         let (start, end) = (cell.before.length, cell.before.length + bytes.len() as u64);
-        cell.cuts
-            .extend((start.div_ceil(PAGE_BYTES)..end.div_ceil(PAGE_BYTES)).map(|page| page * PAGE_BYTES));
-        self.added += cell.cuts.len() * size_of::<Crc>();
+        let pages = (start.div_ceil(PAGE_BYTES)..end.div_ceil(PAGE_BYTES)).map(|page| page * PAGE_BYTES);
+        let offsets = BTreeSet::from_iter(pages.chain(cell.cuts.iter().copied()));
+        self.added += offsets.len() * size_of::<Crc>();
+        known.is_used = true;
+        if known.pages.len() > CUTS_MAX {
+            known.pages.clear();
+        }
         let (mut crc, mut from) = (crc32fast::Hasher::new_with_initial(cell.before.value), 0);
-        for &cut in cell.cuts.range(..end) {
+        for &cut in offsets.range(..end) {
             let to = (cut - start) as usize;
             crc.update(&bytes[from..to]);
-            known.cuts.insert(cut, crc.clone().finalize());
+            let sums = if cell.cuts.contains(&cut) { &mut known.cuts } else { &mut known.pages };
+            sums.insert(cut, crc.clone().finalize());
             from = to;
         }
     }
@@ -72,7 +77,7 @@ impl Catalog {
 impl KnownFile {
     /// The CRC of the first `length` bytes of the spans, which have more.
     fn sum_of_spans(&mut self, file: InodeId, length: u64) -> Result<Crc, Lack> {
-        if let Some(&crc) = self.cuts.get(&length) {
+        if let Some(&crc) = self.cuts.get(&length).or(self.pages.get(&length)) {
             return Ok(Crc::new(crc, length));
         }
         loop {
