@@ -60,6 +60,17 @@ impl Drop for Waiter<'_> {
     }
 }
 
+/// Ends all waits when it is dropped, since they would delay the end of the daemon.
+struct Serving<'a>(&'a Leases);
+
+impl Drop for Serving<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.is_stopping = true;
+        state.waiting.clear();
+    }
+}
+
 impl Leases {
     pub fn new() -> Leases {
         Leases { began: Instant::now(), state: Mutex::default(), work: Notify::new() }
@@ -105,15 +116,9 @@ impl Leases {
         Some(Waiter { leases: self, id, woken })
     }
 
-    /// Ends all waits, which would delay the end of the daemon.
-    pub fn stop(&self) {
-        let mut state = self.state.lock();
-        state.is_stopping = true;
-        state.waiting.clear();
-    }
-
-    /// Ends the leases that are not renewed. Does not end.
+    /// Ends the leases that are not renewed. Does not end; once it is dropped, no read waits any more.
     pub async fn expire(self: &Arc<Self>, shell: &Shell) {
+        let _serving = Serving(self);
         let mut proposed = FuturesUnordered::new();
         loop {
             if !self.state.lock().unread.is_empty() {

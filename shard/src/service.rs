@@ -75,16 +75,14 @@ impl StoreService for Service {
         Box::pin(async move {
             let Some(joined) = self.store.join(true, &stop).await? else { return Ok(()) };
             let reported = || -> BoxFuture<'_, Reported> { Box::pin(self.reported()) };
-            let result = tokio::select! {
+            tokio::select! {
                 result = self.store.serve(&joined, advertised, &reported, stop) => result,
                 () = self.handler.leases.expire(&self.handler.shell) => Ok(()),
                 () = self.follow(joined.map.clone()) => Ok(()),
                 () = self.expire() => Ok(()),
                 () = self.raise_levels() => Ok(()),
                 () = self.count_spans() => Ok(()),
-            };
-            self.handler.leases.stop();
-            result
+            }
         })
     }
 

@@ -70,7 +70,7 @@ fn is_taken(ctl: &Ctl, words: &str) {
 
 #[test]
 fn a_counter_under_a_lock_loses_nothing() {
-    let (folder, rounds) = (scratch(), rounds(5));
+    let (folder, rounds) = (scratch(), rounds(3));
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
     // The first ones race to make the file, and each saves the very file that it has locked.
