@@ -198,6 +198,7 @@ impl Names {
     }
 
     fn go_on(&mut self, id: RequestId, request: Request, next: Decision) {
+        self.note_stale_open(&request, &next);
         let ask = |call, held| {
             let question = Question { request, call, asked: self.changes, asked_at: self.now, held };
             Output::Ask { id, question: Box::new(question) }

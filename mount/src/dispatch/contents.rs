@@ -18,7 +18,12 @@ impl Mount {
     /// Takes a request about the contents of a file that is open under a handle.
     pub fn ask_file(self: &Arc<Self>, open: (NodeId, HandleId), request: FileRequest, responder: Responder) {
         if self.locks().is_lost(open.1) {
-            return responder.send(Err(Errno::IO));
+            // SQLite reports EIO of a read as a damaged database.
+            return responder.send(Err(if matches!(request, FileRequest::Read { .. }) {
+                Errno::STALE
+            } else {
+                Errno::IO
+            }));
         }
         match (self.writable.get(open.0), request) {
             (Some(file), request) => self.ask_writer(file, open, request, responder),

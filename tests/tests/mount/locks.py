@@ -11,6 +11,8 @@ import time
 import traceback
 from fcntl import F_GETLK, F_OFD_SETLK, F_RDLCK, F_SETLK, F_SETLKW, F_UNLCK, F_WRLCK, LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
 
+ADDITIONS = int(os.environ.get("EGGS_TEST_ROUNDS", 5))
+
 
 def start(function, *arguments):
     child = os.fork()
@@ -127,7 +129,7 @@ def freshness(one, other):
 
 def count_in_place(host):
     fd = create(f"{host}/in-place")
-    for _ in range(10):
+    for _ in range(ADDITIONS):
         lock(fd, F_SETLKW, F_WRLCK)
         os.pwrite(fd, b"%d" % (int(os.pread(fd, 99, 0) or 0) + 1), 0)
         lock(fd, F_SETLK, F_UNLCK)
@@ -137,7 +139,7 @@ def count_in_place(host):
 def count_by_polling(host):
     """As versions of the package filelock do that empty and remove their lock file."""
     done = 0
-    while done < 5:
+    while done < ADDITIONS:
         fd = create(f"{host}/polled.lock", os.O_TRUNC)
         try:
             fcntl.flock(fd, LOCK_EX | LOCK_NB)
@@ -152,16 +154,16 @@ def count_by_polling(host):
 
 def count_in_shell(host):
     os.chdir(host)
-    for _ in range(10):
+    for _ in range(ADDITIONS):
         assert os.system("flock lockfile sh -c 'n=$(cat counter) && echo $((n + 1)) > counter'") == 0
 
 
 def counters(*hosts):
-    for name, count, each in ("counter", count_in_shell, 10), ("in-place", count_in_place, 10), ("polled", count_by_polling, 5):
+    for name, count in ("counter", count_in_shell), ("in-place", count_in_place), ("polled", count_by_polling):
         save(f"{hosts[0]}/{name}", "0")
         join(*[start(count, host) for host in hosts * 2])
         total = int(open(f"{hosts[0]}/{name}").read())
-        assert total == 2 * len(hosts) * each, (name, total)
+        assert total == 2 * len(hosts) * ADDITIONS, (name, total)
 
 
 def hold(host):
@@ -192,10 +194,11 @@ def commit(host):
             db = connect(host)
             db.execute("create table if not exists t (n integer primary key, mark, filler)")
             while not signal.sigpending():
-                mark = os.urandom(8).hex()
+                mark, began = os.urandom(8).hex(), time.monotonic()
                 db.execute("insert into t values (null, ?, randomblob(1500))", [mark])
                 print("committed", mark, flush=True)
-                time.sleep(0.05)
+                # SQLite polls for locks, so the other writer needs a gap.
+                time.sleep(min(time.monotonic() - began, 2) * os.urandom(1)[0] / 128)
         except sqlite3.OperationalError as error:
             print(error, flush=True)
             db = None

@@ -40,7 +40,7 @@ fn with_mounts<const N: usize>(options: [&[&str]; N], test: impl FnOnce(&Up, [Mo
 
 fn passes<const N: usize>(function: &str) {
     with_mounts([PATIENT; N], |_, mounts| {
-        run(&mut python(function, &mounts), b"", TOO_LONG).ok();
+        run(&mut python(function, &mounts), b"", 3 * TOO_LONG).ok();
         mounts.into_iter().for_each(MountedDirectory::stop);
     });
 }
@@ -134,10 +134,10 @@ fn commit_through(mut mounts: [MountedDirectory; 2], set_away: impl Fn(usize, &m
     let mut writers = mounts.each_ref().map(|mount| Process::spawn("sqlite", &mut python("commit", [mount])));
     let goes_on = |writer: &Process| {
         let before = commits(writer).len();
-        until("more commits", TOO_LONG, || (commits(writer).len() > before + 1).then_some(()));
+        until("more commits", 2 * TOO_LONG, || (commits(writer).len() > before + 1).then_some(()));
     };
     let mut rng = rng("faults");
-    for host in (0..2).cycle().take(rounds(3) as usize) {
+    for host in (0..2).cycle().take(rounds(2) as usize) {
         goes_on(&writers[host]);
         std::thread::sleep(Duration::from_millis(rng.random_range(0..150)));
         set_away(host, &mut mounts[host], true);

@@ -12,12 +12,29 @@ use crate::request::{Answer, Call, NameInDir, Opening, Question, Request};
 const OWNER_READS_AND_WRITES: u32 = 0o600;
 
 impl Names {
+    pub(super) fn note_stale_open(&mut self, request: &Request, next: &Decision) {
+        if let (Request::Open { how, .. } | Request::Create { how, .. }, Err(Errno::STALE)) = (request, next)
+            && self.refused_at(how.thread).is_none()
+        {
+            self.note_refusal(how.thread, None);
+        }
+    }
+
+    /// `None`: this is not the second open of an empty file.
+    pub(super) fn open_empty_again(&mut self, id: NodeId, how: Opening) -> Option<Decision> {
+        self.nodes.get(id).filter(|node| node.attributes.size == 0)?;
+        let place = self.found_since(how.thread, id, self.refused_at(how.thread)?)?;
+        self.refused.remove(&how.thread);
+        Some(self.open_empty(id, &place, how))
+    }
+
     /// Opens an empty file for writing, as if the open had come right after the look-up that found it at `place`.
-    pub(super) fn open_empty(&mut self, id: NodeId, place: &NameInDir, how: Opening) -> Decision {
+    fn open_empty(&mut self, id: NodeId, place: &NameInDir, how: Opening) -> Decision {
         let handle = self.next_handle();
         self.begin_open(id, handle, true);
         let mut file = self.nodes.writable(id).ok_or(Errno::STALE)?;
         if file.first == handle {
+            // Its task needs a name, even one that the file has just lost.
             file.place.get_or_insert_with(|| place.clone());
         }
         Ok(Next::Ask(Call::Write { file, handle, how, is_new: false }))
@@ -25,8 +42,8 @@ impl Names {
 
     /// Another host was faster to make a file. The first time, the kernel looks again, and sees whether this file may be opened.
     pub(super) fn create_existing(&mut self, place: &NameInDir, thread: u32) -> Decision {
-        if !self.is_opened_again(thread, place) {
-            return Err(self.refuse_open(thread, place.clone()));
+        if self.refused_at(thread).is_none() {
+            return Err(Errno::STALE);
         }
         Ok(Next::Ask(Call::Lookup { view: View::Now, place: place.clone(), open: None }))
     }
@@ -38,7 +55,7 @@ impl Names {
         else {
             return Err(Errno::IO);
         };
-        if answer == Err(Errno::NOENT) && self.is_opened_again(how.thread, place) {
+        if answer == Err(Errno::NOENT) && self.refused_at(how.thread).is_some() {
             return self.begin(&question.request);
         }
         self.refused.remove(&how.thread);

@@ -59,6 +59,12 @@ impl Names {
         opens.then(|| self.next_handle())
     }
 
+    /// Where the thread's last look-up has found a file, if it began at `since` or later.
+    pub(super) fn found_since(&self, thread: u32, id: NodeId, since: Duration) -> Option<NameInDir> {
+        let look_up = self.look_ups.get(&thread)?;
+        (look_up.node == Some(id) && look_up.at >= since).then(|| look_up.place.clone())
+    }
+
     fn forget_look_up(&mut self, look_up: Option<LookUp>) {
         let open = look_up.and_then(|look_up| look_up.open);
         self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));

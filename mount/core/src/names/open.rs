@@ -26,7 +26,8 @@ const REFUSED_MAX: usize = 1024;
 /// The last open of a thread was refused.
 #[derive(Debug)]
 pub(super) struct Refused {
-    place: NameInDir,
+    /// `None`: not because the name had another version.
+    place: Option<NameInDir>,
     at: Duration,
 }
 
@@ -34,7 +35,7 @@ impl Names {
     pub(super) fn open(&mut self, id: NodeId, how: Opening) -> Decision {
         if how.changes() {
             self.to_change(id)?;
-            return self.ask_for_newest(id);
+            return self.open_empty_again(id, how).unwrap_or_else(|| self.ask_for_newest(id));
         }
         let Some(handle) = self.open_expected(id, how.thread) else { return self.ask_for_newest(id) };
         self.refused.remove(&how.thread);
@@ -94,7 +95,7 @@ impl Names {
             Call::Open { place, handle, .. } => (place, *handle),
             // The file has moved on, if it could.
             Call::Follow { place, handle, .. } => {
-                return self.does_not_fit(&question.request, id, place.as_ref(), *handle, how);
+                return self.does_not_fit(id, place.as_ref(), *handle, how);
             }
             _ => return Err(Errno::IO),
         };
@@ -109,7 +110,7 @@ impl Names {
             }
             // Nothing has the name, or something that is no file.
             Err(Errno::NOENT | Errno::ISDIR | Errno::NOTDIR | Errno::LOOP) => {
-                return self.does_not_fit(&question.request, id, place.as_ref(), handle, how);
+                return self.does_not_fit(id, place.as_ref(), handle, how);
             }
             Err(errno) => return Err(errno),
         };
@@ -137,7 +138,7 @@ impl Names {
                 // The kernel looks again if it can. A program that opens /proc/PID/fd/N has no path to look up.
                 node.has_news = false;
             }
-            return self.does_not_fit(&question.request, id, place.as_ref(), handle, how);
+            return self.does_not_fit(id, place.as_ref(), handle, how);
         }
         let until = self.now + self.settings.believed;
         if let Some(links) = found.attributes.links {
@@ -176,7 +177,6 @@ impl Names {
     /// The name leads to something that the node cannot stand for, to nothing, or to a file whose size the kernel does not know.
     fn does_not_fit(
         &mut self,
-        request: &Request,
         id: NodeId,
         asked: Option<&NameInDir>,
         handle: HandleId,
@@ -188,41 +188,42 @@ impl Names {
         let Some(asked) = asked else { return Err(Errno::STALE) };
         let is_second = self.is_opened_again(how.thread, asked);
         self.refused.remove(&how.thread);
-        if is_second && how.changes() && node.attributes.size == 0 && matches!(request, Request::Open { .. })
-        {
-            return self.open_empty(id, asked, how);
-        }
         let place = match node.place.clone() {
             Some(_) if is_second => None,
-            Some(place) if place == *asked => return Err(self.refuse_open(how.thread, place)),
+            Some(place) if place == *asked => {
+                self.nearby.forget(place.directory);
+                self.note_refusal(how.thread, Some(place));
+                return Err(Errno::STALE);
+            }
             // It was renamed here meanwhile.
             Some(place) => Some(place),
             // It was removed while it was opened, as if the open had come first. What is written to it would be lost.
-            None if how.changes() && is_second => return Err(Errno::STALE),
-            None if how.changes() => return Err(self.refuse_open(how.thread, asked.clone())),
+            None if how.changes() => return Err(Errno::STALE),
             None => None,
         };
         let handle = self.next_handle();
         Ok(Next::Ask(Call::Open { view, place, inode, handle }))
     }
 
-    /// Makes the kernel look the name up again, and repeat the open.
-    pub(super) fn refuse_open(&mut self, thread: u32, place: NameInDir) -> Errno {
-        self.nearby.forget(place.directory);
+    /// When an open of the thread was refused, if the kernel may be repeating it.
+    pub(super) fn refused_at(&self, thread: u32) -> Option<Duration> {
+        self.refused.get(&thread).map(|refused| refused.at).filter(|at| self.now < *at + TRIES_AGAIN_FOR)
+    }
+
+    pub(super) fn note_refusal(&mut self, thread: u32, place: Option<NameInDir>) {
         if self.refused.len() >= REFUSED_MAX {
             self.refused.retain(|_, refused| self.now < refused.at + TRIES_AGAIN_FOR);
         }
         if self.refused.len() < REFUSED_MAX {
             self.refused.insert(thread, Refused { place, at: self.now });
         }
-        Errno::STALE
     }
 
     /// Whether the kernel repeats an open of this name that was refused.
-    pub(super) fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
-        self.refused
-            .get(&thread)
-            .is_some_and(|before| before.place == *place && self.now < before.at + TRIES_AGAIN_FOR)
+    fn is_opened_again(&self, thread: u32, place: &NameInDir) -> bool {
+        self.refused.get(&thread).is_some_and(|before| {
+            before.place.as_ref() == Some(place) && self.now < before.at + TRIES_AGAIN_FOR
+        })
     }
 
     /// The files that programs have open. A file may come more than once.
