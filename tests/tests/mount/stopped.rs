@@ -157,7 +157,7 @@ fn a_new_file_has_no_empty_version_in_the_past() {
     file.write_all(b"second").unwrap();
     drop(file);
 
-    assert_eq!(reader.metadata().unwrap().len(), 0, "what is open stays as it is");
+    assert_eq!(reader.metadata().unwrap().len(), 6, "an empty file has only grown");
     assert_eq!(fs::read(&there).unwrap(), b"second");
     assert_eq!(fs::read(other.path().join(".eggs/dead/f")).unwrap(), b"first");
     assert_eq!(ctl.ok("ls --dead /").text().lines().count(), 1);

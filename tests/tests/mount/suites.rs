@@ -35,7 +35,7 @@ entries = [["bin", "bin"], ["daemon", "daemon"]]
 
 /// Changes that fsx makes in one run.
 const CHANGES: &str = "4000";
-/// How often it makes which. Few of them publish the file, since each time copies it.
+/// How often it makes which. Few of them publish the file, since that waits for the cluster.
 const FSX: &str = "
 flen = 300000
 
