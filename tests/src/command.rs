@@ -109,10 +109,13 @@ impl Outcome {
         self
     }
 
-    /// What was said on standard error, but for the word that there is no answer yet: clusters that start or elect may take that
-    /// long.
+    /// What was said on standard error, but for progress and the word that there is no answer yet: clusters that are busy, start or
+    /// elect may take that long.
     fn complaints(&self) -> Vec<&str> {
-        self.stderr.lines().filter(|line| !line.contains("no cluster answers at")).collect()
+        self.stderr
+            .lines()
+            .filter(|line| !line.contains("no cluster answers at") && !line.ends_with(" so far"))
+            .collect()
     }
 
     /// Exit code 0, and nothing on standard error.

@@ -28,7 +28,11 @@ pub fn stored_blocks(disk: &Path) -> Vec<StoredBlock> {
     for file in crate::files_below(&disk.join("segments")) {
         let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
         let Ok(number) = u32::from_str_radix(name, 16) else { continue };
-        let bytes = fs::read(&file).expect("segment");
+        let bytes = match fs::read(&file) {
+            // Its last block was erased meanwhile.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            read => read.expect("segment"),
+        };
         let found = walk(Seal::from(&identity), number, bytes.len() as u32, |at, into| {
             let bytes = bytes.get(at as usize..at as usize + into.len());
             bytes.map(|bytes| into.copy_from_slice(bytes)).is_some()

@@ -11,7 +11,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, CreateOptions, InodeId, Refusal, Replace};
 use eggs_proto::pb;
 use eggs_tests::{
-    Ctl, Up, bytes, get, remove_folder, runtime, scratch, stored_blocks, until, until_upgraded,
+    Ctl, Up, bytes, get, remove_folder, run, runtime, scratch, stored_blocks, until, until_upgraded,
 };
 use tokio::runtime::Runtime;
 
@@ -97,7 +97,8 @@ impl Cluster {
 
     /// Returns how many files were rewritten.
     fn restripe(&self, path: &str) -> u64 {
-        let job = &self.ctl.run(["restripe", path, "--wait", "--json"]).code(0).json()[0];
+        let job =
+            &run(&mut self.ctl.command(["restripe", path, "--wait", "--json"]), b"", LIMIT).code(0).json()[0];
         assert_eq!(job["files_failed"], 0, "{job}");
         job["files_done"].as_u64().unwrap()
     }
@@ -165,9 +166,9 @@ fn copies_and_changes_outlive_their_sources_and_leave_no_block() {
 
     cluster.lose_a_disk();
     cluster.check();
-    ctl.ok("verify -r /");
+    drop(ctl.run(["verify", "-r", "/"]).code(0));
     let drained = cluster.disks().remove(0).1;
-    drop(ctl.with("disk drain --wait", &[drained.as_os_str()]).code(0));
+    drop(ctl.with("disk drain", &[drained.as_os_str()]).code(0));
     until("the drained disk has no block", LIMIT, || stored_blocks(&drained).is_empty().then_some(()));
     assert_eq!(cluster.restripe("/"), 0, "what is stored as it should be stays shared");
 
@@ -209,13 +210,13 @@ fn restripe_keeps_copies_shared_and_holes_empty() {
     assert!(cluster.has_pieces("/a/copy") && !cluster.has_pieces("/a/holed"));
     cluster.until_it_stores_at_most(7 * MIB);
 
-    cluster.put("/c/long", bytes(1030 * 4096, 3));
+    cluster.put("/c/long", [bytes(30 * 4096, 3), vec![0; 1000 * 4096]].concat());
     ctl.ok("policy set /c span=4K:mirror2");
     let (upkeep, long) = (Upkeep::new(&cluster.client), cluster.inode("/c/long"));
     let directory = cluster.runtime.block_on(cluster.client.directory("/c")).unwrap();
     let refused = cluster.runtime.block_on(upkeep.rewrite(long, &directory, 1029)).unwrap_err();
     assert_eq!(refused.refusal(), Some(Refusal::TooLarge), "before anything is written");
-    for (policy, spans) in [("4K:mirror2", 1030), ("64M:4+2", 1)] {
+    for (policy, spans) in [("4K:mirror2", 1030), ("64M:4+2", 2)] {
         ctl.ok(&format!("policy set /c span={policy}"));
         assert_eq!(cluster.restripe("/c"), 1);
         assert_eq!(cluster.runtime.block_on(cluster.client.spans(long)).unwrap().len(), spans);
