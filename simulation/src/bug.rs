@@ -230,7 +230,7 @@ bugs! {
     /// Clients lock the version of a file, not its identity.
     GuardsByVersion = "guards-by-version", seed 1 of Leases;
     /// A holder counts the lifetime from the reply to its renewal.
-    TrustFromReply = "trust-from-reply", seed 1 of Leases;
+    TrustFromReply = "trust-from-reply", seed 2 of Leases;
     /// A key that was removed begins again with the number 1.
     KeyNumberRestarts = "key-number-restarts", seed 1 of Leases;
     /// A key is put whatever number it has.
