@@ -151,7 +151,9 @@ impl Mount {
     /// Takes a call of flock(2) or fcntl(2).
     pub fn ask_lock(self: &Arc<Self>, id: RequestId, kind: LockKind, call: LockCall, responder: Responder) {
         let locks = self.locks();
-        let Some(file) = self.names().lockable(call.node) else { return responder.send(Err(Errno::STALE)) };
+        let Some(file) = self.names().lockable_through(call.node, call.handle) else {
+            return responder.send(Err(Errno::STALE));
+        };
         if call.action != Action::Unlock && (locks.is_lost(call.handle) || locks.unmounted.is_cancelled()) {
             return responder.send(Err(Errno::IO));
         }

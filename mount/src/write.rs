@@ -202,13 +202,24 @@ impl Mount {
         self.writable.get(node)
     }
 
+    /// A file that is open for writing has lost a name. It is still published if it may have others.
+    async fn lost_name(&self, node: Option<NodeId>, pause: Pause) {
+        match node {
+            Some(node) if self.may_have_links(node).await => drop(pause),
+            _ => pause.removed(),
+        }
+    }
+
     pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
+        let node = self.names().written_at(place);
         let pause = paused(self.written_at(place).as_ref()).await?;
         let changed_at = match !is_directory && self.locks().covers(place).await? {
             true => self.remove_covered(place).await?,
             false => self.cluster.remove(place, is_directory).await?,
         };
-        pause.into_iter().for_each(Pause::removed);
+        if let Some(pause) = pause {
+            self.lost_name(node, pause).await;
+        }
         Ok(changed_at)
     }
 
@@ -218,7 +229,10 @@ impl Mount {
         to: &NameInDir,
         how: Renaming,
     ) -> Result<Option<Time>, Failure> {
-        let (moved, other) = (self.written_at(from), self.written_at(to));
+        let replaced = self.names().written_at(to);
+        // Both names may be links to one file.
+        let is_other = self.names().written_at(from) != replaced;
+        let (moved, other) = (self.written_at(from), self.written_at(to).filter(|_| is_other));
         // Whoever renames a file says that it is ready.
         for file in moved.iter().chain(other.iter().filter(|_| how == Renaming::Exchange)) {
             file.sync().await?;
@@ -237,7 +251,7 @@ impl Mount {
         }
         match other {
             Some(pause) if how == Renaming::Exchange => pause.renamed(from.clone()),
-            Some(pause) => pause.removed(),
+            Some(pause) => self.lost_name(replaced, pause).await,
             None => {}
         }
         Ok(changed_at)

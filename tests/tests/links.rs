@@ -4,10 +4,11 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
+use std::process::Command;
 
 use eggs_client::MoreAttributes;
 use eggs_proto::names::ANCHORED;
-use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, runtime, scratch, until};
+use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, run, runtime, scratch, until};
 
 use crate::collect::{blocks, now, put};
 
@@ -161,6 +162,24 @@ fn copies_keep_hard_links() {
     }
     assert_eq!(counts(&back), [2, 3, 3]);
     assert_same_tree(&tree, &back);
+
+    // A name becomes a file of its own, which differs only in its mode. Then it is linked again.
+    run(
+        Command::new("sh").args(["-ec", "rm a; cp -p large a; chmod 400 a"]).current_dir(&tree),
+        b"",
+        TOO_LONG,
+    )
+    .ok();
+    ctl.ok("sync tree eggs:/one/tree");
+    assert_eq!(ctl.ok("stat --json /one/tree/large").json()["links"], 2);
+    fs::remove_file(tree.join("a")).and_then(|()| fs::hard_link(tree.join("large"), tree.join("a"))).unwrap();
+
+    // A link replaces a file on another shard, and then another link.
+    ctl.ok("put tree/small /other/taken");
+    for _ in 0..2 {
+        ctl.ok("ln -f /one/tree/large /other/taken");
+        assert_eq!(ctl.ok("stat --json /other/taken").json()["links"], 3);
+    }
 
     // Without the policy they are copied, and counted once, although a directory in the way takes a second pass.
     ctl.ok("mkdir -p /plain/small");

@@ -126,21 +126,30 @@ impl Directory {
         if link.shard() == self.inode.shard() {
             return Ok(Made { inode: link, at: Some(Time(result.time)) });
         }
-        let named = async {
-            if op.replace() == pb::Replace::File {
-                if_found(self.unlink(&op.new_name).await)?;
-            }
+        let name_it = |new_name| {
             let undelete = pb::UndeleteInode {
                 directory: anchor,
                 name: stub(link).into(),
                 died_at: result.time,
                 target: link.0,
                 new_directory: op.new_directory,
-                new_name: op.new_name.clone(),
+                new_name,
             };
-            shared.transact(undelete, what).await
+            shared.transact(undelete, what)
+        };
+        let mut named = name_it(op.new_name.clone()).await;
+        // Only a rename replaces a file in one step.
+        if op.replace() == pb::Replace::File && named.as_ref().is_err_and(ClientError::is_exists) {
+            let temporary = Bytes::from(format!(".eggs-link-{:x}", link.0));
+            named = name_it(temporary.clone()).await;
+            if named.is_ok() {
+                let moved = self.move_to(&temporary, None, self, &op.new_name, Replace::File).await;
+                if moved.is_err() {
+                    if_found(self.unlink(&temporary).await)?;
+                }
+                return Ok(Made { inode: link, at: moved?.at });
+            }
         }
-        .await;
         // Without an answer the link may still get its name.
         if named.as_ref().is_err_and(|error| error.refusal().is_some_and(|kind| kind != Refusal::Busy)) {
             shared.mark_links(self.inode.shard(), vec![mark(link.0, false, result.time)]).await;

@@ -13,7 +13,7 @@ use crate::path::behind_links;
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
-use crate::transfer::hard_links::{CopyName, FileId};
+use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::sending::{Original, Sending};
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{
@@ -288,7 +288,7 @@ impl CopyTree {
         entries: Vec<Entry>,
     ) -> Result<bool> {
         let copy = |entry: Entry| {
-            let original = FileId::of_entry(&entry).filter(|_| self.exactly);
+            let original = LinkedFile::of_entry(&entry).filter(|_| self.exactly);
             let name = (CopyName::in_cluster(into, &entry.name), self.replace);
             let copy = self.copy_entry(source, from.join(&entry.name), to.join(&entry.name), into, entry);
             self.transfer.copy_or_link((original, 0), name, Box::pin(copy))

@@ -21,7 +21,7 @@ use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::transfer::hard_links::FileId;
+use crate::transfer::hard_links::LinkedFile;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
 use files::{Downloader, Listed};
@@ -74,7 +74,7 @@ async fn get(
         match is_directory {
             true => {
                 let (original, to) =
-                    ((FileId::of(file.metadata()), file.size()), downloader.copy_name(local.clone()));
+                    ((LinkedFile::of(file.metadata()), file.size()), downloader.copy_name(local.clone()));
                 downloader
                     .transfer
                     .copy_or_link(original, to, Box::pin(downloader.fetch(&path, file, local)))

@@ -230,7 +230,7 @@ impl<'a> Look<'a> {
             if attributes.held_until > context.now().0 {
                 return Ok(Fate::Postponed);
             }
-            bytes = attributes.own_size.unwrap_or(attributes.size);
+            bytes = size(&pb::Entry { attributes: Some(attributes), ..entry.clone() });
         }
         let op = pb::PurgeInode {
             directory: self.directory.0,

@@ -109,8 +109,10 @@ pub struct Names {
     outputs: Vec<Output>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct OpenFile {
+    /// Of a file with hard links: the name by which it was opened.
+    link: Option<NameInDir>,
     node: NodeId,
     writes: bool,
 }

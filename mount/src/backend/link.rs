@@ -10,6 +10,20 @@ use crate::backend::found;
 use crate::dispatch::Mount;
 
 impl Mount {
+    /// Asks the cluster, since another host may have linked the file after it was opened here.
+    pub async fn may_have_links(&self, node: NodeId) -> bool {
+        let Some(version) = self.names().unlinked_version(node) else { return true };
+        match self.cluster.client.stat_inode(version).await {
+            Ok(file) => {
+                let Some(links) = found(file).attributes.links else { return false };
+                self.names().move_to_anchor(node, links);
+                true
+            }
+            // The next publication finds out.
+            Err(error) => error.refusal().is_none(),
+        }
+    }
+
     /// Makes a [`Call::Link`](eggs_mount_core::Call::Link).
     pub(super) async fn hard_link(
         &self,

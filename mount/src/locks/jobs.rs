@@ -51,10 +51,14 @@ impl Mount {
                 return Ok(lease.set_lock(action, key.lock(range)).await?);
             }
             Job::Refresh { node, grant: Some(number) } => {
-                let directory = family.map(|family| family.directory());
-                if let Some(directory) =
-                    directory.filter(|directory| directory.shard() != shard_of(key.identity))
-                {
+                let mut directories: BTreeSet<_> =
+                    family.into_iter().map(|family| family.directory()).collect();
+                for node in self.covered(key).into_iter().chain([node]) {
+                    directories.extend(self.names().anchored(node).map(|place| place.directory));
+                }
+                let mut settled = BTreeSet::from([shard_of(key.identity)]);
+                directories.retain(|directory| settled.insert(directory.shard()));
+                for directory in directories {
                     self.cluster.client.settle(directory, number).await?;
                 }
                 self.expire_names().await;

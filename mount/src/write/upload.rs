@@ -344,8 +344,12 @@ impl Upload {
             return match found.await {
                 Ok(found) => {
                     let version = Version { inode: found.inode, size: found.metadata.size };
-                    let is_same_file =
-                        found.metadata.is_file() && found.metadata.identity == self.given.more.identity;
+                    // An anchor on another shard means that the file was moved away, and is out of this writer's reach.
+                    let shard = self.anchored.as_ref().unwrap_or(&self.place).directory.shard();
+                    let is_here = found.metadata.anchor().is_none_or(|anchor| anchor.shard() == shard);
+                    let is_same_file = is_here
+                        && found.metadata.is_file()
+                        && found.metadata.identity == self.given.more.identity;
                     Event::Changed(Some(Newest { version, is_same_file }))
                 }
                 Err(error) if error.is_not_found() => Event::Changed(None),
@@ -393,6 +397,8 @@ impl Upload {
                         self.given.new.mode &= 0o700;
                     }
                 }
+                // A stream stays where it was begun, and no path leads into an anchor.
+                Ok(death) if death.directory.is_anchor() => break Err(Failure::Refused(Errno::FBIG)),
                 buried => break buried,
             }
         };

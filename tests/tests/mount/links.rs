@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::process::Command;
 
 use eggs_tests::{Ctl, TOO_LONG, Up, bytes, can_mount, run, scratch};
+use rustix::fs::{FlockOperation, flock};
 
 use super::{has, two_mounts};
 use crate::links::prepare;
@@ -18,7 +19,7 @@ fn in_two_mounts(test: impl FnOnce(&Ctl, &Path, &Path)) {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = prepare(&up);
-    let [here, there] = two_mounts(up.address(), folder.path(), &[]);
+    let [here, there] = two_mounts(up.address(), folder.path(), &["--meta-ttl", "5s"]);
     test(&ctl, here.path(), there.path());
     here.stop();
     there.stop();
@@ -130,4 +131,46 @@ fn cp_tar_and_git_make_links() {
                 .says(&["git fsck"]);
         });
     }
+}
+
+#[test]
+fn a_writer_removes_and_renames_names_of_a_file_that_others_have_linked() {
+    in_two_mounts(|ctl, here, there| {
+        let mut file = File::create(here.join("one/a")).unwrap();
+        ctl.ok("ln /one/a /other/b");
+        fs::remove_file(here.join("one/a")).unwrap();
+        file.write_all(b"1").and_then(|()| file.sync_all()).unwrap();
+        assert_eq!(text(there.join("other/b")), "1");
+        file.write_all(b"2").unwrap();
+        fs::rename(here.join("other/b"), here.join("other/c")).unwrap();
+        assert_eq!(text(there.join("other/c")), "12");
+    });
+}
+
+#[test]
+fn a_lock_covers_the_family_of_a_linked_file() {
+    in_two_mounts(|ctl, here, there| {
+        let names = ["db.lock", "db", "db-journal"];
+        for name in names {
+            fs::write(here.join("one").join(name), [0]).unwrap();
+        }
+        ctl.ok("ln /one/db.lock /other/x");
+        ctl.ok("ln /one/db /other/y");
+        let hosts = [here, there].map(|top| {
+            let files = names
+                .map(|name| File::options().read(true).write(true).open(top.join("one").join(name)).unwrap());
+            assert!(top.join("other/x").exists() && top.join("other/y").exists());
+            files
+        });
+        for (count, [lock, covered @ ..]) in (0..6).zip(hosts.iter().cycle()) {
+            flock(lock, FlockOperation::LockExclusive).unwrap();
+            for file in covered {
+                let mut read = [0];
+                file.read_exact_at(&mut read, 0).unwrap();
+                assert_eq!(read, [count], "{file:?}");
+                file.write_all_at(&[count + 1], 0).unwrap();
+            }
+            flock(lock, FlockOperation::Unlock).unwrap();
+        }
+    });
 }

@@ -15,7 +15,7 @@ use super::large::{fetch_error, fetch_resumable};
 use crate::local::behind_links;
 use crate::local::partial::Partial;
 use crate::local::write::{Attributes, check_replaceable, make_link, make_special_file};
-use crate::transfer::hard_links::{CopyName, FileId};
+use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
 use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk};
 
@@ -61,13 +61,13 @@ impl Downloader {
         self.transfer.progress.expect_bytes(entries.iter().filter_map(size).sum());
         let is_small = |entry: &Entry| {
             entry.target.is_file()
-                && FileId::of_entry(entry).is_none()
+                && LinkedFile::of_entry(entry).is_none()
                 && size(entry).is_some_and(|size| size <= SMALL_FILE_BYTES_MAX)
         };
         let (small, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_small);
         let mut broken = !small.is_empty() && self.get_small(listed, small).await?;
         let get = |entry: Entry| {
-            let original = (FileId::of_entry(&entry), size(&entry).unwrap_or(0));
+            let original = (LinkedFile::of_entry(&entry), size(&entry).unwrap_or(0));
             let to = self.copy_name(listed.local.join(OsStr::from_bytes(&entry.name)));
             self.transfer.copy_or_link(original, to, Box::pin(self.get_entry(listed, entry)))
         };

@@ -12,7 +12,7 @@ use futures_util::FutureExt as _;
 
 use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
-use crate::transfer::hard_links::{CopyName, FileId};
+use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::sending::{Original, Sending, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
@@ -40,9 +40,12 @@ impl Uploader {
     ) -> Result<bool> {
         // A file in a batch has one span.
         let (run, limit) = (&self.transfer.run, span_bytes_max(directory).min(SMALL_FILE_BYTES_MAX));
+        let is_linked = |file: &LocalFile| LinkedFile::of_local(&file.metadata).is_some();
         let is_plain =
-            |file: &LocalFile| file.metadata.is_file() && FileId::of_local(&file.metadata).is_none();
+            |file: &LocalFile| file.metadata.is_file() && !(is_linked(file) && directory.allows_hard_links());
         let (files, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_plain);
+        self.transfer.summary().not_kept.hard_links +=
+            files.iter().filter(|file| is_linked(file)).count() as u64;
         let (small, large): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| file.metadata.len() <= limit);
         let mut broken =
@@ -54,7 +57,7 @@ impl Uploader {
 
     /// Anything but a directory, which may have several names.
     async fn put_or_link(&self, directory: &Directory, path: &ClusterPath, file: LocalFile) -> Result {
-        let original = (FileId::of_local(&file.metadata), file.metadata.len());
+        let original = (LinkedFile::of_local(&file.metadata), file.metadata.len());
         let to = (CopyName::in_cluster(directory, &file.name), self.replace);
         let copy = match file.metadata.is_file() {
             true => self.put_large(directory, path, file).boxed(),

@@ -20,7 +20,7 @@ use crate::local::write::Attributes;
 use crate::put::files::Uploader;
 use crate::remove::remove_tree;
 use crate::transfer::destination::make_or_find;
-use crate::transfer::hard_links::{CopyName, FileId};
+use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 
@@ -123,19 +123,24 @@ impl Copier {
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
     }
 
-    /// Whether a file that has the contents of `item` must be replaced by a hard link.
-    pub(crate) async fn lacks_link(&self, to: &WriteEnd, item: &Item) -> bool {
+    /// Whether a file that has the contents of `item` must be replaced: by a hard link, or because its new attributes would reach other names.
+    pub(crate) async fn has_wrong_links(&self, to: &WriteEnd, item: &Item, gets_attributes: bool) -> bool {
         let original = match &item.source {
-            Origin::Local(file) => FileId::of_local(&file.metadata),
-            Origin::Cluster(entry) => FileId::of_entry(entry),
+            Origin::Local(file) => LinkedFile::of_local(&file.metadata),
+            Origin::Cluster(entry) => LinkedFile::of_entry(entry),
         };
-        let Some(original) = original else { return false };
+        if original.is_none() && !gets_attributes {
+            return false;
+        }
         let name = match to {
             WriteEnd::Local(path) => CopyName::Local(path.join(OsStr::from_bytes(&item.name))),
             WriteEnd::Cluster(directory, _) => CopyName::in_cluster(directory, &item.name),
             WriteEnd::Nothing | WriteEnd::Named(..) => return false,
         };
-        self.transfer.lacks_link(original, name).await
+        match original {
+            Some(original) => self.transfer.lacks_link(original, name).await,
+            None => name.has_other_names().await,
+        }
     }
 
     /// Lets its owner write into a local directory; [`Copier::finish`] gives it its permissions back.

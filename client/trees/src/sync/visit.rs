@@ -122,7 +122,7 @@ impl SyncTree {
             };
             let mut difference = there.difference(&item.name, &item.state, same);
             if matches!(difference, Difference::None | Difference::Attributes)
-                && self.copier.lacks_link(to, &item).await
+                && self.copier.has_wrong_links(to, &item, difference == Difference::Attributes).await
             {
                 difference = Difference::Contents;
             }

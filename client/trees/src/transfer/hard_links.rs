@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use eggs_client::{Directory, Entry, Metadata, Replace};
@@ -24,22 +25,40 @@ const FILES_MAX: usize = 1 << 20;
 
 /// Device and inode number of a local file, or version and identity of one in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct FileId(u64, u64);
+struct FileId(u64, u64);
+
+/// A file with several names that is copied. During a copy a local file may be rewritten, or leave its number to another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct LinkedFile {
+    file: FileId,
+    size: u64,
+    modified: Option<SystemTime>,
+}
+
+impl LinkedFile {
+    /// `None`: the file has one name. So for the others.
+    pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<LinkedFile> {
+        (file.nlink() > 1).then(|| LinkedFile {
+            file: FileId(file.dev(), file.ino()),
+            size: file.len(),
+            modified: file.modified().ok(),
+        })
+    }
+
+    pub(crate) fn of(file: &Metadata) -> Option<LinkedFile> {
+        (file.links() > 1).then_some(LinkedFile {
+            file: FileId(file.inode.0, file.identity),
+            size: file.size,
+            modified: None,
+        })
+    }
+
+    pub(crate) fn of_entry(entry: &Entry) -> Option<LinkedFile> {
+        LinkedFile::of(entry.metadata.as_ref()?)
+    }
+}
 
 impl FileId {
-    /// `None`: the file has one name. So for the others.
-    pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<FileId> {
-        (file.nlink() > 1).then(|| FileId(file.dev(), file.ino()))
-    }
-
-    pub(crate) fn of(file: &Metadata) -> Option<FileId> {
-        (file.links() > 1).then_some(FileId(file.inode.0, file.identity))
-    }
-
-    pub(crate) fn of_entry(entry: &Entry) -> Option<FileId> {
-        FileId::of(entry.metadata.as_ref()?)
-    }
-
     fn at(path: &Path) -> Option<FileId> {
         path.symlink_metadata().ok().map(|file| FileId(file.dev(), file.ino()))
     }
@@ -58,6 +77,15 @@ impl CopyName {
         CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
     }
 
+    pub(crate) async fn has_other_names(&self) -> bool {
+        match self {
+            CopyName::Local(path) => path.symlink_metadata().is_ok_and(|file| file.nlink() > 1),
+            CopyName::Cluster(directory, name) => {
+                directory.lookup(name).await.is_ok_and(|found| found.metadata.links() > 1)
+            }
+        }
+    }
+
     async fn file(&self) -> Option<FileId> {
         match self {
             CopyName::Local(path) => FileId::at(path),
@@ -74,14 +102,14 @@ type First = tokio::sync::Mutex<Option<(CopyName, FileId)>>;
 #[derive(Debug, Default)]
 pub(crate) struct HardLinks {
     /// By the original.
-    firsts: Mutex<HashMap<FileId, Arc<First>>>,
+    firsts: Mutex<HashMap<LinkedFile, Arc<First>>>,
     /// The local disk has no hard links.
     are_unsupported: AtomicBool,
 }
 
 impl HardLinks {
     /// `None`: no link can be kept at `to`.
-    fn first(&self, original: FileId, to: &CopyName) -> Option<Arc<First>> {
+    fn first(&self, original: LinkedFile, to: &CopyName) -> Option<Arc<First>> {
         let mut firsts = self.firsts.lock();
         let can_link = match to {
             CopyName::Local(_) => !self.are_unsupported.load(Relaxed),
@@ -123,7 +151,7 @@ impl Transfer {
     /// Runs `copy`, which makes a file of `size` bytes at `to`, unless another name of the same `original` was copied before.
     pub(crate) async fn copy_or_link(
         &self,
-        (original, size): (Option<FileId>, u64),
+        (original, size): (Option<LinkedFile>, u64),
         (to, replace): (CopyName, Replace),
         copy: BoxFuture<'_, Result>,
     ) -> Result {
@@ -146,7 +174,7 @@ impl Transfer {
     }
 
     /// Notes that `to` has the contents of `original` already. Returns whether it must become a link to another copy all the same.
-    pub(crate) async fn lacks_link(&self, original: FileId, to: CopyName) -> bool {
+    pub(crate) async fn lacks_link(&self, original: LinkedFile, to: CopyName) -> bool {
         let Some(first) = self.hard_links.first(original, &to) else {
             self.summary().not_kept.hard_links += 1;
             return false;

@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_proto::InodeId;
 
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::{InodeInfo, Links, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Entry, NameInDir, Notice, Output, Question, Reply};
+use crate::request::{Answer, Call, Entry, NameInDir, Notice, Output, Question, Renaming, Reply};
 
 impl Names {
     pub(super) fn link(&mut self, id: NodeId, parent: NodeId, name: &Bytes) -> Decision {
@@ -59,22 +60,43 @@ impl Names {
             self.nodes.put(other, None);
         }
         let mut entry = self.seen((view, links.place()), found, asked, learned_at);
-        if let Some(node) = self.nodes.get_mut(entry.shown.node) {
-            node.link = Some(Box::new(name));
-        }
+        self.nodes.add_link(entry.shown.node, name);
         entry.shown.links = entry.shown.links.max(1);
         Entry { believed: if view == View::Now { Duration::ZERO } else { entry.believed }, ..entry }
     }
 
     /// A file has got its first link since its node was found.
-    pub(super) fn move_to_anchor(&mut self, id: NodeId, links: Links) {
+    pub fn move_to_anchor(&mut self, id: NodeId, links: Links) {
         let Some(node) = self.nodes.get_mut(id) else { return };
         let Some(name) = node.place.clone().filter(|place| !place.directory.is_anchor()) else { return };
-        (node.attributes.links, node.link) = (Some(links), Some(Box::new(name.clone())));
+        node.attributes.links = Some(links);
         let view = node.view;
         self.nodes.put(id, Some(links.place()));
+        self.nodes.add_link(id, name.clone());
+        for open in self.opened.values_mut().filter(|open| open.node == id) {
+            open.link = Some(name.clone());
+        }
         let parent = self.nodes.of_inode(view, name.directory);
         self.outputs.extend(parent.map(|parent| Output::Notice(Notice::Forget { parent, name: name.name })));
+    }
+
+    /// Of two names that were renamed, takes along those that are hard links.
+    pub(super) fn rename_links(&mut self, from: &NameInDir, to: &NameInDir, how: Renaming) {
+        let (moved, other) = (self.nodes.take_link(from), self.nodes.take_link(to));
+        for (id, old, new) in [(moved, from, to), (other.filter(|_| how == Renaming::Exchange), to, from)] {
+            let Some(id) = id else { continue };
+            self.nodes.add_link(id, new.clone());
+            for open in
+                self.opened.values_mut().filter(|open| open.node == id && open.link.as_ref() == Some(old))
+            {
+                open.link = Some(new.clone());
+            }
+        }
+    }
+
+    /// The version of a file that has no hard links, as far as is known here.
+    pub fn unlinked_version(&self, id: NodeId) -> Option<InodeId> {
+        Some(self.nodes.get(id).filter(|node| node.attributes.links.is_none())?.inode())
     }
 
     /// Where the versions of a file with hard links are published.

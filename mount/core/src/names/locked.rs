@@ -51,11 +51,13 @@ impl Names {
         let is_present = node.view == View::Now;
         // Nodes of the past have numbers that no identity has.
         let identity = if is_present { node.attributes.identity } else { id.0 };
-        Some(Lockable {
-            identity,
-            is_present,
-            family: node.place.as_ref().filter(|_| is_present).map(Family::of),
-        })
+        Some(Lockable { identity, is_present, family: node.name().filter(|_| is_present).map(Family::of) })
+    }
+
+    /// A file with hard links has the family of the name by which the handle was opened.
+    pub fn lockable_through(&self, id: NodeId, handle: HandleId) -> Option<Lockable> {
+        let (file, link) = (self.lockable(id)?, self.opened.get(&handle).and_then(|open| open.link.as_ref()));
+        Some(Lockable { family: file.family.map(|family| link.map_or(family, Family::of)), ..file })
     }
 
     pub fn is_reading(&self, handle: HandleId) -> bool {
@@ -64,7 +66,7 @@ impl Names {
 
     /// The files of a family that are open, or not yet published.
     pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
-        let nodes = family.members().filter_map(|place| self.nodes.at(View::Now, &place));
+        let nodes = family.members().filter_map(|place| self.nodes.called(&place));
         nodes
             .filter(|id| {
                 self.nodes.get(*id).is_some_and(|node| node.handles > 0 && node.attributes.is_file())
@@ -78,7 +80,7 @@ impl Names {
 
     /// The version that had a name when this mount last looked or published.
     pub fn version_at(&self, place: &NameInDir) -> Option<InodeId> {
-        Some(self.nodes.get(self.nodes.at(View::Now, place)?)?.inode())
+        Some(self.nodes.get(self.nodes.called(place)?)?.inode())
     }
 
     /// Another host has removed an open file. Programs that get its lock look for that in `st_nlink`.

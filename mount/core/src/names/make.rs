@@ -81,6 +81,7 @@ impl Names {
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, place, changed_at);
         self.nodes.recount(self.changes);
+        self.nodes.take_link(place);
         self.nodes.remove(View::Now, place);
         Ok(Next::Reply(Reply::Done))
     }
@@ -108,6 +109,7 @@ impl Names {
         self.has_changed(parent, from, changed_at);
         self.has_changed(new_parent, to, changed_at);
         self.nodes.recount(self.changes);
+        self.rename_links(from, to, *how);
         let moved = self.nodes.at(View::Now, from);
         let other = self.nodes.at(View::Now, to);
         for node in [moved, other].into_iter().flatten() {

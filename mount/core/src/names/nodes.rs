@@ -17,6 +17,8 @@ const NODES_MAX: usize = 1_000_000;
 const LOOKED_AT: usize = 4;
 /// A path for people has so many names at most.
 const PATH_NAMES_MAX: usize = 256;
+/// Names that are remembered of an open file with hard links.
+const LINKS_MAX: usize = 64;
 
 /// A file, directory or link that the kernel has.
 #[derive(Debug)]
@@ -31,8 +33,8 @@ pub(super) struct Node {
     pub changed: u64,
     /// Where it was found. `None`: no name leads to it, as far as is known here.
     pub place: Option<NameInDir>,
-    /// Of a file with hard links, whose place is in its anchor: the name by which it was found last.
-    pub link: Option<Box<NameInDir>>,
+    /// Of a file with hard links, whose place is in its anchor: the names by which it was found while it is open, the latest last.
+    links: Vec<NameInDir>,
     /// The changes that had been made when the cluster was asked how many names it has.
     counted: u64,
     /// When the kernel was last told a name of it that it may believe.
@@ -63,7 +65,7 @@ impl Node {
 
     /// Its place as people know it.
     pub fn name(&self) -> Option<&NameInDir> {
-        self.place.as_ref().map(|place| self.link.as_deref().unwrap_or(place))
+        self.place.as_ref().map(|place| self.links.last().unwrap_or(place))
     }
 
     /// Whether programs of this host write a version of the same file.
@@ -127,6 +129,7 @@ pub(super) struct Nodes {
     nodes: BTreeMap<NodeId, Node>,
     by_inode: BTreeMap<(View, InodeId), NodeId>,
     by_place: BTreeMap<(View, NameInDir), NodeId>,
+    by_link: BTreeMap<(View, NameInDir), NodeId>,
     /// Those whose names the kernel was told since the cluster last granted a lock.
     pub named: BTreeSet<NodeId>,
     own: OwnNumbers,
@@ -146,6 +149,7 @@ impl Nodes {
             nodes: BTreeMap::new(),
             by_inode,
             by_place: BTreeMap::new(),
+            by_link: BTreeMap::new(),
             named: BTreeSet::new(),
             own: OwnNumbers::default(),
             looked_at: NodeId::ROOT,
@@ -224,7 +228,7 @@ impl Nodes {
             known_until,
             changed: 0,
             place: None,
-            link: None,
+            links: Vec::new(),
             counted: 0,
             named_at: None,
             removed: false,
@@ -389,6 +393,36 @@ impl Nodes {
         self.by_place.get(&(view, place.clone())).copied()
     }
 
+    /// What a name is known to lead to now, also as a hard link.
+    pub fn called(&self, name: &NameInDir) -> Option<NodeId> {
+        self.at(View::Now, name).or_else(|| self.by_link.get(&(View::Now, name.clone())).copied())
+    }
+
+    /// Notes a name of a file with hard links.
+    pub fn add_link(&mut self, id: NodeId, name: NameInDir) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        node.links.retain(|known| *known != name);
+        let (view, kept) = (node.view, if node.handles == 0 { 0 } else { LINKS_MAX - 1 });
+        self.forget_links(id, kept);
+        self.by_link.insert((view, name.clone()), id);
+        self.nodes.entry(id).and_modify(|node| node.links.push(name));
+    }
+
+    /// A name is no hard link any more. Returns the node that it led to.
+    pub fn take_link(&mut self, name: &NameInDir) -> Option<NodeId> {
+        self.by_link.remove(&(View::Now, name.clone())).filter(|_| self.at(View::Now, name).is_none())
+    }
+
+    fn forget_links(&mut self, id: NodeId, kept: usize) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        for name in node.links.drain(kept.min(node.links.len())..) {
+            let key = (node.view, name);
+            if self.by_link.get(&key) == Some(&id) {
+                self.by_link.remove(&key);
+            }
+        }
+    }
+
     /// Its name was changed, and thereby attributes that only the cluster knows.
     pub fn outdate(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -438,6 +472,7 @@ impl Nodes {
         }
         self.put(id, None);
         self.named.remove(&id);
+        self.forget_links(id, 0);
         if let Some(node) = self.nodes.remove(&id) {
             self.last_forgotten_change = self.last_forgotten_change.max(node.changed);
             self.unmap(id, node.view, node.inode());

@@ -154,7 +154,8 @@ impl Names {
 
     pub(super) fn begin_open(&mut self, id: NodeId, handle: HandleId, writes: bool) {
         self.nodes.open(id);
-        self.opened.insert(handle, OpenFile { node: id, writes });
+        let link = self.anchored(id).and_then(|_| self.nodes.get(id)?.name().cloned());
+        self.opened.insert(handle, OpenFile { node: id, writes, link });
         let Some(node) = self.nodes.get_mut(id) else { return };
         let following = node.following.get_or_insert_default();
         following.last_opened = Some(handle);
@@ -234,8 +235,8 @@ impl Names {
     /// The kernel does not know this handle any more.
     pub(super) fn let_go(&mut self, handle: HandleId) {
         match self.opened.remove(&handle) {
-            Some(OpenFile { node, writes: true }) => self.outputs.push(Output::Release { node, handle }),
-            Some(OpenFile { node, writes: false }) => {
+            Some(OpenFile { node, writes: true, .. }) => self.outputs.push(Output::Release { node, handle }),
+            Some(OpenFile { node, writes: false, .. }) => {
                 if let Some(following) = self.nodes.get_mut(node).and_then(|node| node.following.as_mut()) {
                     following.readers.remove(&handle);
                 }

@@ -118,7 +118,7 @@ impl Names {
 
     /// The file that is open for writing and has this name.
     pub fn written_at(&self, place: &NameInDir) -> Option<NodeId> {
-        let id = self.nodes.at(View::Now, place)?;
+        let id = self.nodes.called(place)?;
         self.nodes.get(id)?.written.map(|_| id)
     }
 }

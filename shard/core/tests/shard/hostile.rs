@@ -111,6 +111,20 @@ fn loans() -> impl Strategy<Value = Vec<pb::Loan>> {
     prop::collection::vec((ids(), ids()).prop_map(|(lender, borrower)| pb::Loan { lender, borrower }), 0..3)
 }
 
+fn link_ops() -> impl Strategy<Value = Op> {
+    (ids(), ids(), names(), times(), 0..6).prop_map(|(file, new_directory, new_name, at, kind)| match kind {
+        0..4 => Op::HardLink(pb::HardLink {
+            file,
+            directory: ROOT,
+            name: "a".into(),
+            new_directory,
+            new_name,
+            replace: kind,
+        }),
+        _ => Op::MarkLink(pb::MarkLink { link: InodeId(file).for_links().0, named: kind == 4, at }),
+    })
+}
+
 fn sharing_ops() -> impl Strategy<Value = Op> {
     let pieces = (ids(), prop_oneof![Just((0, 1, false)), (times(), times(), any::<bool>())]).prop_map(
         |(lender, (source_offset, size, zeros))| pb::Piece {
@@ -160,6 +174,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
     );
     prop_oneof![
         sharing_ops(),
+        link_ops(),
         (ids(), attributes(), new_spans(), more()).prop_map(|(directory, attributes, span, more)| {
             Op::StartEden(pb::StartEden {
                 directory,
