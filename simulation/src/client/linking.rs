@@ -23,7 +23,8 @@ impl Workload {
             0..30 if self.common.directories.borrow().len() < DIRECTORIES => self.mkdir().await,
             0..12 => self.put_small_at(self.shared_edge(), self.replace()).await,
             12..16 => self.put_file().await,
-            16..42 => drop(self.hard_link().await),
+            16..36 => drop(self.link_any().await),
+            36..42 => drop(self.link_and_delete().await),
             42..56 => drop(self.save().await),
             56..68 => drop(self.unlink_any().await),
             68..72 => self.rename().await,
@@ -76,8 +77,19 @@ impl Workload {
         Some((edge, found))
     }
 
-    async fn hard_link(&self) -> Option<()> {
+    async fn link_any(&self) -> Option<()> {
+        self.hard_link(self.some_file().await?, self.shared_edge()).await
+    }
+
+    /// Often leaves a file that has only deleted names.
+    async fn link_and_delete(&self) -> Option<()> {
         let ((old, found), new) = (self.some_file().await?, self.shared_edge());
+        self.hard_link((old.clone(), found), new.clone()).await;
+        self.unlink_and_mark(old).await?;
+        self.unlink_and_mark(new).await
+    }
+
+    async fn hard_link(&self, (old, found): (Edge, pb::Attributes), new: Edge) -> Option<()> {
         let (file, new_directory, new_name) = (found.inode, new.directory.0, new.name);
         let link = pb::HardLink {
             file,
@@ -126,7 +138,10 @@ impl Workload {
     }
 
     async fn unlink_any(&self) -> Option<()> {
-        let (Edge { directory, name }, _) = self.some_file().await?;
+        self.unlink_and_mark(self.some_file().await?.0).await
+    }
+
+    async fn unlink_and_mark(&self, Edge { directory, name }: Edge) -> Option<()> {
         let result = self
             .write_at(directory.0, Op::Unlink(pb::Unlink { directory: directory.0, name, expected: 0 }))
             .await?;

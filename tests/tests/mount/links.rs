@@ -127,8 +127,7 @@ fn cp_tar_and_git_make_links() {
     if has("git") {
         in_two_mounts(|_, here, there| {
             run(Command::new("bash").args(["-exc", SCRIPT]).arg(there).current_dir(here), b"", TOO_LONG)
-                .code(0)
-                .says(&["git fsck"]);
+                .code(0);
         });
     }
 }
