@@ -16,15 +16,20 @@ use std::time::Duration;
 
 use eggs_mount_core::locks::{Action, Event, Key, LockCall, LockOwner, Locks, Mode, Output, Range};
 use eggs_mount_core::{HandleId, NodeId, RequestId};
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
 use eggs_proto::pb::LockKind;
 use eggs_proto::{InodeId, InodeType, ShardId};
 
 use self::jobs::{LIFETIME, OpenFile};
 use super::Task;
 use super::workload::Workload;
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, SECOND};
 
+/// Of each `PERIOD` operations of all clients, this many in a row are mounts, so that they meet.
+const MOUNTS: usize = 3;
+const PERIOD: usize = 200;
 const CELLS: usize = 3;
 const PROGRAMS: u64 = 2;
 const CALLS: usize = 6;
@@ -55,6 +60,13 @@ struct Mount {
     programs: Cell<u64>,
     spawned: RefCell<Vec<Task>>,
     stops: Cell<bool>,
+}
+
+/// Whether the client's next operation is to mount.
+pub(super) fn is_due(workload: &Workload) -> bool {
+    workload.port().cluster.workload == WorkloadKind::Locks
+        && workload.calls.map.borrow().level >= LEVEL_PLACEHOLDERS
+        && workload.common.left.get() % PERIOD < MOUNTS
 }
 
 /// Mounts, and returns when the programs have ended and all locks are given back.
@@ -197,7 +209,7 @@ impl Mount {
         cells.clone().for_each(|cell| self.read_and_stamp(key, cell, call.range.mode));
         self.check_stamps();
         let before = stamps.borrow().latest[&key.kind];
-        self.stops.set(port.chance(3));
+        self.stops.set(port.chance(5));
         port.sleep(port.below(50) as u64 * MILLISECOND).await;
         if self.is_trusted(key) && stamps.borrow().latest[&key.kind][cells.clone()] != before[cells] {
             self.fail(format!("LE-3: another program has written within {call:?} on {key:?}"));

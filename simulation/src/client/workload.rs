@@ -129,8 +129,7 @@ impl Workload {
         if self.port().cluster.workload == crate::WorkloadKind::Links {
             return self.one_of_links().await;
         }
-        let has_locks = self.calls.map.borrow().level >= eggs_proto::limits::LEVEL_PLACEHOLDERS;
-        if self.port().cluster.workload == crate::WorkloadKind::Locks && has_locks && self.port().chance(2) {
+        if super::mounting::is_due(self) {
             return super::mounting::run(self.clone()).await;
         }
         if self.port().cluster.workload == crate::WorkloadKind::Leases && self.lease().await {
