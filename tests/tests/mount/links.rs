@@ -108,6 +108,7 @@ fn of_two_hosts_that_commit_by_a_link_one_wins() {
 #[test]
 fn cp_tar_and_git_make_links() {
     const SCRIPT: &str = r#"
+        exec 2>&1; set -x
         mkdir one/tree other/unpacked
         echo text > one/tree/file; ln -s file one/tree/symbolic; mkfifo one/tree/pipe
         echo text > other/moved; mkfifo other/moved-pipe; mv other/moved other/moved-pipe one/tree
@@ -126,8 +127,7 @@ fn cp_tar_and_git_make_links() {
         test "$(find .git/objects -type f -links 2 | wc -l)" = 3"#;
     if has("git") {
         in_two_mounts(|_, here, there| {
-            run(Command::new("bash").args(["-exc", SCRIPT]).arg(there).current_dir(here), b"", TOO_LONG)
-                .code(0);
+            run(Command::new("bash").args(["-ec", SCRIPT]).arg(there).current_dir(here), b"", TOO_LONG).ok();
         });
     }
 }
