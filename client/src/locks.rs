@@ -124,7 +124,9 @@ impl<'a> NewLock<'a> {
                 match self.take_once(range, patience, &what).await {
                     Ok(Some(guard)) => return Ok(guard),
                     Ok(None) => {}
-                    Err(error) if error.is_lease_lost() && !patience.left().is_zero() => {}
+                    Err(error)
+                        if (error.is_lease_lost() || error.is_unreachable())
+                            && !patience.left().is_zero() => {}
                     Err(error) => return Err(error.on(what)),
                 }
             }

@@ -126,8 +126,11 @@ fn holders_that_die_or_stand_still_lose_their_locks() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
-    let [alive, mut killed, mut stopped] =
-        ["/a", "/k", "/s"].map(|path| Holder::start(&ctl, &format!("lock {BRIEF} {path}")));
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    let alive = runtime.block_on(client.lock("/a").lifetime(Duration::from_secs(10)).take()).unwrap();
+    let [mut killed, mut stopped] =
+        ["/k", "/s"].map(|path| Holder::start(&ctl, &format!("lock {BRIEF} {path}")));
     killed.process.send_kill();
     killed.ends_with(None);
     stopped.process.hold();
@@ -138,7 +141,7 @@ fn holders_that_die_or_stand_still_lose_their_locks() {
     hear(&stopped.process, "lost while the command ran");
     is_taken(&ctl, "/s");
     // It was taken first, so only renewals have kept it.
-    alive.stop();
+    runtime.block_on(alive.release()).unwrap();
     up.stop();
 }
 
