@@ -268,7 +268,7 @@ impl WritableFile {
         self.ask(|answer| Command::HandOver { answer }).await
     }
 
-    /// No publication begins with the changes that were made so far.
+    /// No publication begins with the changes that were made so far. Answered when the one under way has ended.
     pub async fn lock_lost(&self) -> Result<(), Errno> {
         self.ask_patiently(|answer| Command::LockLost { answer }).await
     }

@@ -95,7 +95,11 @@ impl Task {
             }
             Command::LockLost { answer } => {
                 self.step(Event::LockLost).await;
-                reply(answer, Ok(()));
+                match self.publication {
+                    // It may not have taken its fence yet, so the lease must stay known until it has ended (LE-2).
+                    Some(_) => self.later.push(Command::LockLost { answer }),
+                    None => reply(answer, Ok(())),
+                }
             }
         }
     }
