@@ -352,8 +352,8 @@ impl Layers {
         if let Some(newest) = newest {
             self.base = Some(newest);
             sealed.draft.rebase(newest.size);
-            self.is_stream_stale |= !sealed.draft.begins_with_stream(self.streamed);
             let size = sealed.draft.size();
+            self.is_stream_stale |= size != self.streamed || !sealed.draft.begins_with_stream(self.streamed);
             if self.draft.rebase(size) {
                 self.new_stage();
             }
