@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{Fence, Lease};
 use eggs_mount_core::locks::family::Family;
-use eggs_mount_core::locks::{Action, Event, Key, LockCall, LockOwner, Locks, Output};
+use eggs_mount_core::locks::{Action, Event, Key, LockCall, LockOwner, Locks, Mode, Output};
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, FileRequest, HandleId, NodeId, Reply, RequestId};
 use eggs_proto::pb::LockKind;
@@ -29,6 +29,7 @@ use crate::options::{MoreOptions, Options};
 pub(crate) struct LockTable {
     /// Otherwise the kernel keeps the locks, for this host only.
     pub is_on: bool,
+    /// It is locked before the names, never after them.
     state: Mutex<State>,
     leases: Leases,
     /// Held while the kernel is told to look names up again, because the next grant relies on that too.
@@ -57,6 +58,12 @@ struct LockedFile {
     lease: Option<Arc<Lease>>,
     /// No lease can be had for it, so its locks hold on this host only.
     is_local: bool,
+    /// A program has asked for an exclusive lock.
+    is_exclusive: bool,
+    /// The same, or it had the file open for writing.
+    may_write: bool,
+    /// The last handle that was opened before such programs had unlocked.
+    last_handle: Option<HandleId>,
 }
 
 impl State {
@@ -160,6 +167,8 @@ impl Mount {
         let (key, mut state) = (Key { identity: file.identity, kind }, locks.state.lock());
         let known = state.files.entry(key).or_default();
         known.is_local |= !file.is_present;
+        known.is_exclusive |= call.range.mode == Mode::Exclusive;
+        known.may_write |= known.is_exclusive || !self.names().is_reading(call.handle);
         if file.family.is_some() && known.family != file.family {
             state.set_family(key, file.family);
         }
@@ -214,7 +223,11 @@ impl Mount {
     }
 
     fn step_locks(self: &Arc<Self>, mut state: MutexGuard<'_, State>, key: Key, event: Event) {
-        let Some(file) = state.files.get(&key) else { return };
+        let is_held = state.core.nodes(key).next().is_some();
+        let Some(file) = state.files.get_mut(&key) else { return };
+        if is_held && file.may_write {
+            file.last_handle = Some(self.names().last_handle());
+        }
         let is_trusted = file.lease.as_ref().is_none_or(|lease| lease.is_trusted());
         let (started, mut replies) = (self.locks().started, Vec::new());
         for output in state.core.step(key, event, started.elapsed(), is_trusted) {

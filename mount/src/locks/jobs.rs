@@ -37,7 +37,7 @@ impl Mount {
     }
 
     async fn job(self: &Arc<Self>, key: Key, job: Job) -> Result<pb::LockReply, Failure> {
-        let LockedFile { family, mut lease, is_local } = self.locked_file(key);
+        let LockedFile { family, mut lease, is_local, is_exclusive, .. } = self.locked_file(key);
         if lease.is_none() && !is_local && matches!(job, Job::Take(..)) {
             lease = self.lease_for(key).await?;
             if let Some(file) = self.locks().state.lock().files.get_mut(&key) {
@@ -65,7 +65,7 @@ impl Mount {
                 self.refresh_covered(key, node).await?;
             }
             Job::Refresh { node, grant: None } => self.refresh_covered(key, node).await?,
-            Job::Publish => self.publish_all(self.covered(key)).await?,
+            Job::Publish => self.publish_all(self.written_under(key), is_exclusive).await?,
             Job::Confirm => self.locks().confirm(&lease).await?,
             Job::Discard { was_locked } => self.discard(key, was_locked).await?,
             Job::LeaveLease => {
@@ -95,9 +95,21 @@ impl Mount {
         nodes
     }
 
-    async fn publish_all(self: &Arc<Self>, nodes: Vec<NodeId>) -> Result<(), Errno> {
+    /// Those of them that may have changes which were made under the lock. Other writers must not be shown half-way (MT-1).
+    fn written_under(&self, key: Key) -> Vec<NodeId> {
+        let (mut nodes, last) = (self.covered(key), self.locked_file(key).last_handle);
+        nodes.retain(|node| last.is_some_and(|last| self.names().is_written_since(*node, last)));
+        nodes
+    }
+
+    /// `with_mappings` costs the kernel its cached pages of the files.
+    async fn publish_all(&self, nodes: Vec<NodeId>, with_mappings: bool) -> Result<(), Errno> {
         for node in nodes {
-            match self.publish_now(node).await {
+            let published = match self.writable.get(node) {
+                Some(file) if !with_mappings => file.hand_over().await,
+                _ => self.publish_now(node).await,
+            };
+            match published {
                 // Another host has taken the name, so this is never published.
                 Ok(()) | Err(Errno::STALE) => {}
                 Err(errno) => return Err(errno),
@@ -107,7 +119,7 @@ impl Mount {
     }
 
     async fn refresh_covered(self: &Arc<Self>, key: Key, node: NodeId) -> Result<(), Errno> {
-        self.publish_all(self.written_nodes(key).into_iter().filter(|other| *other != node).collect())
+        self.publish_all(self.written_nodes(key).into_iter().filter(|other| *other != node).collect(), true)
             .await?;
         let nodes: BTreeSet<NodeId> = self.covered(key).into_iter().chain([node]).collect();
         join_all(nodes.into_iter().map(|node| self.refresh(node))).await.into_iter().collect()
@@ -122,7 +134,7 @@ impl Mount {
 
     /// If the range was only kept, programs notice nothing unless they have written something that is not published.
     async fn discard(self: &Arc<Self>, key: Key, was_locked: bool) -> Result<(), Errno> {
-        for node in self.covered(key) {
+        for node in if was_locked { self.covered(key) } else { self.written_under(key) } {
             // The fence refuses every publication by now.
             if was_locked || self.publish_now(node).await.is_err() {
                 self.error_log.note(

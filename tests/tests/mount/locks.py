@@ -126,6 +126,23 @@ def freshness(one, other):
     assert os.pread(read, 99, 0) == b"new"
     assert os.fstat(b).st_nlink == 0
 
+    # That holds for a reader whose host has already seen the newer version, too.
+    save(f"{one}/x", "old")
+    read = os.open(f"{other}/x", os.O_RDONLY)
+    save(f"{one}/x", "new")
+    assert open(f"{other}/x").read() == "new"
+    fcntl.flock(create(f"{other}/x.lock"), LOCK_SH)
+    assert os.pread(read, 99, 0) == b"new"
+
+    # A range that goes back does not publish a writer that began after the unlock (MT-1).
+    save(f"{one}/y", "whole")
+    a, b = create(f"{one}/y.lock"), create(f"{other}/y.lock")
+    fcntl.flock(a, LOCK_EX)
+    fcntl.flock(a, LOCK_UN)
+    create(f"{one}/y", os.O_TRUNC)
+    fcntl.flock(b, LOCK_EX)
+    assert open(f"{other}/y").read() == "whole"
+
 
 def count_in_place(host):
     fd = create(f"{host}/in-place")

@@ -58,6 +58,7 @@ enum Loss {
     },
     /// The former holders must unlock or close. Until then the lease stays, and fences what they write.
     Drain,
+    Leave,
 }
 
 #[derive(Debug, Default)]
@@ -128,7 +129,7 @@ impl File {
             Event::Tried(range) => drop(self.claim.tried.insert(range)),
             Event::LeaseEnded => {
                 let discard = Loss::Discard { was_locked: self.holders.count() > 0 };
-                self.loss.get_or_insert(if self.claim.has_ranges() { discard } else { Loss::Drain });
+                self.loss.get_or_insert(if self.claim.has_ranges() { discard } else { Loss::Leave });
                 self.waiters.iter_mut().for_each(|waiter| waiter.has_turn = false);
                 self.paused_until = self.now;
             }
@@ -223,7 +224,9 @@ impl File {
     fn begin_job(&mut self) {
         self.job = match self.loss {
             Some(Loss::Discard { was_locked }) => Some(Job::Discard { was_locked }),
-            Some(Loss::Drain) => (self.holders.count() == 0).then_some(Job::LeaveLease),
+            // They may have opened and written other files of the family meanwhile.
+            Some(Loss::Drain) => (self.holders.count() == 0).then_some(Job::Discard { was_locked: false }),
+            Some(Loss::Leave) => Some(Job::LeaveLease),
             None => self.claim.give_back().or_else(|| self.job_for_waiters()).or_else(|| self.claim.deny()),
         };
         let Some(job) = self.job else { return };
@@ -251,7 +254,8 @@ impl File {
     fn end_job(&mut self, result: &Result<pb::LockReply, Errno>) {
         let Some(job) = self.job.take() else { return };
         match (job, result) {
-            (Job::Discard { .. }, Ok(_)) => self.loss = Some(Loss::Drain),
+            (Job::Discard { was_locked: true }, Ok(_)) => self.loss = Some(Loss::Drain),
+            (Job::Discard { was_locked: false }, Ok(_)) => self.loss = Some(Loss::Leave),
             (Job::Discard { .. }, Err(errno)) => self.fail(*errno),
             (Job::LeaveLease, _) => (self.loss, self.claim) = (None, Claim::default()),
             _ if self.loss.is_some() => {}

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 
 use super::Names;
+use super::nodes::Node;
 use crate::attributes::View;
 use crate::locks::family::Family;
 use crate::numbers::NodeId;
@@ -40,6 +41,14 @@ pub struct Doubted {
     pub is_directory: bool,
 }
 
+impl Node {
+    /// Where an open file was, until a look-up found another version or nothing there.
+    fn former_place(&self) -> Option<&NameInDir> {
+        let is_displaced = self.place.is_none() && !self.removed && self.view == View::Now;
+        self.following.as_ref().filter(|_| is_displaced)?.last_place.as_ref()
+    }
+}
+
 impl Names {
     /// From now on the mount hears of each close, because any close ends the locks of fcntl(2).
     pub fn keep_locks(&mut self) {
@@ -51,7 +60,8 @@ impl Names {
         let is_present = node.view == View::Now;
         // Nodes of the past have numbers that no identity has.
         let identity = if is_present { node.attributes.identity } else { id.0 };
-        Some(Lockable { identity, is_present, family: node.name().filter(|_| is_present).map(Family::of) })
+        let name = node.name().or_else(|| node.former_place());
+        Some(Lockable { identity, is_present, family: name.filter(|_| is_present).map(Family::of) })
     }
 
     /// A file with hard links has the family of the name by which the handle was opened.
@@ -67,11 +77,25 @@ impl Names {
     /// The files of a family that are open, or not yet published.
     pub fn open_members(&self, family: &Family) -> Vec<NodeId> {
         let nodes = family.members().filter_map(|place| self.nodes.called(&place));
+        let displaced = self.open_files().filter(|id| {
+            self.nodes.get(*id).and_then(Node::former_place).is_some_and(|place| Family::of(place) == *family)
+        });
         nodes
+            .chain(displaced)
             .filter(|id| {
                 self.nodes.get(*id).is_some_and(|node| node.handles > 0 && node.attributes.is_file())
             })
             .collect()
+    }
+
+    /// Later opens get higher handles.
+    pub fn last_handle(&self) -> HandleId {
+        HandleId(self.last_handle)
+    }
+
+    /// Whether a file is open for writing, and already was when `last` was the last handle.
+    pub fn is_written_since(&self, id: NodeId, last: HandleId) -> bool {
+        self.nodes.get(id).and_then(|node| node.written).is_some_and(|first| first <= last)
     }
 
     pub fn handles_of(&self, node: NodeId) -> BTreeSet<HandleId> {

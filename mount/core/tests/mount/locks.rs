@@ -172,7 +172,10 @@ fn nothing_is_granted_under_a_lease_that_is_in_doubt_or_lost() {
     assert_eq!((host.call(2, Wait, ALL), host.locks.is_claimed(KEY)), (None, true));
     host.is_in_doubt = false;
     host.step(Event::Released(HandleId(1)));
-    assert_eq!(host.work()[..2], [Job::LeaveLease, Job::Take(LockAction::Wait, ALL)]);
+    assert_eq!(
+        host.work()[..3],
+        [Job::Discard { was_locked: false }, Job::LeaveLease, Job::Take(LockAction::Wait, ALL)]
+    );
     assert_eq!(host.answers.remove(&2), GRANTED);
 }
 
