@@ -268,12 +268,19 @@ impl Upload {
         only_grows: bool,
     ) -> Result<UploadOutcome, ClientError> {
         written.writer.only_appends(only_grows);
+        let mut moved = Some(&self.moved);
         loop {
             // A fence stays when its lock is gone.
             if let Some(fence) = self.shared.locks.fence(&self.place, self.given.more.identity) {
                 written.writer.set_fence(Some(fence));
             }
-            let error = match written.writer.publish(expected).await {
+            // Trying again is not progress.
+            let moved = moved.take();
+            let published = async {
+                written.writer.send_pieces(&mut || moved.map_or((), Activity::note)).await?;
+                written.writer.publish(expected).await
+            };
+            let error = match published.await {
                 Ok(published) => {
                     let version = Version { inode: published.inode, size: published.size };
                     let at = match self.complete(published.inode, &written.given).await {

@@ -268,14 +268,19 @@ impl FileWriter {
     }
 
     /// Ends the file: decides on its pieces, and copies what it does not borrow.
-    async fn plan(&mut self) -> Result<()> {
+    async fn plan(&mut self, progress: &mut (dyn FnMut() + Send)) -> Result<()> {
         let (own, resolver) = (self.own_sum(), self.resolver());
         let Stage::Noting(recipe) = &mut self.composer.stage else { return Ok(()) };
-        let plan = resolver.ask(|catalog| recipe.plan(own, catalog)).await?;
+        let question = |catalog: &mut Catalog| {
+            progress();
+            recipe.plan(own, catalog)
+        };
+        let plan = resolver.ask(question).await?;
         self.composer.stage = Stage::Copying;
         let (mut copies, mut copied) = (Ranges::from(plan.copies().to_vec()), Ok(()));
         while copied.is_ok() && !copies.is_empty() {
             copied = self.copy_some(&resolver, &mut copies).await;
+            progress();
         }
         if !copied.as_ref().is_err_and(ClientError::is_lender_gone) {
             copied.clone()?;
@@ -291,13 +296,20 @@ impl FileWriter {
         copied.or_else(|error| self.fall_back(error))
     }
 
-    /// Sends all that a file with pieces needs before the request that gives it a name.
-    pub(super) fn send_pieces(&mut self) -> BoxFuture<'_, Result<()>> {
+    /// Sends all that a file with pieces needs before it gets a name. Publishing does this too, but reports no `progress`, and many
+    /// scattered changes take long. Nothing can be written afterwards.
+    ///
+    /// # Errors
+    /// You can call this again unless [`FileWriter::has_failed`].
+    pub fn send_pieces<'a>(
+        &'a mut self,
+        progress: &'a mut (dyn FnMut() + Send),
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if self.composer.noted == 0 {
                 return Ok(());
             }
-            let planned = self.plan().await;
+            let planned = self.plan(progress).await;
             self.failed |= matches!(self.composer.stage, Stage::Copying);
             planned.and(self.check())?;
             while self.composer.is_planned() && self.eden.last_pieces.is_none() {

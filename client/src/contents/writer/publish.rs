@@ -73,7 +73,7 @@ impl FileWriter {
     pub(super) async fn link(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
         self.check()?;
         loop {
-            self.send_pieces().await?;
+            self.send_pieces(&mut || ()).await?;
             let linked = if !self.eden.has_begun() && self.buffer.len() <= self.inline_bytes_max() {
                 self.put(replace, expected).await
             } else {
@@ -98,7 +98,7 @@ impl FileWriter {
             self.check()?;
             check_name(&name, &self.what)?;
             loop {
-                self.send_pieces().await?;
+                self.send_pieces(&mut || ()).await?;
                 self.send_all().await?;
                 match self.eden.bury(&name).await {
                     Err(error) => self.fall_back(error)?,
