@@ -24,6 +24,10 @@ use crate::dispatch::Mount;
 use crate::kernel::Responder;
 use crate::options::{MoreOptions, Options};
 
+/// close(2) does not wait for the RELEASE that ends a handle's locks, so the program's next call can overtake that. A call that would be
+/// refused at once gives it this long.
+const RELEASE_WITHIN: Duration = Duration::from_millis(20);
+
 /// The locks of a mount.
 #[derive(Debug)]
 pub(crate) struct LockTable {
@@ -64,6 +68,8 @@ struct LockedFile {
     may_write: bool,
     /// The last handle that was opened before such programs had unlocked.
     last_handle: Option<HandleId>,
+    /// Handles that are not released, and when a descriptor of each was last closed.
+    flushed: BTreeMap<HandleId, Instant>,
 }
 
 impl State {
@@ -142,11 +148,24 @@ impl LockTable {
 /// Ends the locks of a process when it is dropped, which is just before its close is answered. By then the file knows whether the
 /// process was killed (MT-1).
 #[derive(Debug)]
-pub(crate) struct Closing(Arc<Mount>, Key, LockOwner);
+pub(crate) struct Closing {
+    mount: Arc<Mount>,
+    keys: Vec<Key>,
+    handle: HandleId,
+    owner: LockOwner,
+}
 
 impl Drop for Closing {
     fn drop(&mut self) {
-        self.0.report_lock(self.1, Event::Flushed(self.2));
+        for &key in &self.keys {
+            let mut state = self.mount.locks().state.lock();
+            if let Some(file) = state.files.get_mut(&key) {
+                file.flushed.insert(self.handle, Instant::now());
+            }
+            if key.kind == LockKind::Fcntl {
+                self.mount.step_locks(state, key, Event::Flushed(self.owner));
+            }
+        }
     }
 }
 
@@ -157,6 +176,26 @@ impl Mount {
 
     /// Takes a call of flock(2) or fcntl(2).
     pub fn ask_lock(self: &Arc<Self>, id: RequestId, kind: LockKind, call: LockCall, responder: Responder) {
+        if !matches!(call.action, Action::Try | Action::Test) || !self.is_being_closed(&call) {
+            return self.take_call(id, kind, call, responder);
+        }
+        let mount = Arc::clone(self);
+        self.spawn(async move {
+            tokio::time::sleep(RELEASE_WITHIN).await;
+            mount.take_call(id, kind, call, responder);
+        });
+    }
+
+    /// Whether the RELEASE of another handle of the file may be on its way.
+    fn is_being_closed(&self, call: &LockCall) -> bool {
+        let keys = self.keys(call.node);
+        let state = self.locks().state.lock();
+        let held = keys.iter().filter(|key| state.core.nodes(**key).next().is_some());
+        let mut flushed = held.filter_map(|key| state.files.get(key)).flat_map(|file| &file.flushed);
+        flushed.any(|(handle, at)| *handle != call.handle && at.elapsed() < RELEASE_WITHIN)
+    }
+
+    fn take_call(self: &Arc<Self>, id: RequestId, kind: LockKind, call: LockCall, responder: Responder) {
         let locks = self.locks();
         let Some(file) = self.names().lockable_through(call.node, call.handle) else {
             return responder.send(Err(Errno::STALE));
@@ -204,8 +243,9 @@ impl Mount {
         owner: LockOwner,
         mut responder: Responder,
     ) {
-        let key = self.keys(node).into_iter().find(|key| key.kind == LockKind::Fcntl);
-        responder.closing = key.map(|key| Closing(Arc::clone(self), key, owner));
+        let keys = self.keys(node);
+        responder.closing =
+            (!keys.is_empty()).then(|| Closing { mount: Arc::clone(self), keys, handle, owner });
         if self.names().is_reading(handle) {
             return responder.send(Ok(Reply::Done));
         }
@@ -225,6 +265,9 @@ impl Mount {
     fn step_locks(self: &Arc<Self>, mut state: MutexGuard<'_, State>, key: Key, event: Event) {
         let is_held = state.core.nodes(key).next().is_some();
         let Some(file) = state.files.get_mut(&key) else { return };
+        if let Event::Released(handle) = &event {
+            file.flushed.remove(handle);
+        }
         if is_held && file.may_write {
             file.last_handle = Some(self.names().last_handle());
         }
