@@ -188,7 +188,7 @@ bugs! {
     /// A piece begins one byte too early in its source.
     PieceOffByOne = "piece-off-by-one", seed 1 of Loans;
     /// A restripe gives a published file pieces.
-    SwapBringsPieces = "swap-brings-pieces", seed 1 of Loans;
+    SwapBringsPieces = "swap-brings-pieces", seed 2 of Loans;
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", seed 5;
     /// A shard alone changes directories that a transaction has locked.
@@ -214,7 +214,7 @@ bugs! {
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", seed 1 of Leases;
     /// An anchor goes with its last living name.
-    AnchorGoesEarly = "anchor-goes-early", seed 1 of Links;
+    AnchorGoesEarly = "anchor-goes-early", seed 2 of Links;
     /// A mount gives a lock back before it publishes.
     UnlockFirst = "unlock-first", seed 1 of Locks;
     /// A mount grants a lock without moving the file to its newest version.
@@ -222,7 +222,7 @@ bugs! {
     /// A mount locks the version that a program has opened, not the file.
     LocksByVersion = "locks-by-version", seed 1 of Locks;
     /// The publications of a mount do not carry the end of its lease.
-    MountUnfenced = "mount-unfenced", seed 1 of Locks;
+    MountUnfenced = "mount-unfenced", seed 2 of Locks;
     /// The end of a lease is applied although a renewal came first.
     EndIgnoresRenewal = "end-ignores-renewal", seed 1 of Leases;
     /// A shard takes a publication after the end of its lease.
