@@ -42,6 +42,8 @@ use crate::write::sources::{Sources, StoredVersion};
 
 /// A killed program waits this long for its publication, so that what runs after it finds the file. Then that goes on without it.
 const KILLED_WAITS: Duration = Duration::from_secs(2);
+/// A file that is open for longer looks for changes of its attributes by other hosts. That costs each publication a read.
+const ATTRIBUTES_TRUSTED: Duration = Duration::from_secs(1);
 
 /// Now, by the clock of this host: programs compare it with that.
 fn now() -> Time {
@@ -86,6 +88,9 @@ pub(super) struct Task {
     /// Those of the next version. Inode and size are those of the one that was opened.
     attributes: Attributes,
     xattrs: Xattrs,
+    /// Some of them wait for the next version.
+    has_unstored_attributes: bool,
+    opened_at: Instant,
     /// The contents have changed since the last publication was begun.
     is_touched: bool,
     sources: Sources,
@@ -135,6 +140,8 @@ impl Task {
             place,
             attributes,
             xattrs: file.found.xattrs.clone(),
+            has_unstored_attributes: false,
+            opened_at: Instant::now(),
             is_touched: false,
             sources: Sources::of(StoredVersion::new(&shared.client, version.inode, reader)),
             stream: None,
@@ -310,6 +317,7 @@ impl Task {
             place: self.place.clone(),
             anchored: self.mount.upgrade().and_then(|mount| mount.names().anchored(self.node)),
             given: VersionAttributes { new, more },
+            inherits: !self.has_unstored_attributes && self.opened_at.elapsed() > ATTRIBUTES_TRUSTED,
             sources: self.sources.clone(),
             moved: self.moved.clone(),
         }
@@ -326,14 +334,15 @@ impl Task {
 
     async fn end_publication(&mut self, ended: Result<UploadOutcome, JoinError>) {
         let Some(Publishing { is_stream, began_at, .. }) = self.publication.take() else { return };
-        let UploadOutcome { event, published_at, stream, reader } = ended.unwrap_or_else(|error| {
-            tracing::error!(%error, "a publication ended early");
-            UploadOutcome::with(if is_stream {
-                Event::StreamLost(Errno::IO)
-            } else {
-                Event::Refused(Errno::IO)
-            })
-        });
+        let UploadOutcome { event, published_at, stream, reader, inherited } =
+            ended.unwrap_or_else(|error| {
+                tracing::error!(%error, "a publication ended early");
+                UploadOutcome::with(if is_stream {
+                    Event::StreamLost(Errno::IO)
+                } else {
+                    Event::Refused(Errno::IO)
+                })
+            });
         let outcome = match event {
             Event::Published(_) => "published",
             Event::Changed(_) => "conflict",
@@ -351,6 +360,10 @@ impl Task {
         if let Some(published_at) = published_at.filter(|_| !self.is_touched) {
             // As the cluster will say from now on.
             self.attributes.changed_at = published_at;
+        }
+        self.has_unstored_attributes &= !matches!(event, Event::Published(_));
+        if let Some(VersionAttributes { new: NewAttributes { mode, uid, gid, .. }, more }) = inherited {
+            (self.attributes, self.xattrs) = (Attributes { mode, uid, gid, ..self.attributes }, more.xattrs);
         }
         if let Some(reader) = reader {
             self.sources.base =

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::{
-    AttributeChanges, ClientError, Death, Directory, FileReader, FileWriter, MoreAttributes, NewAttributes,
-    Refusal, Replace,
+    AttributeChanges, ClientError, Death, Directory, FileReader, FileWriter, Metadata, MoreAttributes,
+    NewAttributes, Refusal, Replace,
 };
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::UNPUBLISHED;
@@ -88,6 +88,8 @@ pub(super) struct Upload {
     /// Where a file with hard links is published. Its `place` is one of its names, which may be gone.
     pub anchored: Option<NameInDir>,
     pub given: VersionAttributes,
+    /// The version takes mode, owner and extended attributes of the one that it replaces, which another host may have changed.
+    pub inherits: bool,
     pub sources: Sources,
     pub moved: Activity,
 }
@@ -102,11 +104,13 @@ pub(super) struct UploadOutcome {
     pub stream: Option<Stream>,
     /// The new version, if it has borrowed. It knows from where, which saves the next one requests.
     pub reader: Option<FileReader>,
+    /// The attributes of the new version, if it has inherited them.
+    pub inherited: Option<VersionAttributes>,
 }
 
 impl UploadOutcome {
     pub fn with(event: Event) -> UploadOutcome {
-        UploadOutcome { event, published_at: None, stream: None, reader: None }
+        UploadOutcome { event, published_at: None, stream: None, reader: None, inherited: None }
     }
 }
 
@@ -283,7 +287,9 @@ impl Upload {
             let error = match published.await {
                 Ok(published) => {
                     let version = Version { inode: published.inode, size: published.size };
-                    let at = match self.complete(published.inode, &written.given).await {
+                    let inherited = self.inherited(expected).await;
+                    let changes = written.given.changes(inherited.as_ref().unwrap_or(&self.given));
+                    let at = match self.complete(published.inode, changes).await {
                         true => self.shared.changed_at(published.inode).await,
                         false => published.created_at,
                     };
@@ -293,6 +299,7 @@ impl Upload {
                     };
                     return Ok(UploadOutcome {
                         reader,
+                        inherited,
                         published_at: Some(at),
                         ..UploadOutcome::with(Event::Published(version))
                     });
@@ -314,9 +321,22 @@ impl Upload {
         }
     }
 
-    /// Gives a version the attributes that were changed while it was streamed. Returns whether there were any.
-    async fn complete(&self, version: InodeId, given: &VersionAttributes) -> bool {
-        let Some(changes) = given.changes(&self.given) else { return false };
+    /// The attributes that follow from a version that has just been replaced.
+    async fn inherited(&self, replaced: InodeId) -> Option<VersionAttributes> {
+        if !self.inherits {
+            return None;
+        }
+        let Metadata { mode, uid, gid, xattrs, identity, .. } =
+            self.shared.client.stat_inode(replaced).await.ok()?;
+        (identity == self.given.more.identity).then(|| VersionAttributes {
+            new: NewAttributes { mode, uid, gid, ..self.given.new },
+            more: MoreAttributes { xattrs, ..self.given.more.clone() },
+        })
+    }
+
+    /// Gives a version the attributes that were changed while it was written. Returns whether there were any.
+    async fn complete(&self, version: InodeId, changes: Option<AttributeChanges>) -> bool {
+        let Some(changes) = changes else { return false };
         while let Err(error) = self.shared.client.set_attributes_inode(version, changes.clone()).await {
             if !is_passing(&error) {
                 tracing::warn!(file = %self.name(), %error, "published, but with outdated attributes");

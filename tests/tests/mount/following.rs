@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
 use eggs_tests::{TOO_LONG, Up, bytes, can_mount, scratch, until};
@@ -127,6 +127,25 @@ fn a_mapping_is_stored_when_its_program_has_ended() {
                 fs::read(there.join("f")).unwrap() == [[byte; 4096], [0; 4096]].concat().repeat(128),
                 "{byte}"
             );
+        }
+    });
+}
+
+#[test]
+fn an_open_log_keeps_the_attributes_that_another_host_gives_it() {
+    on_two_hosts(&["--meta-ttl", "0"], |here, there| {
+        let mut log = OpenOptions::new().append(true).create(true).open(here.join("log")).unwrap();
+        let there = there.join("log");
+        log.write_all(b"first\n").unwrap();
+        assert_next(&File::open(&there).unwrap(), "first\n");
+        log.sync_all().unwrap();
+        fs::set_permissions(&there, fs::Permissions::from_mode(0o600)).unwrap();
+        chown(&there, Some(7), None).unwrap();
+        for _ in 0..3 {
+            log.write_all(b"more\n").unwrap();
+            log.sync_all().unwrap();
+            let found = fs::metadata(&there).unwrap();
+            assert_eq!((found.mode() & 0o777, found.uid()), (0o600, 7));
         }
     });
 }

@@ -59,6 +59,7 @@ impl Task {
         attributes.mtime = changes.mtime.unwrap_or(attributes.mtime);
         attributes.atime = changes.atime.unwrap_or(attributes.atime);
         self.xattrs = xattrs;
+        self.has_unstored_attributes |= self.core.is_changed() || self.core.is_unfinished();
         self.show();
         reply(answer, Ok(()));
     }
