@@ -78,6 +78,34 @@ fn names_come_and_go_and_the_last_purge_leaves_no_block() {
 }
 
 #[test]
+fn old_versions_of_a_living_file_are_purged() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = prepare(&up);
+    let is_kept = |at| ctl.run(["cat", "/one/a", "--at", &format!("{at}")]).stdout == b"old";
+    put(&ctl, "/one/a", b"old");
+    ctl.ok("ln /one/a /other/b");
+    let first = now(&up);
+    save(&up, "/one/a", b"old");
+    ctl.ok("purge /other --yes");
+    assert!(is_kept(first));
+    ctl.ok("purge /other/b --yes");
+    assert!(!is_kept(first));
+
+    let second = ctl.ok("snapshot create --json before /one").json()["at_ns"].as_u64().unwrap();
+    save(&up, "/one/a", b"new");
+    assert!(ctl.run(["purge", "/other/b", "--yes"]).stderr.contains("the snapshot before keeps it"));
+    assert!(is_kept(second));
+    for command in ["snapshot rm before /one", "rm /other/b", "purge /one --yes"] {
+        ctl.ok(command);
+    }
+    assert!(!is_kept(second));
+    assert_eq!(ctl.ok("cat /one/a").text(), "new");
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
 fn policies_and_snapshots_of_any_name_keep_old_versions() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{ClientError, Death, Deaths, ListOptions, Refusal};
+use eggs_client::{ClientError, Death, Deaths, ListOptions, Metadata, Refusal};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -64,6 +64,8 @@ impl Trees {
     ///
     /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
     /// that exists, this purges all that was deleted in it and below. What exists now and what a snapshot keeps is not touched.
+    ///
+    /// A file with several names loses its old versions only if `path` is one of them, since the others may be anywhere.
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
             let (run, mut purged) = (Run::new(self), Purged::default());
@@ -74,8 +76,7 @@ impl Trees {
 }
 
 async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
-    let living = unless_missing(run.client().resolve(path).await).about(path)?;
-    let living = living.filter(|inode| inode.is_directory());
+    let living = unless_missing(run.client().stat(path).await).about(path)?;
     // The answer of the path's shard has just brought the cluster's time up to date.
     let ago = |age: Duration| {
         Time(run.client().now().0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)))
@@ -125,6 +126,13 @@ struct Node {
     path: TreePath,
 }
 
+impl Node {
+    /// The anchor of a file that has or had hard links.
+    fn of_versions(file: &Metadata, path: TreePath) -> Option<Node> {
+        Some(Node { inode: file.anchor()?, death: None, lives: false, path })
+    }
+}
+
 impl Visitor for PurgeTree {
     type Node = Node;
 
@@ -135,7 +143,9 @@ impl Visitor for PurgeTree {
         let mut listing =
             self.run.client().list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
         while let Some(page) = listing.next_page().await.about(&node.path)? {
-            let deaths = page.iter().filter_map(|entry| Death::of(node.inode, entry)).collect();
+            // A link in an anchor is on its way to a name.
+            let entries = page.iter().filter(|entry| !(node.inode.is_anchor() && entry.target.is_link()));
+            let deaths = entries.filter_map(|entry| Death::of(node.inode, entry)).collect();
             self.purge(node.inode, &node.path, deaths, entered).await?;
         }
         Ok(())
@@ -153,14 +163,19 @@ impl Visitor for PurgeTree {
 }
 
 impl PurgeTree {
-    /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and `living`, which has the
+    /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and that of `found`, which has the
     /// name now.
     async fn roots(
         &self,
         path: &ClusterPath,
-        mut living: Option<InodeId>,
+        found: Option<Metadata>,
         only: Option<PurgeOnly>,
     ) -> Result<Vec<Node>> {
+        let versions = found
+            .as_ref()
+            .filter(|_| only != Some(PurgeOnly::Below))
+            .and_then(|file| Node::of_versions(file, path.into()));
+        let mut living = found.map(|found| found.inode).filter(|inode| inode.is_directory());
         let mut listing = None;
         if !path.is_root() {
             let deaths = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await;
@@ -176,7 +191,7 @@ impl PurgeTree {
             }
             None => {}
         }
-        if deaths.is_empty() && living.is_none() {
+        if deaths.is_empty() && living.is_none() && versions.is_none() {
             let reason = match self.until {
                 None => "nothing to purge: nothing of that name was deleted",
                 Some(_) => "nothing to purge: nothing of that name was deleted before then",
@@ -184,7 +199,7 @@ impl PurgeTree {
             return Err(Error::refused(path, reason));
         }
         let there = living.map(|inode| Node { inode, death: None, lives: true, path: path.into() });
-        let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
+        let mut roots = Entered { children: there.or(versions).into_iter().collect(), ..Entered::new() };
         let above = TreePath::from(&path.parent());
         while let Some(parent) = deaths.first().map(|death| death.directory) {
             self.purge(parent, &above, deaths, &mut roots).await?;
@@ -229,6 +244,10 @@ impl PurgeTree {
     async fn living(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
         let mut listing = self.run.client().list_inode(node.inode, ListOptions::default());
         while let Some(page) = listing.next_page().await.about(&node.path)? {
+            entered.children.extend(page.iter().filter_map(|entry| {
+                let file = entry.metadata.as_ref().filter(|file| file.links() == 1)?;
+                Node::of_versions(file, node.path.join(&entry.name))
+            }));
             let directories = page.into_iter().filter(|entry| entry.target.is_directory());
             entered.children.extend(directories.map(|entry| Node {
                 inode: entry.target,
@@ -263,7 +282,8 @@ impl PurgeTree {
                 true => self.run.client().check_purge(deaths).await,
             };
             for (death, purged) in deaths.iter().zip(purged) {
-                entered.broken |= self.run.is_refused(self.note(death, || path.join(&death.name), purged))?;
+                let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
+                entered.broken |= self.run.is_refused(self.note(death, path, purged))?;
             }
             if self.unasked.lock().len() >= UNASKED_MAX {
                 let files = std::mem::take(&mut *self.unasked.lock());
