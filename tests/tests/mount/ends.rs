@@ -24,9 +24,9 @@ fn helper(name: &str, words: &[&str]) -> Outcome {
 pub(super) struct Server(Process);
 
 impl Server {
-    /// Returns when it has written a line.
+    /// Returns when it has written part of a line. A whole one would be published while it runs.
     pub fn start(log: &Path) -> Server {
-        let script = r#"exec >"$0"; echo started; echo ready >&2; exec sleep 1000"#;
+        let script = r#"exec >"$0"; printf started; echo ready >&2; exec sleep 1000"#;
         let server = Process::spawn("server", Command::new("sh").args(["-c", script]).arg(log));
         server.wait_for("its first line", TOO_LONG, |line| (line == "ready").then_some(()));
         Server(server)
@@ -72,7 +72,7 @@ fn mount_and_umount_find_their_helpers() {
     Server::start(&mountpoint.join("log")).stop();
     helper("/sbin/umount.fuse.eggsfs", &[&place]).ok();
     assert!(!is_mounted(&mountpoint));
-    assert_eq!(ctl.ok("cat /d/log").text(), "started\n");
+    assert_eq!(ctl.ok("cat /d/log").text(), "started");
     up.stop();
 }
 
@@ -99,7 +99,7 @@ fn what_is_not_stored_at_the_end_is_said() {
     drop((file, server));
     assert_eq!(ctl.ok("cat /output").text(), "old");
     ctl.ok("undelete /output.unfinished");
-    for (name, contents) in [("/unfinished", "half"), ("/output.unfinished", "started\n")] {
+    for (name, contents) in [("/unfinished", "half"), ("/output.unfinished", "started")] {
         assert_eq!(ctl.ok(&format!("cat {name}")).text(), contents);
     }
 

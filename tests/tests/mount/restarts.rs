@@ -219,7 +219,7 @@ fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
     let (server, _reader, _copy, mount) = stored;
     server.stop();
     ctl.ok(&format!("umount {}", mount.path().display()));
-    assert_eq!(ctl.ok("cat /stored").text(), "started\n");
+    assert_eq!(ctl.ok("cat /stored").text(), "started");
 
     let (server, _reader, _copy, mount) = lost;
     up.kill();
@@ -360,7 +360,7 @@ fn umount_leaves_the_copies_of_a_mount() {
     super::ends::Server::start(&mount.mountpoint.join("log")).stop();
     ctl.ok("umount m");
     assert!(!is_mounted(&mount.mountpoint));
-    assert_eq!(ctl.ok("cat /log").text(), "started\n");
+    assert_eq!(ctl.ok("cat /log").text(), "started");
     fs::write(copy.join("f"), "f").unwrap();
 
     // The former process leaves the next mount at its place alone, also when it ends.
