@@ -66,6 +66,8 @@ pub(crate) struct Pace {
     /// Of this round.
     bytes: u64,
     has_writes: bool,
+    /// The bytes of the short writes since the last line. Python writes the end of a line by itself.
+    begun_line: u64,
 }
 
 impl Pace {
@@ -73,8 +75,12 @@ impl Pace {
         self.is_patched |= !is_at_end;
         self.has_lines |= matches!(shape, Shape::Lines | Shape::Text);
         self.has_writes = true;
-        if shape != Shape::Lines || length > RECORD_BYTES_MAX as u64 {
-            self.bytes = self.bytes.saturating_add(length);
+        self.bytes = self.bytes.saturating_add(length);
+        let line = std::mem::take(&mut self.begun_line).saturating_add(length);
+        match shape {
+            Shape::Record => self.begun_line = line,
+            Shape::Lines if line <= RECORD_BYTES_MAX as u64 => self.bytes = self.bytes.saturating_sub(line),
+            _ => {}
         }
         if shape == Shape::Lines {
             self.doubt = 0;

@@ -284,6 +284,7 @@ fn output_is_shown_while_it_grows_and_a_copy_is_not() {
     let (buffer, block, packet, record) = (&text[..4096], &text[..16384], &[1; 1448][..], &[1; 60][..]);
     let new = |rounds: &[&[&[u8]]]| shown(&mut emptied(None, RULES), rounds);
     assert_eq!(new(&[&[], &[LINE], &[], &[LINE; 20_000]]), "-+-+", "lines");
+    assert_eq!(new(&[&[&[b'x'; 1000][..], b"\n"].repeat(200)]), "+", "lines in two writes");
     assert_eq!(new(&[&[buffer], &[buffer], &[&text]]), "+++", "buffered output");
     assert_eq!(new(&[&[record], &[], &[record], &[record]]), "--++", "records");
     assert_eq!(new(&[&[block; 99], &[LINE]]), "-+", "lines after a burst");
