@@ -73,11 +73,14 @@ impl Cluster {
         if newer.inode() == older || size == 0 || newer.grows_from() == older {
             return Ok(true);
         }
-        if newer.size() < size || newer.grows_from() == newer.inode() {
+        // A line of versions does not continue on another shard.
+        let has_moved = newer.inode().shard() != older.shard();
+        if newer.size() < size || (newer.grows_from() == newer.inode() && !has_moved) {
             return Ok(false);
         }
         match self.client.open_inode(older).await {
             Err(error) if error.is_not_found() => Ok(false),
+            older if has_moved => newer.begins_with(&older?).await,
             older => Ok(older?.grows_from() == newer.grows_from()),
         }
     }

@@ -209,6 +209,14 @@ impl FileReader {
         self.open.grows_from
     }
 
+    /// Whether this file begins with all bytes of `other`, as far as their CRCs tell. It reads one cell at most.
+    pub fn begins_with<'a>(&'a self, other: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let size = other.size();
+            Ok(size <= self.size() && self.resolver().sum(size).await? == other.resolver().sum(size).await?)
+        })
+    }
+
     pub fn metadata(&self) -> &Metadata {
         &self.open.metadata
     }

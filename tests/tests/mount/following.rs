@@ -149,3 +149,20 @@ fn an_open_log_keeps_the_attributes_that_another_host_gives_it() {
         }
     });
 }
+
+#[test]
+fn a_log_is_followed_to_another_shard() {
+    on_two_hosts(&["--meta-ttl", "0"], |here, there| {
+        let mut log = here.join("log");
+        append(&log, "first\n");
+        let tail = File::open(there.join("log")).unwrap();
+        assert_next(&tail, "first\n");
+        for directory in ["a", "b"].map(|name| here.join(name)) {
+            fs::create_dir(&directory).unwrap();
+            fs::rename(log, directory.join("log")).unwrap();
+            log = directory.join("log");
+            append(&log, "moved\n");
+            assert_next(&tail, "moved\n");
+        }
+    });
+}
