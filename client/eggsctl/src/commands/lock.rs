@@ -24,7 +24,7 @@ pub struct Lock {
     /// Let N commands run at a time; EGGS_SLOT says which one this is, from 0
     #[arg(long, value_name = "N", conflicts_with = "shared", value_parser = clap::value_parser!(u32).range(1..=i64::from(FILE_CLAIMS_MAX)))]
     slots: Option<u32>,
-    /// Give up if the lock is not free after this time, as in 0, 30s or 5m [default: wait for ever]
+    /// Give up if the lock is not free after this time, as in 0, 30s or 5m [default: --timeout, or no limit]
     #[arg(short, long, value_name = "TIME", value_parser = time_or_zero)]
     wait: Option<Duration>,
     /// How long the lock outlives a holder that has died or is cut off
@@ -46,7 +46,10 @@ fn time_or_zero(text: &str) -> Result<Duration, String> {
 impl Lock {
     pub async fn run(self, context: &Context) -> Outcome {
         let mut lock = context.client().await?.lock(self.path.as_bytes()).attributes(own_attributes(0o644));
-        lock = lock.shared(self.shared).lifetime(self.ttl).wait(self.wait.unwrap_or(Duration::MAX));
+        lock = lock
+            .shared(self.shared)
+            .lifetime(self.ttl)
+            .wait(self.wait.or(context.global.typed_timeout).unwrap_or(Duration::MAX));
         if let Some(slots) = self.slots {
             lock = lock.slots(slots);
         }
