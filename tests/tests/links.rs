@@ -100,8 +100,12 @@ fn old_versions_of_a_living_file_are_purged() {
         ctl.ok(command);
     }
     assert!(!is_kept(second));
-    assert_eq!(ctl.ok("cat /one/a").text(), "new");
-    ctl.assert_clean();
+
+    // A read of the past holds its version.
+    assert_eq!(ctl.ok(&format!("cat /one/a --at {}", now(&up))).text(), "new");
+    ctl.ok("rm /one/a");
+    ctl.ok("purge / --yes");
+    assert_eq!(ctl.assert_clean()["files"], 0);
     up.stop();
 }
 

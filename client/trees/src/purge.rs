@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, Death, Deaths, ListOptions, Metadata, Refusal};
+use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -142,7 +143,8 @@ impl Visitor for PurgeTree {
         }
         let mut listing =
             self.run.client().list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
-        while let Some(page) = listing.next_page().await.about(&node.path)? {
+        // An anchor goes with its last entry.
+        while let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten() {
             // A link in an anchor is on its way to a name.
             let entries = page.iter().filter(|entry| !(node.inode.is_anchor() && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry)).collect();
@@ -277,6 +279,7 @@ impl PurgeTree {
         }
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
+            let linked = self.linked(deaths, path).await?;
             let purged = match self.dry_run {
                 false => self.run.client().purge_many(directory, deaths).await,
                 true => self.run.client().check_purge(deaths).await,
@@ -285,6 +288,13 @@ impl PurgeTree {
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
                 entered.broken |= self.run.is_refused(self.note(death, path, purged))?;
             }
+            // The shard leaves versions to the collector if they are many, or a reader holds them.
+            for node in linked {
+                let anchor = self.run.client().names_in(node.inode, "").about(path)?;
+                if unless_missing(anchor.lookup(ANCHORED).await).about(path)?.is_none() {
+                    entered.children.push(node);
+                }
+            }
             if self.unasked.lock().len() >= UNASKED_MAX {
                 let files = std::mem::take(&mut *self.unasked.lock());
                 let shared = Upkeep::new(self.run.client()).nameless(files).await.about(path)?;
@@ -292,6 +302,16 @@ impl PurgeTree {
             }
         }
         Ok(())
+    }
+
+    /// The anchors of the files that may lose their last hard link with these entries of the directory at `path`.
+    async fn linked(&self, deaths: &[Death], path: &TreePath) -> Result<Vec<Node>> {
+        let mut anchors = Vec::new();
+        for death in deaths.iter().filter(|death| death.owned && death.target.is_link() && !self.dry_run) {
+            let file = unless_missing(self.run.client().stat_inode(death.target).await).about(path)?;
+            anchors.extend(file.and_then(|file| Node::of_versions(&file, path.join(&death.name))));
+        }
+        Ok(anchors)
     }
 
     fn count(&self, death: &Death) {
