@@ -391,7 +391,7 @@ fn a_sync_goes_on_both_ways() {
 
 #[test]
 fn a_sync_within_the_cluster_goes_on() {
-    let world = World::start();
+    let world = World::without_sharing();
     fs::create_dir(world.path("here")).unwrap();
     let contents = large(13);
     fs::write(world.path("here/big"), &contents).unwrap();
