@@ -10,7 +10,7 @@
 //! Invariants, cited in tests:
 //!
 //! - **MT-1** What a program wrote is published however it ends, but a killed writer does not destroy older contents that it was
-//!   replacing ([`file::handles`]), unless its output was shown while it grew ([`file::pace`]).
+//!   replacing ([`file::handles`]), unless its output has kept growing ([`file::pace`]).
 //! - **MT-2** fsync is answered only when the cluster has published what was written before it came in.
 //! - **MT-4** A file has at most one publication in flight.
 //! - **MT-5** A publication changes nothing but the ranges that were written and the size if it was set.

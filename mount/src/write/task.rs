@@ -91,6 +91,8 @@ pub(super) struct Task {
     /// Some of them wait for the next version.
     has_unstored_attributes: bool,
     opened_at: Instant,
+    /// The modification time before the file was emptied.
+    older_mtime: Time,
     /// The contents have changed since the last publication was begun.
     is_touched: bool,
     sources: Sources,
@@ -142,6 +144,7 @@ impl Task {
             xattrs: file.found.xattrs.clone(),
             has_unstored_attributes: false,
             opened_at: Instant::now(),
+            older_mtime: attributes.mtime,
             is_touched: false,
             sources: Sources::of(StoredVersion::new(&shared.client, version.inode, reader)),
             stream: None,
@@ -277,6 +280,8 @@ impl Task {
                 let directory = self.directory_path();
                 self.shared.tasks.spawn(Box::pin(self.upload().bury_all(contents, stream, directory)));
             }
+            Output::Keep(stage) => _ = self.sources.versions.insert(stage, Arc::clone(&self.sources.base)),
+            Output::Backdate => self.attributes.mtime = self.older_mtime,
             Output::Abandon => self.stream = None,
             Output::Forget(stage) => {
                 self.sources.stages.remove(&stage);

@@ -4,8 +4,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
+use std::process::Command;
 
-use eggs_tests::{TOO_LONG, Up, bytes, can_mount, scratch, until};
+use eggs_tests::{Process, TOO_LONG, Up, bytes, can_mount, scratch, until};
 
 use super::writing::script;
 use super::{has, names, two_mounts};
@@ -107,6 +108,24 @@ fn output_is_shown_while_it_grows_and_a_copy_is_not() {
         assert!(fs::read(there.join("copy")).unwrap().is_empty());
         drop(copy);
         assert_eq!(fs::read(there.join("copy")).unwrap().len(), 64 << 10);
+    });
+}
+
+#[test]
+fn the_first_line_replaces_an_older_log_unless_the_job_is_killed() {
+    on_two_hosts(&[], |here, there| {
+        let shows = |text: &str| {
+            until(text, TOO_LONG, || (fs::read_to_string(there.join("log")).unwrap() == text).then_some(()));
+        };
+        fs::write(here.join("log"), "yesterday\n").unwrap();
+        let modified = fs::metadata(here.join("log")).unwrap().modified().unwrap();
+        let mut job = Command::new("sh");
+        job.args(["-c", r#"exec >"$0"; echo started; exec sleep 1000"#]).arg(here.join("log"));
+        let mut job = Process::spawn("job", &mut job);
+        shows("started\n");
+        job.kill();
+        shows("yesterday\n");
+        assert_eq!(File::open(there.join("log")).unwrap().metadata().unwrap().modified().unwrap(), modified);
     });
 }
 

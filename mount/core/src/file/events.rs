@@ -108,6 +108,10 @@ pub enum Output {
     Remove,
     /// Puts what will not be published where it can be undeleted, if that works.
     Bury(Contents),
+    /// Makes this stage of the version that a preview replaces.
+    Keep(StageId),
+    /// Gives the file back the time that it had before it was emptied. The next publication has the older contents.
+    Backdate,
     /// Gives up the writer of the stream.
     Abandon,
     /// Frees a stage: nothing in it is needed any more.

@@ -101,7 +101,7 @@ impl End {
 pub(crate) enum Guard {
     #[default]
     None,
-    /// An open has emptied a file that had bytes. This ends with the next publication.
+    /// An open has emptied a file that had bytes. This ends with the next publication that is not a preview.
     OlderContents,
     /// The file is new, in a mount that keeps whole files.
     WholeFile,
@@ -177,6 +177,10 @@ impl Handles {
 
     pub fn is_guarded(&self) -> bool {
         self.guard != Guard::None
+    }
+
+    pub fn guard_older_contents(&self) -> bool {
+        self.guard == Guard::OlderContents
     }
 
     /// A descriptor of the handle was written to. `fcntl` can set and clear `O_APPEND` at any time.

@@ -13,7 +13,7 @@
 //! [`Event::Published`], [`Event::Changed`], [`Event::Refused`] or [`Event::StreamLost`].
 //!
 //! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in which steps),
-//! [`handles`] (what a close means), [`pace`] (what is shown before its close), `waiters` (who waits for a version).
+//! [`handles`] (what a close means), [`pace`] and `preview` (what is shown before its close), `waiters` (who waits for a version).
 //!
 //! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `mount/core/tests/mount/file.rs` checks them.
 //!
@@ -25,6 +25,7 @@ mod events;
 pub mod handles;
 pub mod pace;
 pub mod plan;
+mod preview;
 pub mod publish;
 mod waiters;
 
@@ -35,6 +36,7 @@ pub use self::events::{Destination, Event, Newest, Output, WriteKind};
 use self::handles::{Close, Closer, Guard, Handles, Left, Look, Opener};
 use self::pace::{Pace, Shape};
 use self::plan::{Contents, Plan};
+use self::preview::{Due, Older};
 use self::publish::{Layers, Streams, Target, Unready, Version};
 use self::waiters::Waiters;
 use crate::errno::Errno;
@@ -83,8 +85,8 @@ pub struct FileCore {
     is_new: bool,
     /// The file was made without a name.
     was_unnamed: bool,
-    /// The draft should be published, although nobody waits for it.
-    is_due: bool,
+    due: Due,
+    older: Option<Older>,
     /// [`Event::LockLost`] waits for the publication under way.
     is_giving_up: bool,
     /// A publication was refused, and nothing has changed since.
@@ -110,7 +112,8 @@ impl FileCore {
             name: Name::Kept,
             is_new: false,
             was_unnamed: false,
-            is_due: false,
+            due: Due::Not,
+            older: None,
             is_giving_up: false,
             refused: None,
             streams: Streams::OfNewContents,
@@ -216,7 +219,7 @@ impl FileCore {
     pub fn look(&self, handle: HandleId, thread: u32) -> Look {
         // Output that was redirected goes to an empty file. The program that has opened it may have closed it, and published that.
         let may_be_output = self.size() == 0 && self.handles.may_be_redirected(handle);
-        match (self.is_changed() || may_be_output) && self.is_named() {
+        match (self.is_changed() || may_be_output || self.has_preview()) && self.is_named() {
             true => self.handles.look(handle, thread),
             false => Look::Nothing,
         }
@@ -228,6 +231,7 @@ impl FileCore {
         self.apply(event, &mut outputs);
         // Ends: each round answers those that wait for the draft it has sealed.
         while self.begin(&mut outputs) {}
+        self.end_preview(&mut outputs);
         outputs
     }
 
@@ -251,7 +255,7 @@ impl FileCore {
             Event::Resized { handle, size } => self.resize(handle, size, outputs),
             Event::Zeroed { handle, range } => self.refer(handle, range, Source::ZEROS),
             Event::Flushed { request, handle, closer } => self.flush(request, handle, closer, outputs),
-            Event::Synced { request } => self.wait(request, true, outputs),
+            Event::Synced { request } => self.sync(request, outputs),
             Event::HandedOver { request } => self.hand_over(request, outputs),
             Event::LockLost => self.is_giving_up = true,
             Event::Named { request } => {
@@ -268,7 +272,11 @@ impl FileCore {
             }
             Event::CutOff => self.handles.cut_off(),
             Event::LogsDue { since, shares } => {
-                self.is_due |= self.end_round() && (shares || self.layers.is_worth_a_copy(since));
+                let due = self.end_round();
+                // A file that was emptied copies nothing of the version before.
+                if shares || self.handles.guard_older_contents() || self.layers.is_worth_a_copy(since) {
+                    self.due = self.due.max(due);
+                }
             }
             Event::Paused { request } => {
                 self.pauses += 1;
@@ -328,13 +336,6 @@ impl FileCore {
             self.layers.refer(range, source);
             self.changed(Some(handle), true);
         }
-    }
-
-    /// Returns whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the output of a program.
-    fn end_round(&mut self) -> bool {
-        let is_output = self.pace.end_round(self.handles.is_guarded()) && !self.rules.whole_files;
-        let is_log = is_output || self.handles.have_only_appended(self.layers.only_append());
-        is_log && self.size() > 0 && self.layers.is_changed() && self.handles.want_publication()
     }
 
     fn changed(&mut self, handle: Option<HandleId>, has_written: bool) {
@@ -405,9 +406,16 @@ impl FileCore {
         outputs.push(Output::Reply { request, result });
     }
 
+    fn sync(&mut self, request: RequestId, outputs: &mut Vec<Output>) {
+        if self.has_preview() {
+            self.finish();
+        }
+        self.wait(request, true, outputs);
+    }
+
     fn hand_over(&mut self, request: RequestId, outputs: &mut Vec<Output>) {
         match self.layers.under_way() {
-            _ if self.handles.want_publication() => self.wait(request, true, outputs),
+            _ if self.handles.want_publication() => self.sync(request, outputs),
             Some(number) => self.waiters.add(request, number, true),
             None => outputs.push(Output::Reply { request, result: Ok(()) }),
         }
@@ -426,7 +434,10 @@ impl FileCore {
         let is_awaited = self.waiters.want(self.layers.number());
         if left == Left::Ruins && !is_awaited && self.is_named() {
             self.give_up(outputs);
-            return outputs.push(Output::Reply { request, result: Ok(()) });
+            return match self.restore_older(outputs) {
+                true => self.wait(request, false, outputs),
+                false => outputs.push(Output::Reply { request, result: Ok(()) }),
+            };
         }
         if left == Left::Changes {
             self.finish();
@@ -457,7 +468,7 @@ impl FileCore {
     /// Goes back to what is published, or on its way to be.
     fn discard(&mut self, is_buried: bool, outputs: &mut Vec<Output>) {
         let had_stream = self.layers.has_stream();
-        let contents = self.layers.discard().filter(|_| is_buried);
+        let contents = self.layers.discard(self.has_preview()).filter(|_| is_buried);
         let is_stream_buried = contents.as_ref().is_some_and(Contents::is_stream);
         outputs.extend(contents.map(Output::Bury));
         if had_stream && !is_stream_buried {
@@ -465,7 +476,7 @@ impl FileCore {
         }
         outputs.push(Output::Reread);
         self.handles.sealed();
-        (self.refused, self.is_due) = (None, false);
+        (self.refused, self.due) = (None, Due::Not);
         self.forget(outputs);
     }
 
@@ -480,14 +491,17 @@ impl FileCore {
         }
         let pausing = self.pausing.drain(..);
         outputs.extend(pausing.map(|request| Output::Reply { request, result: Ok(()) }));
-        let is_wanted = self.is_due || !self.waiters.is_empty();
-        if self.pauses > 0 || !self.is_named() || !self.layers.is_changed() || !is_wanted {
+        let due = if self.waiters.is_empty() { self.due } else { Due::Final };
+        if self.pauses > 0 || !self.is_named() || !self.layers.is_changed() || due == Due::Not {
             return false;
         }
-        (self.is_due, self.is_new) = (false, false);
+        (self.due, self.is_new) = (Due::Not, false);
+        match due {
+            Due::Preview => self.keep_older(outputs),
+            _ => self.handles.sealed(),
+        }
         self.layers.seal();
         self.pace.sealed();
-        self.handles.sealed();
         self.publish(outputs);
         self.layers.under_way().is_none()
     }
@@ -506,6 +520,8 @@ impl FileCore {
     /// Another version was in the way of a publication.
     fn meet(&mut self, newest: Option<Newest>, outputs: &mut Vec<Output>) {
         let was_published = self.version().is_some();
+        // A preview now replaces what the other mount has saved, which the older contents must not.
+        outputs.extend(self.older.take().map(Older::forget));
         match newest {
             _ if self.is_giving_up => return self.refuse(Errno::IO, outputs),
             // Another host has removed or moved the file, or has put another one there. If it was moved, it must not miss these changes
@@ -534,7 +550,9 @@ impl FileCore {
     fn refuse(&mut self, errno: Errno, outputs: &mut Vec<Output>) {
         let Some(number) = self.layers.under_way() else { return };
         self.layers.reopen();
-        self.handles.reopened();
+        if !self.has_preview() {
+            self.handles.reopened();
+        }
         self.refused = Some(errno);
         self.waiters.answer(number, Err(errno), outputs);
         if self.was_unnamed && self.version().is_none() {
@@ -556,7 +574,7 @@ impl FileCore {
 
     /// From now on, nothing is published (MT-6). Programs that have the file open go on with it.
     fn lose_name(&mut self, name: Name, outputs: &mut Vec<Output>) {
-        (self.name, self.is_due) = (name, false);
+        (self.name, self.due) = (name, Due::Not);
         self.layers.reopen();
         let result = self.without_publication();
         self.waiters.answer(u64::MAX, result, outputs);

@@ -53,6 +53,17 @@ impl Shape {
     }
 }
 
+/// What the writes so far say about a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// It may be a copy.
+    Unknown,
+    /// It has got lines in one round. A dump or a generated source file can begin like that, too.
+    FirstLines,
+    /// It has kept growing like output.
+    Output,
+}
+
 /// How a file was written since it was opened or emptied.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
@@ -98,12 +109,15 @@ impl Pace {
         self.is_patched = false;
     }
 
-    /// Returns whether the file is output. `replaces`: to publish it would take older contents away, so it must have kept growing.
-    pub fn end_round(&mut self, replaces: bool) -> bool {
+    pub fn end_round(&mut self) -> Verdict {
         if std::mem::take(&mut self.has_writes) {
             (self.rounds, self.doubt) = (self.rounds.saturating_add(1), self.doubt.saturating_sub(1));
         }
         let is_slow = std::mem::take(&mut self.bytes) <= ROUND_BYTES_MAX && self.doubt == 0;
-        is_slow && !self.is_patched && (self.rounds > 1 || (self.has_lines && !replaces))
+        match is_slow && !self.is_patched {
+            true if self.rounds > 1 => Verdict::Output,
+            true if self.has_lines => Verdict::FirstLines,
+            _ => Verdict::Unknown,
+        }
     }
 }

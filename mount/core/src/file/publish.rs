@@ -284,6 +284,12 @@ impl Layers {
         self.draft.refer(range, source);
     }
 
+    /// Returns a stage that is not forgotten unless a draft has used it.
+    pub fn spare_stage(&mut self) -> StageId {
+        self.unused.0 += 1;
+        StageId(self.unused.0 - 1)
+    }
+
     /// What was streamed is in this stage now.
     pub fn settle(&mut self, stage: StageId) {
         self.unused = StageId(stage.0 + 1);
@@ -387,12 +393,13 @@ impl Layers {
         matches!(self.stream, Stream::Open | Stream::Lost(_))
     }
 
-    /// Forgets the draft. Returns what the file would have been, if that can be put together and the draft has bytes.
-    pub fn discard(&mut self) -> Option<Contents> {
+    /// Forgets the draft. Returns what the file would have been, if that can be put together and has new bytes.
+    /// `is_on_preview`: the version below has such bytes.
+    pub fn discard(&mut self, is_on_preview: bool) -> Option<Contents> {
         let size = self.size_below();
         let draft = std::mem::replace(&mut self.draft, Draft::on(size));
         // On a sealed draft, it is not known yet what it changes.
-        let contents = match self.sealed.is_none() && draft.has_bytes() {
+        let contents = match self.sealed.is_none() && (draft.has_bytes() || is_on_preview) {
             true => self.contents(&draft).ok(),
             false => None,
         };

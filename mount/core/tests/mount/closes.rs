@@ -297,15 +297,38 @@ fn output_is_shown_while_it_grows_and_a_copy_is_not() {
 }
 
 #[test]
-fn output_replaces_older_contents_only_if_it_keeps_growing() {
-    assert_eq!(shown(&mut emptied(Some(9), RULES), &[&[LINE], &[], &[LINE], &[LINE]]), "--++");
+fn output_replaces_older_contents_for_good_only_if_it_keeps_growing_or_is_saved() {
+    let previewed = || {
+        let mut core = emptied(Some(9), RULES);
+        assert_eq!(shown(&mut core, &[&[LINE], &[]]), "+-");
+        core
+    };
+    let kill = |core: &mut FileCore| {
+        assert!(!publishes(&close(core, CLOSE, KILLED)));
+        core.step(Event::Released { request: RELEASE, handle: FILE })
+    };
+    let mut core = previewed();
+    let outputs = kill(&mut core);
+    assert!(buries(&outputs) && outputs.contains(&Output::Backdate) && publishes(&outputs), "{outputs:?}");
+    assert_eq!(core.size(), 9);
+    assert!(!publishes(&core.step(changed(true))), "another mount has saved the file since");
+
+    let (mut grown, mut synced, mut closed) = (previewed(), previewed(), previewed());
+    assert_eq!(shown(&mut grown, &[&[LINE]]), "+");
+    let _ = synced.step(Event::Synced { request: RequestId(3) });
+    let _ = close(&mut closed, RequestId(3), Closer::DONE);
+    for mut core in [grown, synced, closed] {
+        let outputs = kill(&mut core);
+        assert!(!buries(&outputs) && !publishes(&outputs) && !core.has_preview(), "{outputs:?}");
+    }
+
     for size in [None, Some(9)] {
         let mut whole = emptied(size, Rules { whole_files: true, ..RULES });
         assert_eq!(shown(&mut whole, &[&[LINE], &[LINE]]), "--");
     }
     // Neither a round nor a lock publishes what a killed writer has left.
     let mut core = emptied(Some(9), RULES);
-    assert_eq!(shown(&mut core, &[&[LINE]]), "-");
+    assert_eq!(shown(&mut core, &[&[LINE]]), "+");
     write(&mut core);
     assert!(!publishes(&close(&mut core, CLOSE, KILLED)));
     quietly(&mut core, ROUND_ENDS);

@@ -304,6 +304,7 @@ impl Mount {
                 );
                 self.forget();
             }
+            Output::Keep(_) | Output::Backdate => panic!("a preview of what has no lines"),
             Output::Bury(Contents::Plan(_)) | Output::Forget(_) | Output::Reread | Output::Lost(_) => {}
         }
     }
@@ -401,7 +402,8 @@ impl Mount {
         self.handles[n].has_written = true;
         let at = (!handle.opener.appends).then_some(offset);
         self.made(handle.id, Change::Write { at, bytes });
-        let shape = [Shape::Lines, Shape::Text, Shape::Record, Shape::Bulk][start % 4];
+        let shapes = [Shape::Record, Shape::Bulk, Shape::Lines, Shape::Text];
+        let shape = shapes[start % if self.replaces { 2 } else { 4 }];
         self.step(Event::Wrote { handle: handle.id, to, shape });
     }
 

@@ -35,6 +35,9 @@ impl Task {
             // What it writes would be given up, too.
             Command::Opened { .. } if self.core.is_giving_up() => self.later.push(request),
             Command::Opened { handle, opener, answer, .. } => {
+                if !self.core.is_changed() && !self.core.has_preview() {
+                    self.older_mtime = self.attributes.mtime;
+                }
                 self.step(Event::Opened { handle, opener }).await;
                 reply(answer, Ok(()));
             }

@@ -1,0 +1,75 @@
+//! Previews: the first lines of `job > log` are shown to other hosts, although a killed job must leave the older contents (MT-1).
+//!
+//! A preview is an ordinary version, but the handles stay guarded, and the core remembers the version that it has replaced. If the writers
+//! are killed, that one is published again. A close, a sync or more output makes the preview final.
+
+use super::draft::{Origin, Source, StageId};
+use super::pace::Verdict;
+use super::{FileCore, Output};
+
+/// The contents that a preview has replaced.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Older {
+    stage: StageId,
+    size: u64,
+}
+
+impl Older {
+    pub fn forget(self) -> Output {
+        Output::Forget(self.stage)
+    }
+}
+
+/// Why the draft should be published, although no request waits for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    Not,
+    Preview,
+    Final,
+}
+
+impl FileCore {
+    pub fn has_preview(&self) -> bool {
+        self.older.is_some()
+    }
+
+    /// Decides whether the file is a log that has grown: it is written with `O_APPEND`, or looks like the output of a program.
+    pub(super) fn end_round(&mut self) -> Due {
+        let verdict = Some(self.pace.end_round()).filter(|_| !self.rules.whole_files);
+        let has_grown = self.size() > 0 && self.layers.is_changed() && self.handles.want_publication();
+        match verdict {
+            _ if !has_grown => Due::Not,
+            _ if self.handles.have_only_appended(self.layers.only_append()) => Due::Final,
+            Some(Verdict::FirstLines) if self.handles.is_guarded() => Due::Preview,
+            Some(Verdict::FirstLines | Verdict::Output) => Due::Final,
+            Some(Verdict::Unknown) | None => Due::Not,
+        }
+    }
+
+    /// A preview is about to replace the last published version.
+    pub(super) fn keep_older(&mut self, outputs: &mut Vec<Output>) {
+        if self.older.is_none() {
+            let older = Older { stage: self.layers.spare_stage(), size: self.layers.size_below() };
+            outputs.push(Output::Keep(older.stage));
+            self.older = Some(older);
+        }
+    }
+
+    /// Forgets the older contents once no killed writer can bring them back.
+    pub(super) fn end_preview(&mut self, outputs: &mut Vec<Output>) {
+        let is_final = !self.handles.guard_older_contents() || !self.is_named();
+        outputs.extend(self.older.take_if(|_| is_final).map(Older::forget));
+    }
+
+    /// Makes a draft of the older contents. Returns whether a preview had replaced them.
+    pub(super) fn restore_older(&mut self, outputs: &mut Vec<Output>) -> bool {
+        let Some(Older { stage, size }) = self.older.take() else { return false };
+        self.layers.resize(0);
+        self.layers.refer(0..size, Source { origin: Origin::Version(stage), at: 0 });
+        self.changed(None, false);
+        // Like a publication that no program waits for, it yields to what another mount has saved since.
+        self.waiters.delay(self.layers.number());
+        outputs.push(Output::Backdate);
+        true
+    }
+}
