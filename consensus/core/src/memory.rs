@@ -531,6 +531,10 @@ impl SnapshotStore for MemorySnapshots {
 
     fn sealed(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)> {
         let Some((group, meta, rows)) = self.sealing.pop_front() else { return Vec::new() };
+        // As with files, a newer one that was installed meanwhile stays.
+        if self.sealed.get(&group).is_some_and(|(there, _)| there.index > meta.index) {
+            return vec![(group, Err(StorageError::new("a snapshot came after a newer one")))];
+        }
         self.sealed.insert(group, (meta.clone(), rows));
         vec![(group, Ok(meta))]
     }
