@@ -221,18 +221,21 @@ fn write_blocks(store: &Arc<Store>, blocks: Vec<pb::WholeBlock>) -> Answers<mac:
     answers
 }
 
-fn read_ranges(store: &Arc<Store>, ranges: Vec<pb::BlockRange>) -> Answers<Bytes> {
+fn read_ranges(store: &Arc<Store>, ranges: Vec<pb::BlockRange>) -> Answers<(Bytes, Option<pb::RestOfCell>)> {
     let mut bytes = 0;
     let blocks = ranges.len();
     let read = |range: pb::BlockRange| {
         let block = store.read(BlockId(range.block))?;
         check_range(block.size(), range.offset, range.length)?;
-        let data = block.read_at(range.offset, range.length)?;
+        let (data, rest) = match block.read_in_cell(range.offset, range.length, range.cell_size)? {
+            Some((data, rest)) => (data, Some(rest)),
+            None => (block.read_at(range.offset, range.length)?, None),
+        };
         if (range.offset, range.length) == (0, block.size()) {
             block.check_crc(crc32fast::hash(&data))?;
         }
         bytes += data.len() as u64;
-        Ok(data)
+        Ok((data, rest))
     };
     let answers = ranges.into_iter().map(read).map(Some).collect();
     telemetry::read(store.identity().service, blocks as u64, bytes);
@@ -282,11 +285,11 @@ fn proven(answer: Answer<mac::Mac>) -> pb::ProvenBlock {
     pb::ProvenBlock { result: Some(result) }
 }
 
-fn fetched(answer: Answer<Bytes>) -> pb::FetchedRange {
+fn fetched(answer: Answer<(Bytes, Option<pb::RestOfCell>)>) -> pb::FetchedRange {
     use pb::fetched_range::Result::{Data, Error};
     match answer {
-        Ok(data) => pb::FetchedRange { crc: crc32fast::hash(&data), result: Some(Data(data)) },
-        Err(refusal) => pb::FetchedRange { crc: 0, result: Some(Error(refusal.into())) },
+        Ok((data, rest)) => pb::FetchedRange { crc: crc32fast::hash(&data), rest, result: Some(Data(data)) },
+        Err(refusal) => pb::FetchedRange { crc: 0, rest: None, result: Some(Error(refusal.into())) },
     }
 }
 

@@ -1,19 +1,25 @@
 //! gRPC around the [`Service`]. Every refusal is in the reply; a gRPC status means a problem of the transport.
 
-use std::pin::Pin;
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use axum::extract::State;
 use axum::middleware::{Next, from_fn_with_state};
 use eggs_daemon::audit;
-use eggs_daemon::server::{caller_of, grpc};
-use eggs_proto::limits::MESSAGE_BYTES_MAX;
+use eggs_daemon::server::{Replies, caller_of, calls, grpc};
+use eggs_proto::limits::{CELL_PART_BYTES_MAX, ENVELOPE_BYTES_MAX, MESSAGE_BYTES_MAX};
+use eggs_proto::pb::block_calls_server::{BlockCalls, BlockCallsServer};
 use eggs_proto::pb::block_service_server::{BlockService, BlockServiceServer};
 use eggs_proto::{pb, permission};
-use futures_util::{Stream, StreamExt};
+use eggs_wire::bulk;
+use futures_util::future::BoxFuture;
+use futures_util::stream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
+use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::limits::{BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX};
@@ -26,7 +32,10 @@ impl Service {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let receiving = Arc::new(Semaphore::new(BATCHES_RECEIVED_MAX));
-        grpc(server).layer(from_fn_with_state(receiving, admitted))
+        let calls = BlockCallsServer::new(Rpc(self.clone())).max_decoding_message_size(ENVELOPE_BYTES_MAX);
+        grpc(WithoutCopies(self.clone(), server))
+            .merge(grpc(calls))
+            .layer(from_fn_with_state(receiving, admitted))
     }
 }
 
@@ -57,26 +66,73 @@ async fn admitted(
     timeout(TRANSFER_MAX, next.run(request)).await.unwrap_or_else(|_| busy())
 }
 
+/// Answers the two calls that stream a block, and leaves the others to tonic.
+#[derive(Clone)]
+struct WithoutCopies(Service, BlockServiceServer<Rpc>);
+
+const ANSWERED_BEFORE: &str = "this call does not go through tonic";
+
+impl NamedService for WithoutCopies {
+    const NAME: &'static str = BlockServiceServer::<Rpc>::NAME;
+}
+
+impl tower::Service<axum::extract::Request> for WithoutCopies {
+    type Response = axum::http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: axum::extract::Request) -> Self::Future {
+        let service = self.0.clone();
+        match request.uri().path() {
+            bulk::WRITE => Box::pin(async move {
+                let reply = service.write(bulk::parts(Body::new(request.into_body()))).await;
+                Ok(bulk::respond(stream::iter([reply])))
+            }),
+            bulk::FETCH => Box::pin(async move {
+                Ok(match bulk::only(bulk::parts(Body::new(request.into_body()))).await {
+                    Ok(request) => bulk::respond(ReceiverStream::new(service.fetch(request))),
+                    Err(status) => status.into_http(),
+                })
+            }),
+            _ => self.1.call(request),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Rpc(Service);
+
+#[tonic::async_trait]
+impl BlockCalls for Rpc {
+    type OpenStream = Replies;
+
+    async fn open(&self, request: Request<Streaming<pb::Envelope>>) -> Result<Response<Replies>, Status> {
+        let service = self.0.clone();
+        calls(request, move |request: pb::FetchBlocksRequest| {
+            let service = service.clone();
+            let is_short = matches!(&request.ranges[..], [range] if range.length <= CELL_PART_BYTES_MAX);
+            async move { if is_short { Some(service.fetch_many(request).await) } else { None } }
+        })
+    }
+}
 
 #[tonic::async_trait]
 impl BlockService for Rpc {
     async fn write(
         &self,
-        request: Request<Streaming<pb::WriteBlockRequest>>,
+        _: Request<Streaming<pb::WriteBlockRequest>>,
     ) -> Result<Response<pb::WriteBlockReply>, Status> {
-        Ok(Response::new(self.0.write(request.into_inner()).await))
+        Err(Status::internal(ANSWERED_BEFORE))
     }
 
-    type FetchStream = Pin<Box<dyn Stream<Item = Result<pb::FetchBlockReply, Status>> + Send>>;
+    type FetchStream = bulk::Parts<pb::FetchBlockReply>;
 
-    async fn fetch(
-        &self,
-        request: Request<pb::FetchBlockRequest>,
-    ) -> Result<Response<Self::FetchStream>, Status> {
-        let pieces = ReceiverStream::new(self.0.fetch(request.into_inner()));
-        Ok(Response::new(Box::pin(pieces.map(Ok))))
+    async fn fetch(&self, _: Request<pb::FetchBlockRequest>) -> Result<Response<Self::FetchStream>, Status> {
+        Err(Status::internal(ANSWERED_BEFORE))
     }
 
     async fn erase(

@@ -49,6 +49,7 @@ pub use contents::writer::FileWriter;
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
+pub use link::holding::{Durable, LateFailure};
 pub use link::hops::Hop;
 pub use link::lease::Fence;
 #[doc(hidden)]
@@ -107,6 +108,13 @@ pub struct Directory {
 impl Client {
     fn new(shared: Arc<Shared>) -> Client {
         Client { shared, pinned: Arc::default() }
+    }
+
+    /// Moves the connections for metadata to another runtime. One thread of its own answers a lone request sooner than a runtime whose
+    /// workers wake each other. Connections for blocks stay on the current runtime.
+    #[doc(hidden)]
+    pub fn make_calls_on(&self, runtime: tokio::runtime::Handle) {
+        self.shared.make_calls_on(runtime);
     }
 
     /// The id that the cluster got when it was created.

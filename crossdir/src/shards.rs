@@ -82,7 +82,7 @@ impl Shards {
     }
 
     pub(crate) async fn write(&self, shard: ShardId, op: pb::WriteOp) -> Received<pb::WriteResult> {
-        self.call(shard, Op::Write(pb::Write { ops: vec![op] })).await.write()
+        self.call(shard, Op::Write(pb::Write { ops: vec![op], ..Default::default() })).await.write()
     }
 
     pub(crate) async fn stat(&self, inode: InodeId) -> Received<pb::StatReply> {

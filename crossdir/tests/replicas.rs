@@ -212,7 +212,7 @@ fn put(name: &str) -> shard_request::Op {
         ..pb::PutSmall::default()
     };
     let op = pb::WriteOp { op: Some(pb::write_op::Op::PutSmall(small)) };
-    shard_request::Op::Write(pb::Write { ops: vec![op] })
+    shard_request::Op::Write(pb::Write { ops: vec![op], ..Default::default() })
 }
 
 fn list(at: u64) -> shard_request::Op {

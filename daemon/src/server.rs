@@ -8,6 +8,7 @@
 
 mod bodies;
 mod caller;
+mod calls;
 mod connections;
 mod grpc;
 mod port;
@@ -37,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::caller::Connection;
 pub use self::caller::{caller_of, is_private};
+pub use self::calls::{Replies, calls};
 pub use self::connections::Guest;
 use self::connections::{Connections, Limits};
 pub use self::grpc::grpc;
@@ -277,7 +279,7 @@ async fn serve_http(stream: Socket, connection: Connection, preface: Instant, st
     let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
         counted.fetch_add(bytes.len(), Ordering::Relaxed);
     }));
-    let builder = builder();
+    let (builder, connection) = (builder(), connection.until(stop.clone()));
     let mut served = pin!(builder.serve_connection(io, connection));
     let mut preface = pin!(tokio::time::sleep_until(preface));
     let (mut greeted, mut stopping) = (false, false);

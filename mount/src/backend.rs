@@ -17,7 +17,7 @@ use eggs_client::{
 };
 use eggs_mount_core::attributes::{Changes, Links};
 use eggs_mount_core::names::TRUSTED_FOR;
-use eggs_mount_core::request::{Listed, NameInDir, New, Owner, Page, Renaming, When};
+use eggs_mount_core::request::{Listed, NameInDir, New, Opening, Owner, Page, Renaming, When};
 use eggs_mount_core::{Answer, Attributes, Call, Errno, HandleId, InodeInfo, Question, Request, View};
 use eggs_proto::{InodeId, Time};
 
@@ -166,13 +166,13 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
-    /// `is_written`: a file is made by an open for writing, so a version will follow.
+    /// `opening`: how a file is opened, if an open makes it. After one for writing, a version will follow.
     async fn make(
         &self,
         place: &NameInDir,
         what: &New,
         (mode, owner): (u32, Owner),
-        is_written: bool,
+        opening: Option<Opening>,
     ) -> Result<Made, Failure> {
         let directory = self.directory(place.directory)?;
         let attributes = Some(NewAttributes { mode, uid: owner.uid, gid: owner.gid, mtime: None });
@@ -184,9 +184,11 @@ impl Cluster {
                 directory.make_directory(&place.name, attributes, MoreAttributes::default()).await?
             }
             New::File => {
-                let published = match is_written {
-                    true => directory.put_placeholder(&place.name, &options).await?,
-                    false => new().file("").await?,
+                let published = match opening.filter(Opening::changes) {
+                    // Of two programs with O_EXCL one must lose, also if the hold lapses.
+                    Some(how) if how.new => directory.put_placeholder(&place.name, &options).await?,
+                    Some(_) => directory.queue_placeholder(&place.name, &options).await?,
+                    None => new().file("").await?,
                 };
                 Made { inode: published.inode, at: Some(published.created_at) }
             }
@@ -294,6 +296,12 @@ impl Mount {
         {
             return Ok(newest);
         }
+        if matches!(request, Request::List { .. }) {
+            // These times decide whether a kept listing is current. Only a listing makes a holder send what it has queued.
+            let first =
+                self.cluster.client.list_inode(inode, ListOptions { page: 1, ..ListOptions::default() });
+            first.without_asking_others().without_asking_about_moves().next_page().await?;
+        }
         Ok(found(self.cluster.client.at(instant(view)).stat_inode(inode).await?))
     }
 
@@ -341,8 +349,8 @@ impl Mount {
             Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,
             Call::Named { place } => Answer::Found(cluster.lookup(View::Now, place).await?),
             Call::Make { place, what, mode, owner } => {
-                let is_written = matches!(request, Request::Create { how, .. } if how.changes());
-                let Made { inode, at } = cluster.make(place, what, (*mode, *owner), is_written).await?;
+                let opening = if let Request::Create { how, .. } = request { Some(*how) } else { None };
+                let Made { inode, at } = cluster.make(place, what, (*mode, *owner), opening).await?;
                 if *what == New::Directory {
                     // It has no policies of its own.
                     self.writable.shared.learn(inode, Policies::default(), place.directory);
@@ -350,7 +358,7 @@ impl Mount {
                 Answer::Made { inode, is_exact: at.is_some(), at: at.unwrap_or_else(|| cluster.client.now()) }
             }
             Call::MakeEggs { place, mode, owner } => {
-                let inode = cluster.make(place, &New::Directory, (*mode, *owner), false).await?.inode;
+                let inode = cluster.make(place, &New::Directory, (*mode, *owner), None).await?.inode;
                 Answer::Made { inode, at: cluster.client.now(), is_exact: false }
             }
             Call::Write { file, handle, how, is_new } => {

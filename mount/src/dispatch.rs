@@ -8,6 +8,7 @@ mod contents;
 pub(crate) mod deadlines;
 mod error_log;
 mod inherited;
+mod syncing;
 mod waiting;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +25,9 @@ use crate::backend::Cluster;
 use crate::backend::errors::needs_logging;
 use crate::backend::space::SpaceCache;
 use crate::dispatch::error_log::ErrorLog;
+use crate::dispatch::syncing::LateErrors;
 use crate::dispatch::waiting::Waiting;
+use crate::eager;
 use crate::follow::Moves;
 use crate::kernel::Responder;
 use crate::kernel::notices::Notices;
@@ -50,6 +53,7 @@ pub(crate) struct Mount {
     pub waiting: Arc<Waiting>,
     pub error_log: ErrorLog,
     pub notices: Notices,
+    late: Mutex<LateErrors>,
     names: Mutex<Names>,
     /// Set when the kernel is answered.
     pub record: OnceLock<Record>,
@@ -73,6 +77,7 @@ impl Mount {
             waiting: Arc::default(),
             error_log: ErrorLog::default(),
             notices: Notices::default(),
+            late: Mutex::default(),
             names: Mutex::new(names),
             record: OnceLock::new(),
             grace,
@@ -212,11 +217,12 @@ impl Mount {
 
     /// Runs `work` in the background, in the span of the request that has caused it.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_on(work.in_current_span(), &self.runtime);
+        eager::spawn((&self.tasks, &self.runtime), work.in_current_span()).detach();
     }
 
     /// Notes errors and waiting requests where `eggsctl mounts` looks. `end`: see [`Record::note`].
     pub fn note_state(&self, end: &str) {
+        self.note_late_failures();
         metrics::gauge!("eggs_mount_waiting_requests").set(self.waiting.len() as f64);
         if let Some(record) = self.record.get() {
             let (errors, last) = self.error_log.so_far();
@@ -233,6 +239,8 @@ impl Mount {
         self.tasks.wait().await;
         self.writable.shared.end().await;
         self.locks().give_back().await;
+        // What is still queued after an error is named as not stored.
+        let _ = self.cluster.client.release_directories().await;
         self.cluster.client.close().await;
     }
 }

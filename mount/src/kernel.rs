@@ -37,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use self::locks::{Described, taking};
 use self::reply::Slot;
 use crate::dispatch::Mount;
+use crate::eager;
 
 pub(crate) use connection::Connection;
 pub(crate) use init::terms;
@@ -44,6 +45,8 @@ pub(crate) use reply::Responder;
 pub(crate) use session::{Notifier, Session};
 
 const PERMISSIONS: u32 = 0o7777;
+/// Longer reads and writes go to the runtime, because their copies would delay the next requests.
+const EAGER_BYTES_MAX: usize = 128 << 10;
 
 /// What the kernel sends its requests to.
 pub(crate) struct Kernel {
@@ -96,10 +99,10 @@ impl Kernel {
 
     fn ask(&self, request: Request, responder: Responder) {
         let _span = responder.span.clone().entered();
-        match self.incarnation {
+        eager::scope(|| match self.incarnation {
             Incarnation(0) => self.mount.ask(request, responder),
             _ => self.mount.ask_after_others(request, responder),
-        }
+        });
     }
 
     fn ask_file(&self, (ino, fh): (INodeNo, FileHandle), request: FileRequest, responder: Responder) {
@@ -108,7 +111,13 @@ impl Kernel {
             return responder.send(Err(Errno::IO));
         }
         let _span = responder.span.clone().entered();
-        self.mount.ask_file((node(ino), handle(fh)), request, responder);
+        let bytes = match &request {
+            FileRequest::Read { length, .. } => *length as usize,
+            FileRequest::Write { data, .. } => data.len(),
+            _ => 0,
+        };
+        let ask = || self.mount.ask_file((node(ino), handle(fh)), request, responder);
+        if bytes <= EAGER_BYTES_MAX { eager::scope(ask) } else { ask() }
     }
 
     fn list(&self, fh: FileHandle, wanted: Wanted, responder: Responder) {
@@ -369,7 +378,8 @@ impl Filesystem for Kernel {
             return responder.send(Err(Errno::IO));
         }
         let _span = responder.span.clone().entered();
-        self.mount.flush((node(ino), handle(fh)), eggs_mount_core::locks::LockOwner(owner.0), responder);
+        let owner = eggs_mount_core::locks::LockOwner(owner.0);
+        eager::scope(|| self.mount.flush((node(ino), handle(fh)), owner, responder));
     }
 
     fn getlk(
@@ -477,9 +487,8 @@ impl Filesystem for Kernel {
         self.ask(Request::Close { handle: handle(fh) }, Slot::Done(reply).of("releasedir", header));
     }
 
-    /// Names are durable before their making is answered.
-    fn fsyncdir(&self, header: &fuser::Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        Slot::Done(reply).of("fsyncdir", header).send(Ok(Reply::Done));
+    fn fsyncdir(&self, header: &fuser::Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        eager::scope(|| self.mount.ask_sync(node(ino), Slot::Done(reply).of("fsyncdir", header)));
     }
 
     fn statfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyStatfs) {

@@ -35,6 +35,7 @@
 
 mod backend;
 mod dispatch;
+mod eager;
 mod follow;
 mod kernel;
 mod locks;

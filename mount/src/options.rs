@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use eggs_client::Durable;
 use eggs_proto::Time;
 
 /// Reads a time as people type it; the second argument is now. `None`: the text is not a valid time, or names one in the future.
@@ -55,6 +56,10 @@ pub struct MoreOptions {
     pub host_locks: bool,
     /// How long the locks of a mount stay when the cluster does not hear of it. Default: 30 s.
     pub lock_lifetime: Option<Duration>,
+    /// When changes in held directories are answered. [`Durable::AtOnce`] keeps "closed is stored".
+    pub durable: Durable,
+    /// The mount holds no directories, so its death delays no other host. Then `durable` has no effect.
+    pub no_holds: bool,
 }
 
 impl MoreOptions {

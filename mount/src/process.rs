@@ -12,15 +12,17 @@ pub(crate) mod user;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use eggs_client::{Client, ClientError};
 use eggs_mount_core::{Names, Settings, View};
 use eggs_mount_point::unmount;
 use eggs_proto::InodeId;
+use eggs_proto::lease::HOLDER_BYTES_MAX;
 use futures_util::future::LocalBoxFuture;
 use tokio::io::AsyncWriteExt as _;
+use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,6 +41,8 @@ use crate::write::staging::blocking;
 
 /// Of more files that are lost, the first are named. The log has all of them.
 const NAMED_MAX: usize = 5;
+/// A lease names its holder in this many characters, however long these are.
+const HOLDER_CHARS_MAX: usize = HOLDER_BYTES_MAX / 4;
 /// How often a mount that ends looks whether files are still open, or not yet stored.
 const LOOKED_EVERY: Duration = Duration::from_millis(20);
 
@@ -92,6 +96,7 @@ pub fn serve_at<'a>(
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
         let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
+        client.make_calls_on(calls_thread().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
         let session = blocking(move || pending.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
@@ -172,8 +177,30 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
     let waited_for = closed();
     let left = || closed().into_iter().filter(|node| waited_for.contains(node));
     while_rising(&shared.moved, grace, until(|| left().next().is_none())).await;
+    // What is still queued after an error is named below.
+    let _ = mount.cluster.client.sync().await;
     let lost = shared.lost().into_iter().skip(lost_before).map(|file| mount.names().path_at(&file));
-    left().map(|node| mount.path(node)).chain(lost).collect::<BTreeSet<_>>().into_iter().collect()
+    left()
+        .map(|node| mount.path(node))
+        .chain(lost)
+        .chain(mount.unstored())
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
+}
+
+/// The runtime of the connections for metadata. Its thread lasts as long as the process, because clones of the client may outlive the mount.
+fn calls_thread() -> io::Result<Handle> {
+    static STARTED: OnceLock<Handle> = OnceLock::new();
+    if let Some(handle) = STARTED.get() {
+        return Ok(handle.clone());
+    }
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    std::thread::Builder::new()
+        .name("eggs-calls".to_owned())
+        .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(STARTED.get_or_init(|| handle).clone())
 }
 
 async fn until(is_true: impl Fn() -> bool) {
@@ -217,6 +244,10 @@ async fn find(
         true => None,
         false => Some(stage_directory(pending.mountpoint(), options).await.map_err(ServeError::Stage)?),
     };
+    if stage.is_some() && !more.no_holds {
+        client
+            .hold_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>(), more.durable);
+    }
     let shared = Shared::new(client.clone(), stage, options, more);
     let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
     let mut names = Names::new(settings, root, Duration::ZERO);
@@ -245,6 +276,7 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
         tracing::warn!("exiting with unfinished calls to the cluster");
     }
     lost.extend(mount.writable.shared.lost().iter().map(|file| mount.names().path_at(file)));
+    lost.extend(mount.unstored());
     lost.sort_unstable();
     lost.dedup();
     for path in &lost {

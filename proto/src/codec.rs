@@ -39,6 +39,7 @@ macro_rules! sent {
 sent! {
     ShardRequest ShardReply
     Steps StepReply
+    Envelope
     CrossdirRequest CrossdirReply
     RegistryRequest RegistryReply
     WriteBlockRequest WriteBlockReply

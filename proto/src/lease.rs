@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use crate::{InodeId, ShardId, pb};
 
+/// After a recall, a directory is not held for this long, so that hosts that share it do not pass it back and forth.
+pub const HOLD_PAUSE: Duration = Duration::from_secs(10);
+/// Inode ids that one operation reserves.
+pub const RESERVED_MAX: u32 = 4096;
 /// The lifetime of a lease unless its holder asks for another.
 pub const LEASE: Duration = Duration::from_secs(30);
 pub const LEASE_MIN: Duration = Duration::from_secs(1);

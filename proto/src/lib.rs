@@ -7,7 +7,8 @@ pub mod access;
 pub mod address;
 pub mod balance;
 #[cfg(feature = "rpc")]
-mod codec;
+#[doc(hidden)]
+pub mod codec;
 pub mod errors;
 pub mod flags;
 pub mod ids;

@@ -68,6 +68,12 @@ pub const WRITE_PIECES_MAX: usize = 1 << 14;
 pub const LENDERS_MAX: usize = 1024;
 /// Bytes of one encoded metadata request or reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// A request on a stream of calls. A longer one would delay the others.
+pub const ENVELOPE_BYTES_MAX: usize = 64 << 10;
+/// Requests of one stream of calls that are not answered yet. Further ones are ordinary calls.
+pub const STREAM_CALLS_MAX: usize = 64;
+/// The most bytes that are fetched as part of a cell.
+pub const CELL_PART_BYTES_MAX: u32 = 128 << 10;
 /// Requests in one call of `StepService` …
 pub const STEPS_MAX: usize = 64;
 /// … and its bytes. Most steps have some 150.

@@ -75,6 +75,9 @@ messages! {
 
     // Requests, and parts of requests and replies, whose length counts.
     EdenFile Entry MoreAttributes Opened ShardRequest Steps Write
+
+    // What else goes in envelopes.
+    ShardReply FetchBlocksRequest FetchBlocksReply
 }
 
 #[cfg(test)]

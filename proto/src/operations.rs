@@ -92,6 +92,9 @@ macro_rules! shard_writes {
                 TakeNumbers    WRITER       WRITE               refused  take_numbers::apply(&op);
                 HoldFiles      READER       WRITE               works    hold_files::apply(&op);
                 // A program may need a lock to make room.
+                TakeHold       WRITER       WRITE               refused  holds::take(&op);
+                ReleaseHolds   WRITER       WRITE               works    holds::release(&op);
+                ReserveInodes  WRITER       WRITE               works    holds::reserve(&op);
                 TakeLease      WRITER       LOCK                works    leases::take(op);
                 RenewLease     WRITER       LOCK                works    leases::renew(&op);
                 EndLease       WRITER       LOCK                works    leases::end(&op);
@@ -115,6 +118,7 @@ macro_rules! shard_writes {
                 // Of the shard's own leader. No caller may ask for it.
                 SetLevel            set_level::apply(&op);
                 ExpireLease         leases::expire(&op);
+                RecallHold          holds::recall(&op);
                 CountSpans          count_spans::apply(&op);
                 // It is written into the log of a store that is stopped. No caller may ask for it.
                 SkipNumbers         skip_numbers::apply(&op);
@@ -145,6 +149,13 @@ macro_rules! shard_writes {
             }
         }
     };
+}
+
+impl shard_request::Op {
+    /// Whether it may go over a stream of calls: its reply is short, and the leader does not keep it.
+    pub fn is_short(&self) -> bool {
+        matches!(self, Self::Walk(_) | Self::Stat(_) | Self::Write(_))
+    }
 }
 
 /// What an operation needs, by what the table says of it.
@@ -302,7 +313,7 @@ mod tests {
     #[test]
     fn only_admins_say_how_long_the_past_is_kept() {
         let needs = |op| {
-            let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }] };
+            let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() };
             shard_request::Op::Write(write).needs()
         };
         let policy = |kind: PolicyKind| {

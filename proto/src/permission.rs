@@ -86,7 +86,7 @@ impl registry_request::Op {
 /// `None`: the call has no line here. It is answered to nobody, so a new one cannot be forgotten.
 pub fn of_block_call(name: &str) -> Option<(Needs, &'static str)> {
     match name {
-        "Fetch" | "FetchMany" | "Check" | "Stats" => Some((Needs::READER, purpose::READ)),
+        "Fetch" | "FetchMany" | "Open" | "Check" | "Stats" => Some((Needs::READER, purpose::READ)),
         "Write" | "WriteMany" | "Erase" => Some((Needs::WRITER, purpose::WRITE)),
         _ => None,
     }

@@ -23,7 +23,7 @@ fn header() -> pb::RequestHeader {
 fn a_request_to_a_shard() {
     let unlink = pb::Unlink { directory: 0x0020_0000_0000_0000, name: "f".into(), expected: 0 };
     let op = pb::WriteOp { op: Some(pb::write_op::Op::Unlink(unlink)) };
-    let write = pb::Write { ops: vec![op] };
+    let write = pb::Write { ops: vec![op], ..Default::default() };
     let request =
         pb::ShardRequest { header: Some(header()), shard: 1, op: Some(pb::shard_request::Op::Write(write)) };
     assert_eq!(hex(&request), SHARD_REQUEST);

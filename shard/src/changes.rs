@@ -94,7 +94,7 @@ mod tests {
         };
         let ops = [purge("a"), write_op::Op::Unlink(pb::Unlink::default()), purge("b")];
         let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
-        let asked = asked(&Op::Write(pb::Write { ops }));
+        let asked = asked(&Op::Write(pb::Write { ops, ..Default::default() }));
         let done = write_result::Result::Done(pb::Done {});
         let refused = write_result::Result::Error(ShardError::NotOwned.bare());
         let result = |result| pb::WriteResult { result: Some(result), ..Default::default() };
@@ -109,7 +109,7 @@ mod tests {
         let refused = |ops: Vec<write_op::Op>| {
             let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
             let answer = Answer::Error(ShardError::Unauthorized.bare());
-            audit::all(&made(asked(&Op::Write(pb::Write { ops })), &answer))
+            audit::all(&made(asked(&Op::Write(pb::Write { ops, ..Default::default() })), &answer))
         };
         let names = vec!["a".into(), "b".into()];
         let mkdir = write_op::Op::LocalMkdir(pb::LocalMkdir { parent: 1, names, ..Default::default() });

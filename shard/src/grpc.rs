@@ -1,17 +1,18 @@
-//! How requests come to the [`Handler`] by gRPC: one in a call, or several steps of the coordinator together.
+//! How requests come to the [`Handler`] by gRPC: one in a call, many over one stream, or several steps of the coordinator together.
 
 use std::sync::Arc;
 
 use axum::Router;
 use eggs_daemon::server;
-use eggs_proto::limits::{MESSAGE_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX};
+use eggs_proto::limits::{ENVELOPE_BYTES_MAX, MESSAGE_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX};
 use eggs_proto::pb;
+use eggs_proto::pb::shard_calls_server::{ShardCalls, ShardCallsServer};
 use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
 use eggs_proto::pb::step_service_server::{StepService, StepServiceServer};
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, FuturesUnordered};
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::handler::Handler;
 
@@ -20,10 +21,12 @@ pub(crate) fn router(handler: Handler) -> Router {
     let single = ShardServiceServer::new(Grpc(Arc::clone(&handler)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let calls =
+        ShardCallsServer::new(Grpc(Arc::clone(&handler))).max_decoding_message_size(ENVELOPE_BYTES_MAX);
     let steps = StepServiceServer::new(Grpc(handler))
         .max_decoding_message_size(STEPS_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    server::grpc(single).merge(server::grpc(steps))
+    server::grpc(single).merge(server::grpc(calls)).merge(server::grpc(steps))
 }
 
 async fn answer(
@@ -43,6 +46,26 @@ impl ShardService for Grpc {
     async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         answer(&self.0, request, &metadata, &extensions).await.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl ShardCalls for Grpc {
+    type OpenStream = server::Replies;
+
+    async fn open(
+        &self,
+        request: Request<Streaming<pb::Envelope>>,
+    ) -> Result<Response<server::Replies>, Status> {
+        let call = Arc::new((Arc::clone(&self.0), request.metadata().clone(), request.extensions().clone()));
+        server::calls(request, move |request: pb::ShardRequest| {
+            let call = Arc::clone(&call);
+            async move {
+                let (handler, metadata, extensions) = &*call;
+                request.op.as_ref().filter(|op| op.is_short())?;
+                answer(handler, request, metadata, extensions).await.ok()
+            }
+        })
     }
 }
 

@@ -10,10 +10,10 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::access::Caller;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::{ClusterId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
+use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::look::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, leases, prepare};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -45,6 +45,9 @@ impl Handler {
         let asked = request.op.as_ref().filter(|_| *caller != Caller::Anybody);
         let asked = asked.map(|op| (op.operation(), changes::asked(op)));
         let result = self.answer(request, caller).await.unwrap_or_else(Answer::Error);
+        for directory in holds::wanted(&result) {
+            self.recall(directory).await;
+        }
         let error = if let Answer::Error(error) = &result { Some(error) } else { None };
         measured.end(error.is_some());
         if let Some((name, tried)) = asked {
@@ -104,6 +107,17 @@ impl Handler {
             }
             Applied::Stale => Err(ShardError::StaleSession.bare()),
         }
+    }
+
+    /// Asks the holder of a directory to let go. If that fails, it is tried again with the next request that is refused.
+    async fn recall(&self, directory: InodeId) {
+        let command = move |view: &dyn Table, _| {
+            holds::recall_of(view, directory)
+                .map(|command| command.encode_to_vec().into())
+                .ok_or(Bytes::new())
+        };
+        let group = GroupId::from(directory.shard());
+        let _ = self.shell.agreed(group, self.shell.consensus.write(group, SessionId(0), 0, command)).await;
     }
 
     /// A read of the present.

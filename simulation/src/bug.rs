@@ -1,6 +1,7 @@
 //! Bugs put in on purpose, to see that the checkers find them. None touches the cores' code: a bug is
 //! a store, a shell, a table or a network that does not do what it should.
 
+mod holds;
 mod leases;
 mod links;
 pub(crate) mod loans;
@@ -213,6 +214,16 @@ bugs! {
     EarlyCommands = "early-commands", seed 1;
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", seed 1 of Leases;
+    /// A shard grants a hold, and lets others pass it.
+    HoldNotKept = "hold-not-kept", seed 1 of Holds;
+    /// A shard applies a queue whose lease has ended.
+    LateQueue = "late-queue", seed 1 of Holds;
+    /// A shard goes on with a queue after it has refused one of its operations.
+    QueueGoesOn = "queue-goes-on", seed 1 of Holds;
+    /// A holder answers from memory without looking at its clock.
+    HoldsForEver = "holds-for-ever", seed 1 of Holds;
+    /// A holder answers a sync before its queue is durable.
+    SyncSkipsQueue = "sync-skips-queue", seed 1 of Holds;
     /// An anchor goes with its last living name.
     AnchorGoesEarly = "anchor-goes-early", seed 2 of Links;
     /// A mount gives a lock back before it publishes.
@@ -300,6 +311,9 @@ impl Machine for BuggyShard {
             Some(bug @ (Bug::EndIgnoresRenewal | Bug::LatePublication | Bug::KeyIgnoresCondition)) => {
                 command = leases::unchecked(&command, bug).into();
             }
+            Some(bug @ (Bug::LateQueue | Bug::QueueGoesOn)) => {
+                command = holds::misread(tx, &command, bug)?.into()
+            }
             Some(Bug::NoSessionCheck) => delete_all(tx, &[0, b'C'])?,
             Some(Bug::ClockGoesBack) if time.0.is_multiple_of(8) => time = Time(time.0 - 20_000_000),
             _ => {}
@@ -325,6 +339,7 @@ impl Machine for BuggyShard {
                 let Some(op) = op else { continue };
                 local::spoil(bug, tx, Time(at), &op)?;
                 leases::spoil(bug, tx, Time(at), &op)?;
+                holds::spoil(bug, tx, &op)?;
                 spoil_after(bug, tx, time, &op)?;
             }
         }

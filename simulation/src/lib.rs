@@ -50,6 +50,15 @@ pub enum WorkloadKind {
     Leases,
     /// The locks of mounts
     Locks,
+    /// Held directories and their queues
+    Holds,
+}
+
+impl WorkloadKind {
+    /// Its clients do not record names in the history.
+    fn has_own_checks(self) -> bool {
+        matches!(self, WorkloadKind::Links | WorkloadKind::Holds)
+    }
 }
 
 impl fmt::Display for WorkloadKind {

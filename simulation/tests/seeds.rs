@@ -30,8 +30,8 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 
 #[test]
 fn seeds_run_and_nothing_is_wrong() {
-    use WorkloadKind::{Leases, Links, Loans, Locks, Names};
-    for (workload, count) in [(Names, 8), (Loans, 8), (Links, 2), (Leases, 2), (Locks, 2)] {
+    use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names};
+    for (workload, count) in [(Names, 8), (Loans, 8), (Links, 2), (Leases, 2), (Locks, 2), (Holds, 3)] {
         run_seeds(workload, count);
     }
 }

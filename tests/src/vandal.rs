@@ -38,7 +38,7 @@ impl Vandal {
     /// # Panics
     /// When it is refused.
     pub async fn step(&mut self, shard: ShardId, op: Op) -> InodeId {
-        let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }] };
+        let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], ..Default::default() };
         let request = pb::ShardRequest {
             header: Some(self.header.clone()),
             shard: u32::from(shard.0),

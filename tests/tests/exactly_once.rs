@@ -43,7 +43,10 @@ fn put(cluster: &[u8], sequence: u64, name: &str) -> Vec<u8> {
 /// An operation for the shard of a directory.
 fn write(cluster: &[u8], sequence: u64, directory: InodeId, op: Op) -> Vec<u8> {
     let shard = u32::from(directory.shard().0);
-    let op = Some(pb::shard_request::Op::Write(pb::Write { ops: vec![pb::WriteOp { op: Some(op) }] }));
+    let op = Some(pb::shard_request::Op::Write(pb::Write {
+        ops: vec![pb::WriteOp { op: Some(op) }],
+        ..Default::default()
+    }));
     pb::ShardRequest { header: header(cluster, sequence), shard, op }.encode_to_vec()
 }
 

@@ -393,7 +393,7 @@ const OPEN: Operations = [
     &[2, 3, 4, 15, 16, 17, 19, 20],
     &[
         1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 31, 40, 41, 60, 61, 62, 63, 71, 80, 81, 82, 83, 90,
-        91, 92, 94, 95, 96, 110, 111,
+        91, 92, 94, 95, 96, 110, 111, 150, 151, 153,
     ],
 ];
 /// What the local user may ask for who runs a closed cluster: all but what only daemons ask for.
@@ -447,7 +447,10 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, a
                     .extend((!refused(of_shard(&bytes), ShardError::Unauthorized.code())).then_some(number));
             }
             if let Some(op) = with_operation(&pb::WriteOp::default(), number, |op| op.op.is_some()) {
-                let write = pb::Write { ops: vec![pb::WriteOp::decode(&op[..]).expect("an operation")] };
+                let write = pb::Write {
+                    ops: vec![pb::WriteOp::decode(&op[..]).expect("an operation")],
+                    ..Default::default()
+                };
                 let op = Some(pb::shard_request::Op::Write(write));
                 let bytes = pb::ShardRequest { op, ..request }.encode_to_vec();
                 found[3]

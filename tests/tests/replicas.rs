@@ -330,7 +330,7 @@ fn rename(
         ..pb::Rename::default()
     };
     let ops = vec![pb::WriteOp { op: Some(pb::write_op::Op::Rename(rename)) }];
-    let op = Some(pb::shard_request::Op::Write(pb::Write { ops }));
+    let op = Some(pb::shard_request::Op::Write(pb::Write { ops, ..Default::default() }));
     let shard = InodeId::ROOT.shard().0.into();
     let request = pb::ShardRequest { header: header(cluster, sequence), shard, op }.encode_to_vec();
     leader(hosts, "shard", |address| {

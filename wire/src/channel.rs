@@ -3,7 +3,7 @@
 use std::task::{Context, Poll};
 
 use http::header::AUTHORIZATION;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use tonic::body::Body;
 use tonic::transport;
 use tower::Service;
@@ -21,6 +21,11 @@ impl Channel {
     pub(crate) fn new(inner: transport::Channel, trust: Option<Trust>) -> Channel {
         Channel { inner, trust }
     }
+
+    /// What a request would show now.
+    pub(crate) fn pass(&self) -> Option<HeaderValue> {
+        self.trust.as_ref().and_then(Trust::pass)
+    }
 }
 
 impl Service<Request<Body>> for Channel {
@@ -33,7 +38,7 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(pass) = self.trust.as_ref().and_then(Trust::pass) {
+        if let Some(pass) = self.pass() {
             request.headers_mut().entry(AUTHORIZATION).or_insert(pass);
         }
         self.inner.call(request)

@@ -4,7 +4,7 @@
 //! A process with the cluster secret or a login encrypts its connections, also within a host ([`Trust`], [`Identity`]). In a closed
 //! cluster every request shows a pass ([`Channel`]).
 //!
-//! Invariants, each with a test that shows it. The missing numbers are for frames, which do not exist yet.
+//! Invariants, each with a test that shows it.
 //!
 //! - **WI-3** In a closed cluster, no request is read before its caller is known. Requests of unknown callers are limited in number,
 //!   size and time, and their connections are closed to make room for new ones (`strangers_are_brief_and_give_way`).
@@ -32,6 +32,8 @@
 //!   is of an earlier version (`a_request_that_is_passed_on_has_the_role_of_its_caller`).
 
 mod asker;
+pub mod bulk;
+mod calls;
 mod channel;
 mod connection;
 mod identity;
@@ -39,6 +41,7 @@ mod owner;
 mod trust;
 
 pub use asker::{Asker, entropy, has_other_secret, reason};
+pub use calls::Calls;
 pub use channel::Channel;
 pub use connection::{AddressError, Purpose, connect};
 pub use identity::Identity;

@@ -17,8 +17,14 @@ use crate::steps::{Steps, cargo, cargo_has, run};
 use crate::test::{self, Test};
 
 /// Seeds of the simulation that every change must pass, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 5] =
-    [("names", "9..60"), ("loans", "9..90"), ("links", "3..15"), ("leases", "3..15"), ("locks", "3..15")];
+const SEEDS: [(&str, &str); 6] = [
+    ("names", "9..60"),
+    ("loans", "9..90"),
+    ("links", "3..15"),
+    ("leases", "3..15"),
+    ("locks", "3..15"),
+    ("holds", "4..20"),
+];
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.
 const DENY_OFFLINE: &[&str] = &["deny", "--locked", "check", "bans", "licenses", "sources"];

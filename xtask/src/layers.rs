@@ -51,7 +51,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("eggs-crossdir", &service("eggs-crossdir-core")),
     ("eggs-shuckle", &service("eggs-shuckle-core")),
     ("eggs-shuckle", &["eggs-report-core"]),
-    ("eggs-blockd", &["eggs-proto", "eggs-daemon", "eggs-blockd-core"]),
+    ("eggs-blockd", &["eggs-proto", "eggs-wire", "eggs-daemon", "eggs-blockd-core"]),
     (
         "eggs-embedded",
         &[

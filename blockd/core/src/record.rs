@@ -249,10 +249,26 @@ pub fn pages(size: u32) -> u32 {
 /// The checksum of a page of a block: a CRC-32 that begins with a value from the block and the page instead of zero. So
 /// it also detects the bytes of another block or page.
 pub fn page_crc(block: BlockId, page: u32, bytes: &[u8]) -> u32 {
-    let seed = (block.0 >> 32) as u32 ^ (block.0 as u32).rotate_left(16) ^ page.wrapping_mul(0x9e37_79b9);
-    let mut hasher = crc32fast::Hasher::new_with_initial(!seed);
+    let mut hasher = crc32fast::Hasher::new_with_initial(page_seed(block, page));
     hasher.update(bytes);
     hasher.finalize()
+}
+
+fn page_seed(block: BlockId, page: u32) -> u32 {
+    !((block.0 >> 32) as u32 ^ (block.0 as u32).rotate_left(16) ^ page.wrapping_mul(0x9e37_79b9))
+}
+
+/// Continues an ordinary CRC-32 over whole pages from `first` on, by their stored checksums alone.
+pub fn crc_of_pages(crc: u32, block: BlockId, first: u32, sums: &[u8]) -> u32 {
+    (first..).zip(sums.as_chunks::<4>().0).fold(crc, |crc, (page, stored)| {
+        // A CRC is linear in the value that it begins with, so the page's seed cancels out.
+        let mut hasher = crc32fast::Hasher::new_with_initial(crc ^ page_seed(block, page));
+        hasher.combine(&crc32fast::Hasher::new_with_initial_len(
+            u32::from_le_bytes(*stored),
+            PAGE_BYTES.into(),
+        ));
+        hasher.finalize()
+    })
 }
 
 /// Computes the checksums of a block's pages while its bytes arrive, in pieces of any length.

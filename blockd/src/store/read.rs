@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_blockd_core::Location;
-use eggs_blockd_core::record::{Kind, PAGE_BYTES, RECORD_HEADER_BYTES, Record, pages_match, pages_of};
+use eggs_blockd_core::record::{
+    Kind, PAGE_BYTES, RECORD_HEADER_BYTES, Record, crc_of_pages, pages_match, pages_of,
+};
 use eggs_blockd_core::recovery::VERIFY_BYTES;
-use eggs_proto::{BlockError, BlockId};
+use eggs_proto::{BlockError, BlockId, pb};
 use rustix::fs::Advice;
 
 use super::segment::Segment;
@@ -92,6 +94,43 @@ impl StoredBlock<'_> {
         }
         let from = (offset - begin) as usize;
         Ok(Bytes::from(bytes).slice(from..from + length as usize))
+    }
+
+    /// Reads a range of a cell, and computes the CRCs of the cell's other bytes from the checksums of their pages. `None`: the range is not
+    /// in one cell of whole pages.
+    ///
+    /// # Errors
+    /// As [`StoredBlock::read_at`].
+    pub fn read_in_cell(
+        &self,
+        offset: u32,
+        length: u32,
+        cell_size: u32,
+    ) -> Result<Option<(Bytes, pb::RestOfCell)>, StoreError> {
+        let Some(within) = offset.checked_rem(cell_size) else { return Ok(None) };
+        let cell = offset - within;
+        let is_whole =
+            cell_size.is_multiple_of(PAGE_BYTES) && cell_size <= self.place.size.saturating_sub(cell);
+        if !is_whole || length == 0 || length > cell_size - within {
+            return Ok(None);
+        }
+        let ((cell_first, cell_last), (first, last)) = (pages_of(cell, cell_size), pages_of(offset, length));
+        let at = u64::from(self.place.extent().sums_at() + 4 * cell_first);
+        let sums = self.segment.file.read(at, 4 * (cell_last - cell_first) as usize);
+        let sums = sums.map_err(|error| self.unread(error))?;
+        let sums_at = |page: u32| 4 * (page - cell_first) as usize;
+        let pages = self.read_at(first * PAGE_BYTES, (last - first) * PAGE_BYTES)?;
+        let wanted = (offset % PAGE_BYTES) as usize..(offset % PAGE_BYTES + length) as usize;
+        let mut before = crc32fast::Hasher::new_with_initial(crc_of_pages(
+            0,
+            self.block,
+            cell_first,
+            &sums[..sums_at(first)],
+        ));
+        before.update(&pages[..wanted.start]);
+        let after =
+            crc_of_pages(crc32fast::hash(&pages[wanted.end..]), self.block, last, &sums[sums_at(last)..]);
+        Ok(Some((pages.slice(wanted), pb::RestOfCell { before: before.finalize(), after })))
     }
 
     /// Reads the whole block and compares it with its checksums.

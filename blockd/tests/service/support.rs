@@ -299,7 +299,7 @@ pub fn whole(disk: &Identity, block: BlockId, bytes: &Bytes) -> pb::WholeBlock {
 }
 
 pub fn range(disk: &Identity, block: BlockId, offset: u32, length: u32) -> pb::BlockRange {
-    pb::BlockRange { block_service: disk.service.0, block: block.0, offset, length }
+    pb::BlockRange { block_service: disk.service.0, block: block.0, offset, length, ..Default::default() }
 }
 
 pub fn expected(disk: &Identity, block: BlockId, bytes: &[u8]) -> pb::ExpectedBlock {

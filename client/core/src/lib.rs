@@ -46,6 +46,12 @@
 //! - **CL-31** The CRC of a piece follows from CRCs of the metadata and from checked cells. What a writer copies has that CRC, too.
 //! - **CL-32** The pieces of a file, its lenders and the length of its chain are bounded, however many versions came before it.
 //! - **CL-33** A writer lists a lender of another shard before it asks for the loan, and has the loan before a piece names the lender.
+//! - **CL-34** Part of a cell is returned only if its CRC, with those that came for the rest of the cell, gives the CRC of the metadata.
+//! - **HO-3** A client answers from a hold only while it trusts the lease, and every other request waits for the queued changes that it
+//!   could see.
+//! - **HO-4** While its lease lasts, a directory has a prefix of its queue. After that the rest is applied on conditions, and contents whose
+//!   name another client has taken go to the dead map.
+//! - **HO-5** A sync is answered after all that was queued before it is durable, or was reported as failed.
 
 pub mod ahead;
 pub mod ancestry;
@@ -53,6 +59,7 @@ pub mod code;
 pub mod crc;
 pub mod edges;
 pub mod encode;
+pub mod holds;
 pub mod keepalive;
 pub mod latency;
 pub mod layout;

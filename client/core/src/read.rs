@@ -17,8 +17,10 @@ use crate::layout::Layout;
 use crate::span::{Body, StoredBlock, StoredSpan};
 
 mod assemble;
+mod part;
 
 pub use assemble::take_bytes;
+pub use part::CellPart;
 
 /// A range of a block that should be fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,16 +8,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::read::{BadBlock, Damage, Fetch, FetchFailure, Standing};
+use eggs_client_core::read::{BadBlock, CellPart, Damage, Fetch, FetchFailure, Standing};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb::block_service_client::BlockServiceClient;
-use eggs_proto::pb::{fetch_block_reply, registry_request, write_block_reply, write_block_request};
+use eggs_proto::pb::{
+    fetch_block_reply, fetched_range, registry_request, write_block_reply, write_block_request,
+};
 use eggs_proto::{BlockError, BlockServiceId, InodeId, Retry, ServiceError, pb};
-use eggs_wire::{Channel, entropy, reason};
+use eggs_wire::{Channel, bulk, entropy, reason};
 use eggs_wire_core::retry::Backoff;
-use futures_util::stream;
-use tonic::Streaming;
+use futures_util::{TryStreamExt as _, stream};
 use tracing::debug_span;
 
 use crate::error::block_error_words;
@@ -122,12 +123,14 @@ impl Shared {
             taken.fetch_add(1, Ordering::Relaxed);
             pb::WriteBlockRequest { part: Some(part) }
         });
-        let mut client = client(channel);
-        let call = client.write(stream::iter(messages));
+        let call = async {
+            bulk::only::<pb::WriteBlockReply>(bulk::call(channel, bulk::WRITE, stream::iter(messages)).await?)
+                .await
+        };
         let reply = match while_moving(call, &moved, self.options.block_timeout).await {
             None => return Err(WriteFailure::Refused(silent(self.options.block_timeout))),
             Some(Err(status)) => return Err(WriteFailure::Transport(reason(&status))),
-            Some(Ok(reply)) => reply.into_inner(),
+            Some(Ok(reply)) => reply,
         };
         match reply.result {
             Some(write_block_reply::Result::Proof(proof)) => Ok(proof),
@@ -166,17 +169,49 @@ impl Shared {
             length: fetch.length,
         };
         let patience = self.options.block_timeout;
-        let mut client = client(peer.bulk.clone());
-        let stream = match tokio::time::timeout(patience, client.fetch(request)).await {
+        let call = bulk::call(peer.bulk.clone(), bulk::FETCH, stream::iter([request]));
+        let stream = match tokio::time::timeout(patience, call).await {
             Err(_) => return Err(unreachable(silent(patience))),
             Ok(Err(status)) => {
                 let why = reason(&status);
                 self.renew_soon(seen);
                 return Err(unreachable(why));
             }
-            Ok(Ok(response)) => response.into_inner(),
+            Ok(Ok(parts)) => parts,
         };
         collect(stream, fetch.length as usize, patience).await
+    }
+
+    /// Fetches part of a cell, and checks it (CL-34). `None`: read the whole cell, which finds out what is wrong.
+    pub async fn fetch_part(self: &Arc<Self>, part: &CellPart) -> Option<Bytes> {
+        let Fetch { service, block, offset, length, .. } = part.fetch;
+        let range = pb::BlockRange {
+            block_service: service.0,
+            block: block.0,
+            offset,
+            length,
+            cell_size: part.cell_size,
+        };
+        let request = pb::FetchBlocksRequest { header: Some(self.header()), ranges: vec![range] };
+        let peer = self.peer(&self.map().service(service)?.address).ok()?;
+        let fetching = async move {
+            match peer.block_calls.call(&request).await? {
+                Some(reply) => Ok(reply),
+                None => {
+                    Box::pin(client(peer.bulk).fetch_many(request)).await.map(tonic::Response::into_inner)
+                }
+            }
+        };
+        let span = debug_span!("block_fetch", %block, block_service = %service, bytes = length);
+        let mut reply: pb::FetchBlocksReply =
+            self.counters.measure(Kind::BlockFetch, span, fetching).await.ok()?;
+        let pb::FetchedRange { result: Some(fetched_range::Result::Data(bytes)), rest, .. } =
+            reply.results.pop()?
+        else {
+            return None;
+        };
+        self.counters.block_bytes_read.add(length.into());
+        part.is_right(&bytes, rest?).then_some(bytes)
     }
 
     /// Tells the registry about a damaged block, in the background and only once.
@@ -237,7 +272,7 @@ async fn while_moving<T>(
 }
 
 async fn collect(
-    mut stream: Streaming<pb::FetchBlockReply>,
+    mut stream: bulk::Parts<pb::FetchBlockReply>,
     length: usize,
     patience: Duration,
 ) -> Result<Vec<Bytes>, FetchFailure> {
@@ -246,7 +281,7 @@ async fn collect(
     let mut pieces = Vec::new();
     let mut total = 0;
     loop {
-        let message = match tokio::time::timeout(patience, stream.message()).await {
+        let message = match tokio::time::timeout(patience, stream.try_next()).await {
             Err(_) => return Err(FetchFailure::Unreachable(silent(patience))),
             Ok(Err(status)) => return Err(FetchFailure::Unreachable(reason(&status))),
             Ok(Ok(message)) => message,

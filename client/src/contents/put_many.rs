@@ -25,7 +25,6 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::Directory;
 use crate::batches::{Cut, cut_up};
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{Prepared, Spare};
@@ -34,10 +33,15 @@ use crate::contents::reader::join;
 use crate::contents::span_writer::{SpanWriter, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{FileWriter, published};
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Refusal, Result};
+use crate::link::ask::Patience;
+use crate::link::call::NO_SPACE_PATIENCE;
+use crate::link::lease::PAUSE;
 use crate::names::by_path::{check_name, file_attributes};
 use crate::names::more_attributes::More;
-use crate::types::{CreateOptions, MoreAttributes, Published, SmallFile};
+use crate::types::{CreateOptions, MoreAttributes, Published, Replace, SmallFile};
+use crate::{Client, Directory};
+use eggs_client_core::holds::Unstored;
 
 /// Longer files are written one by one.
 pub const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -54,6 +58,9 @@ const AVOID_MAX: usize = 16;
 
 type Numbered = (usize, SmallFile);
 type Answers = Vec<(usize, Result<Published>)>;
+
+/// More attributes for each file. Files from the queue of a holder also have its token, and their ids if the lease still lasts.
+type Given<'a> = (&'a [More], Option<(u64, Option<&'a pb::Queue>)>);
 
 /// A file whose span has been placed.
 struct Placed {
@@ -148,38 +155,13 @@ impl Directory {
 
     /// Files of one span: placed in one request, written, published in one request.
     async fn put_batch(&self, files: Vec<Numbered>, more: &[More], avoid: &Mutex<BTreeSet<u64>>) -> Answers {
-        let rules = self.rules.clone();
-        let prepare = move |(n, mut file): Numbered| {
-            let span = std::mem::take(&mut file.contents).into();
-            ((n, file), Prepared::new(span, &rules, &mut Spare::default()))
-        };
-        let prepared = match blocking(move || files.into_iter().map(prepare).collect()).await {
-            Ok(prepared) => prepared,
-            // Without threads there is no going on.
-            Err(error) => {
-                tracing::error!(%error, "files could not be coded");
-                return Vec::new();
-            }
-        };
         let mut answers = Answers::new();
-        let Some((placed, mut unpublished)) = self.place(prepared, more, avoid, &mut answers).await else {
+        let Some((written, mut unpublished)) =
+            self.store_batch(files, (more, None), avoid, &mut answers).await
+        else {
             return answers;
         };
-        let written = self.write_blocks(placed, avoid, &mut answers).await;
-        let link = |(Placed { file, writer, sum, .. }, proofs): &(Placed, Vec<Bytes>)| {
-            write_op::Op::LinkEden(pb::LinkEden {
-                file: writer.file.0,
-                cookie: writer.cookie,
-                certify: (!proofs.is_empty()).then(|| pb::CertifySpan { offset: 0, proofs: proofs.clone() }),
-                directory: self.inode.0,
-                name: file.name.clone(),
-                replace: file.replace.to_wire(),
-                size: sum.length,
-                crc: sum.value,
-                expected: 0,
-                ..Default::default()
-            })
-        };
+        let link = |(_, link): &(Placed, pb::LinkEden)| write_op::Op::LinkEden(link.clone());
         let answer = |(placed, _): &(Placed, _), result| published(result, placed.sum, &placed.writer.what);
         let linked = self.client.shared.write_each(self.inode.shard(), &written, link, answer).await;
         for ((placed, _), linked) in written.into_iter().zip(linked) {
@@ -191,11 +173,53 @@ impl Directory {
         answers
     }
 
+    /// Begins the files and writes their blocks. Returns the operation that publishes each, and adds the errors of the others to `answers`.
+    async fn store_batch(
+        &self,
+        files: Vec<Numbered>,
+        given: Given<'_>,
+        avoid: &Mutex<BTreeSet<u64>>,
+        answers: &mut Answers,
+    ) -> Option<(Vec<(Placed, pb::LinkEden)>, Unpublished)> {
+        let rules = self.rules.clone();
+        let prepare = move |(n, mut file): Numbered| {
+            let span = std::mem::take(&mut file.contents).into();
+            ((n, file), Prepared::new(span, &rules, &mut Spare::default()))
+        };
+        let prepared = match blocking(move || files.into_iter().map(prepare).collect()).await {
+            Ok(prepared) => prepared,
+            // Without threads there is no going on.
+            Err(error) => {
+                tracing::error!(%error, "files could not be coded");
+                return None;
+            }
+        };
+        let (placed, unpublished) = self.place(prepared, given, avoid, answers).await?;
+        let written = self.write_blocks(placed, avoid, answers).await;
+        let link = |(placed, proofs): (Placed, Vec<Bytes>)| {
+            let Placed { file, writer, sum, .. } = &placed;
+            let link = pb::LinkEden {
+                file: writer.file.0,
+                cookie: writer.cookie,
+                certify: (!proofs.is_empty()).then_some(pb::CertifySpan { offset: 0, proofs }),
+                directory: self.inode.0,
+                name: file.name.clone(),
+                replace: file.replace.to_wire(),
+                size: sum.length,
+                crc: sum.value,
+                expected: 0,
+                ..Default::default()
+            };
+            (placed, link)
+        };
+        Some((written.into_iter().map(link).collect(), unpublished))
+    }
+
     /// Begins the files, and adds the errors of those that it leaves out to `answers`. `None`: no file has begun.
     async fn place(
         &self,
         files: Vec<(Numbered, Result<Prepared>)>,
-        more: &[More],
+        (more, held): Given<'_>,
         avoid: &Mutex<BTreeSet<u64>>,
         answers: &mut Answers,
     ) -> Option<(Vec<Placed>, Unpublished)> {
@@ -222,7 +246,21 @@ impl Directory {
         if ops.is_empty() {
             return None;
         }
-        let (results, unpublished) = match Unpublished::begin(shared, self.inode.shard(), ops).await {
+        let shard = self.inode.shard();
+        let begun = match held {
+            None => Unpublished::begin(shared, shard, ops).await,
+            Some((token, queue)) => {
+                let queued = |queue: &pb::Queue| pb::Queue {
+                    ops: asked.iter().map(|(n, ..)| queue.ops[*n]).collect(),
+                };
+                let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
+                let (write, sender) =
+                    (pb::Write { ops, token, queue: queue.map(queued) }, Arc::clone(shared));
+                let sending = async move { sender.send_as_is(shard, write, Some(sender.patience())).await };
+                Unpublished::begun_by(shared, shard, Box::pin(sending)).await
+            }
+        };
+        let (results, unpublished) = match begun {
             Ok(begun) => begun,
             Err(error) => {
                 answers.extend(asked.into_iter().map(|(n, ..)| (n, Err(error.clone()))));
@@ -319,6 +357,55 @@ impl Directory {
             }
         }
         written
+    }
+}
+
+impl Client {
+    /// Writes the blocks of files that wait in the queue of a holder. Returns for each the operation that publishes it.
+    pub(crate) async fn store_unnamed(
+        self,
+        Unstored { files, policies, token, queue }: Unstored,
+    ) -> Vec<Result<pb::LinkEden>> {
+        let first = InodeId(files.first().map_or(0, |file| file.directory));
+        let directory = match self.directory_with(first, policies, "") {
+            Ok(directory) => directory,
+            Err(error) => return vec![Err(error); files.len()],
+        };
+        let more: Vec<More> =
+            files.iter().map(|file| More { with_name: file.more.clone(), afterwards: None }).collect();
+        let small = |file: &pb::PutSmall| {
+            let replace = if file.replace() == pb::Replace::Refuse { Replace::Refuse } else { Replace::File };
+            SmallFile {
+                name: file.name.clone(),
+                contents: file.bytes.clone(),
+                attributes: file.attributes,
+                replace,
+            }
+        };
+        let patience = Patience::new(NO_SPACE_PATIENCE);
+        loop {
+            let (numbered, mut errors) = (files.iter().map(small).enumerate().collect(), Answers::new());
+            let given = (&more[..], Some((token, queue.as_ref())));
+            let stored = directory.store_batch(numbered, given, &Mutex::default(), &mut errors).await;
+            // Disks may be restarting. With the lease, the holder tries again by itself.
+            let is_full =
+                matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
+            if is_full && queue.is_none() && patience.sleep(PAUSE).await {
+                continue;
+            }
+            let mut links = vec![Err(ClientError::protocol("no answer")); files.len()];
+            for (n, error) in errors.into_iter().filter_map(|(n, answer)| Some((n, answer.err()?))) {
+                links[n] = Err(error);
+            }
+            if let Some((written, mut unpublished)) = stored {
+                for (placed, link) in written {
+                    // The queue publishes it long before its deadline.
+                    unpublished.published(placed.writer.file);
+                    links[placed.n] = Ok(link);
+                }
+            }
+            return links;
+        }
     }
 }
 

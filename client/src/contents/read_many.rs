@@ -145,7 +145,13 @@ impl Client {
                 let mut span = BatchedSpan { file, machine, bytes: None };
                 while let Some(Fetch { id, service, block, offset, length, .. }) = span.poll(self) {
                     fetches.push((spans.len(), id));
-                    ranges.push(pb::BlockRange { block_service: service.0, block: block.0, offset, length });
+                    ranges.push(pb::BlockRange {
+                        block_service: service.0,
+                        block: block.0,
+                        offset,
+                        length,
+                        ..Default::default()
+                    });
                 }
                 spans.push(span);
             }

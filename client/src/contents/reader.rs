@@ -237,7 +237,7 @@ impl FileReader {
 
     /// Up to `length` bytes at `offset`; fewer only at the end of the file. If reads continue where the last
     /// one stopped, the file is read ahead of them ([`crate::Options::read_ahead`]). Any other read fetches
-    /// exactly the cells it needs.
+    /// little more than the bytes it asks for.
     pub fn read_at<'a>(&'a self, offset: u64, length: usize) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             match self.open.ahead.serve(&self.open, offset, length).await {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::read::{BadBlock, Damage, Fetch, FetchFailure, ReadSpan, ReadStep};
+use eggs_client_core::read::{BadBlock, CellPart, Damage, Fetch, FetchFailure, ReadSpan, ReadStep, Standing};
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_proto::{BlockId, BlockServiceId, InodeId};
 use eggs_wire::entropy;
@@ -145,10 +145,14 @@ impl SpanReader {
     ) -> BoxFuture<'a, Result<Option<Vec<Bytes>>>> {
         Box::pin(async move {
             let shared = &self.client.shared;
+            let mut late = match self.read_parts(span, &wanted).await {
+                Ok(bytes) => return Ok(Some(bytes)),
+                Err(late) => late,
+            };
             let (started, mut backoff) = (Instant::now(), Backoff::default());
             loop {
                 let seen = shared.map_time();
-                let attempt = self.read_once(span, &wanted).await?;
+                let attempt = self.read_once(span, &wanted, late.take()).await?;
                 let (missing, away) = match attempt.read {
                     Ok(pieces) => {
                         // The report runs in the background, since no caller needs its result. One report is enough.
@@ -215,9 +219,42 @@ impl SpanReader {
         }
     }
 
-    async fn read_once(&self, span: &Arc<StoredSpan>, wanted: &Wanted) -> Result<Attempt> {
+    /// Reads a few bytes without the rest of their cells. If that fails because a block service is late, the error names it.
+    async fn read_parts(
+        &self,
+        span: &StoredSpan,
+        wanted: &Wanted,
+    ) -> Result<Vec<Bytes>, Option<BlockServiceId>> {
         let shared = &self.client.shared;
-        let (standing, turn) = (shared.standing(), shared.turn());
+        let (Wanted::Bytes(range), None) = (wanted, &self.listener) else { return Err(None) };
+        let mut read = Vec::new();
+        for part in CellPart::plan(span, range.clone(), shared.standing(), shared.turn()).ok_or(None)? {
+            let (Fetch { service, length, .. }, started) = (part.fetch, Instant::now());
+            tokio::select! {
+                biased;
+                bytes = shared.fetch_part(&part) => read.push(bytes.ok_or(None)?),
+                _ = self.hedge(part.fetch), if shared.options.hedge => {
+                    shared.latencies.lock().late(service, shared.elapsed());
+                    shared.counters.hedges.add(1);
+                    return Err(Some(service));
+                }
+                () = sleep(shared.options.block_timeout) => return Err(Some(service)),
+            }
+            shared.fetch_answered(service, length, started.elapsed());
+        }
+        Ok(read)
+    }
+
+    /// `late`: a block service that has just kept this read waiting.
+    async fn read_once(
+        &self,
+        span: &Arc<StoredSpan>,
+        wanted: &Wanted,
+        late: Option<BlockServiceId>,
+    ) -> Result<Attempt> {
+        let shared = &self.client.shared;
+        let (known, turn) = (shared.standing(), shared.turn());
+        let standing = |service| if late == Some(service) { Standing::Slow } else { known(service) };
         let mut machine = match wanted.clone() {
             Wanted::Bytes(range) => ReadSpan::new(span.clone(), range, standing, turn),
             Wanted::Block(index, stripes) => ReadSpan::block(span.clone(), index, stripes, standing, turn),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use eggs_client_core::keepalive::{Batch, KEEP_AFTER};
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, Retry, ServiceError, ShardError, ShardId, pb};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
@@ -39,12 +40,23 @@ impl Unpublished {
         shard: ShardId,
         ops: Vec<write_op::Op>,
     ) -> Result<(Vec<pb::WriteResult>, Unpublished)> {
+        let sender = Arc::clone(shared);
+        Unpublished::begun_by(shared, shard, Box::pin(async move { sender.shard_write(shard, ops).await }))
+            .await
+    }
+
+    /// The same for any write that begins files.
+    pub async fn begun_by(
+        shared: &Arc<Shared>,
+        shard: ShardId,
+        write: BoxFuture<'static, Result<Vec<pb::WriteResult>>>,
+    ) -> Result<(Vec<pb::WriteResult>, Unpublished)> {
         let (shared, runtime) = (shared.clone(), Handle::current());
         let mut begun = Unpublished { shared, shard, files: BTreeMap::new(), left: false, runtime };
         let tasks = begun.shared.tasks.clone();
         let asking = tasks.spawn(async move {
             let asked = begun.shared.elapsed();
-            let results = begun.shared.shard_write(shard, ops).await?;
+            let results = write.await?;
             for result in &results {
                 if let Some(write_result::Result::Eden(reply)) = &result.result {
                     begun.files.insert(InodeId(reply.file), reply.cookie);

@@ -36,13 +36,13 @@ const TRY_MAX: Duration = Duration::from_secs(15);
 const REGISTRY_TRY_MAX: Duration = Duration::from_secs(3);
 /// Disks come back within the time after which they count as stale; a full cluster does not. So a writer waits
 /// for that time, while the janitor continues with other repairs.
-const NO_SPACE_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const NO_SPACE_PATIENCE: Duration = Duration::from_secs(5);
 /// When the last host of an earlier version has been upgraded, or a cluster is new, shards do what is new within seconds.
 pub(crate) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Session and sequence of a write; zeros in reads.
 type Ids = (SessionId, u64);
-const READ: Ids = (SessionId(0), 0);
+pub(super) const READ: Ids = (SessionId(0), 0);
 
 /// Whether an operation that was refused may succeed later.
 fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Patience) -> bool {
@@ -82,7 +82,7 @@ impl Shared {
         shard: ShardId,
         request: R,
     ) -> Result<Result<R::Reply, pb::Error>> {
-        match self.shard_call(shard, request.op(), READ, self.patience()).await? {
+        match self.read_held(shard, request.op()).await? {
             Ok(result) => R::reply(result).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
         }
@@ -164,27 +164,40 @@ impl Shared {
         Ok(results)
     }
 
-    pub(super) async fn send_write(
+    /// Sends a write past all holds of this client. Without `patience`, it is repeated until there is an answer.
+    pub fn send_as_is(
         self: &Arc<Self>,
         shard: ShardId,
-        ops: Vec<write_op::Op>,
-        patience: Patience,
-    ) -> Result<Vec<pb::WriteResult>> {
-        let count = ops.len();
-        let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
-        let op = shard_request::Op::Write(pb::Write { ops });
-        match self.in_lane(|ids| self.shard_call(shard, op, ids, patience)).await? {
-            Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
-            Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
-            // The whole request was refused: so was each of its operations.
-            Err(error) => {
-                let refused = pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
-                Ok(vec![refused; count])
+        write: pb::Write,
+        patience: Option<Patience>,
+    ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
+        let (count, op) = (write.ops.len(), shard_request::Op::Write(write));
+        let send = move |ids| async move {
+            if let Some(patience) = patience {
+                return self.shard_call(shard, op, ids, patience).await;
             }
-        }
+            loop {
+                match self.shard_call(shard, op.clone(), ids, self.patience()).await {
+                    Err(error) if error.is_unreachable() => {}
+                    answer => return answer,
+                }
+            }
+        };
+        Box::pin(async move {
+            match self.in_lane(send).await? {
+                Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
+                Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
+                // The whole request was refused: so was each of its operations.
+                Err(error) => {
+                    let refused =
+                        pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
+                    Ok(vec![refused; count])
+                }
+            }
+        })
     }
 
-    fn shard_call<'a>(
+    pub(super) fn shard_call<'a>(
         self: &'a Arc<Self>,
         shard: ShardId,
         op: shard_request::Op,
@@ -214,9 +227,17 @@ impl Shared {
         peer: Peer,
         request: pb::ShardRequest,
     ) -> Outcome<Result<Result<shard_reply::Result, pb::Error>>> {
-        let client = ShardServiceClient::new(peer.meta);
-        let mut client = client.max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
-        let reply = match within(TRY_MAX, client.call(request)).await {
+        let call = async move {
+            if request.op.as_ref().is_some_and(shard_request::Op::is_short)
+                && let Some(reply) = peer.shard_calls.call(&request).await?
+            {
+                return Ok(tonic::Response::new(reply));
+            }
+            let mut client =
+                ShardServiceClient::new(peer.meta).max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
+            Box::pin(client.call(request)).await
+        };
+        let reply = match within(TRY_MAX, call).await {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };
@@ -237,7 +258,9 @@ impl Shared {
         request: R,
         placing: pb::Placing,
     ) -> Result<Result<R::Reply, pb::Error>> {
-        match self.in_lane(|ids| self.crossdir_call(request.op(), ids, placing)).await? {
+        let op = request.op();
+        self.make_way_for(&op).await?;
+        match self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await? {
             Ok(result) => R::reply(result).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
         }

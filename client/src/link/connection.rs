@@ -1,8 +1,8 @@
 //! What all clones of a client share: channels, the cluster map, the leaders, the clock, and the numbers of writes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -17,13 +17,15 @@ use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
 use eggs_wire_core::leaders::Leaders;
 use parking_lot::{Mutex, RwLock};
+use tokio::runtime::Handle;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::error::Result;
+use crate::link::holding::Holding;
 use crate::link::login::Login;
 use crate::link::map::Map;
 use crate::link::passes::Passes;
-use crate::link::peer::{Peer, connect};
+use crate::link::peer::{Peer, Runtimes, connect};
 use crate::link::placings::Placings;
 use crate::metrics::Counters;
 use crate::types::Options;
@@ -77,6 +79,9 @@ pub(crate) struct Shared {
     pub tasks: TaskTracker,
     pub counters: Counters,
     pub placings: Mutex<Placings>,
+    pub runtimes: OnceLock<Runtimes>,
+    /// Set if this client holds directories, with the task that keeps them.
+    pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
 }
 
 pub(crate) fn wall() -> Time {
@@ -113,6 +118,8 @@ impl Shared {
             tasks: TaskTracker::new(),
             counters: Counters::default(),
             placings: Mutex::default(),
+            runtimes: OnceLock::new(),
+            holding: OnceLock::new(),
         }
     }
 
@@ -187,11 +194,20 @@ impl Shared {
         if let Some(peer) = peers.get(address) {
             return Ok(peer.clone());
         }
-        let peer = connect(address, self.trust.as_ref())?;
+        let peer = connect(address, self.trust.as_ref(), self.runtimes.get())?;
         if peers.len() < PEERS_MAX {
             peers.insert(address.to_owned(), peer.clone());
         }
         Ok(peer)
+    }
+
+    pub fn make_calls_on(&self, calls: Handle) {
+        let runtimes = self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current() });
+        for peer in self.peers.lock().values_mut() {
+            if let Ok(moved) = connect(&peer.dialed, self.trust.as_ref(), Some(runtimes)) {
+                *peer = Peer { address: Arc::clone(&peer.address), bulk: peer.bulk.clone(), ..moved };
+            }
+        }
     }
 
     /// If the whole cluster has one port, as that of `eggsctl up`, then the peer that has sent the map leads there. It is used instead of

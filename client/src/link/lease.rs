@@ -106,7 +106,12 @@ impl Client {
     ) -> BoxFuture<'_, Result<Lease>> {
         let holder = holder[..holder.floor_char_boundary(HOLDER_BYTES_MAX)].to_owned();
         Box::pin(async move {
-            let op = Op::TakeLease(pb::TakeLease { lifetime_ms: lifetime_ms(lifetime)?, holder, lingers });
+            let op = Op::TakeLease(pb::TakeLease {
+                lifetime_ms: lifetime_ms(lifetime)?,
+                holder,
+                lingers,
+                ..Default::default()
+            });
             self.need_leases("lock").await?;
             Lease::take(&self.shared, shard, lifetime, op).await
         })

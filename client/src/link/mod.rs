@@ -5,6 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod ask;
 pub(crate) mod call;
 pub(crate) mod connection;
+pub(crate) mod holding;
 pub(crate) mod hops;
 pub(crate) mod lease;
 pub(crate) mod login;

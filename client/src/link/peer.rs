@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_wire::{Channel, Purpose, Trust};
+use eggs_wire::{Calls, Channel, Purpose, Trust};
+use tokio::runtime::Handle;
 
 use crate::error::{ClientError, Result};
 
@@ -23,14 +24,31 @@ const BLOCKS: Purpose = Purpose { ping: [Duration::from_secs(1), Duration::from_
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
     pub address: Arc<str>,
+    /// Where the connections go. It differs from `address` if the port is forwarded.
+    pub dialed: Arc<str>,
     pub meta: Channel,
     pub bulk: Channel,
+    /// Streams of short calls, over `meta`.
+    pub shard_calls: Calls,
+    pub block_calls: Calls,
 }
 
-pub(crate) fn connect(address: &str, trust: Option<&Trust>) -> Result<Peer> {
+/// Where the tasks of the two connections run.
+#[derive(Debug)]
+pub(crate) struct Runtimes {
+    pub calls: Handle,
+    pub bulk: Handle,
+}
+
+pub(crate) fn connect(address: &str, trust: Option<&Trust>, runtimes: Option<&Runtimes>) -> Result<Peer> {
     let channel = |purpose: &Purpose, trust: Option<&Trust>| {
         eggs_wire::connect(address, purpose, trust).map_err(|error| ClientError::Invalid(error.to_string()))
     };
+    let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
-    Ok(Peer { address: address.into(), meta: channel(&CALLS, trust)?, bulk })
+    let _on = runtimes.map(|runtimes| runtimes.calls.enter());
+    let meta = channel(&CALLS, trust)?;
+    let shard_calls = Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open");
+    let block_calls = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open");
+    Ok(Peer { address: address.into(), dialed: address.into(), meta, bulk, shard_calls, block_calls })
 }

@@ -230,6 +230,7 @@ impl Listing {
         Box::pin(async move {
             let options = &self.options;
             let op = pb::List {
+                token: 0,
                 directory: self.directory.0,
                 dead: options.dead,
                 after_name: self.after_name.clone(),

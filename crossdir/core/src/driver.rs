@@ -661,6 +661,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
             | Wire::Lend(_)
             | Wire::HardLink(_)
             | Wire::Numbers(_)
+            | Wire::Hold(_)
             | Wire::Lease(_)
             | Wire::Lock(_)
             | Wire::Collect(_)

@@ -31,10 +31,12 @@ use eggs_proto::pb::registry_service_server::SERVICE_NAME as REGISTRY;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tower::Service;
 
 use super::bodies::{Answer, of_stranger};
+use super::calls::{CALL_STREAMS_MAX, Terms};
 use super::connections::Guest;
 use super::is_grpc;
 use super::port::Member;
@@ -42,11 +44,14 @@ use crate::BoxFuture;
 use crate::audit;
 use crate::gate::Gate;
 use crate::peer_user::{NoAnswer, is_me, peer_user};
+use crate::secret::Secret;
 
 /// What a closed cluster shows to everybody: whether a service is well, and its metrics.
 const PUBLIC_PAGES: [&str; 2] = ["/healthz", "/metrics"];
 /// With this, the paths of all gRPC services begin.
 const PACKAGE: &str = "eggs.";
+/// With this, the paths of streams of calls end.
+const OPENS_CALLS: &str = "Calls/Open";
 /// Requests of a stranger that one connection can have under way.
 const STRANGER_REQUESTS_MAX: usize = 8;
 const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
@@ -104,6 +109,9 @@ pub(super) struct Connection {
     peer: OnceLock<Peer>,
     /// The last good pass.
     shown: Mutex<Option<Shown>>,
+    /// For streams of calls.
+    places: Arc<Semaphore>,
+    stop: CancellationToken,
 }
 
 #[derive(Debug, Clone)]
@@ -134,6 +142,10 @@ impl hyper::service::Service<Request<Incoming>> for Connection {
         if let Some(refusal) = self.refuse(&mut request) {
             return Box::pin(ready(Ok(refusal.map(|body| Answer { body, guest: None }))));
         }
+        if request.uri().path().ends_with(OPENS_CALLS) {
+            let terms = self.terms(&request);
+            request.extensions_mut().insert(terms);
+        }
         let is_stranger = request.extensions().get::<StrangerPermit>().is_some();
         // Block services bound what they hold themselves (BL-9).
         let guest = (service_of(&request) != BLOCKS).then(|| Arc::clone(&self.guest));
@@ -153,7 +165,30 @@ impl Connection {
     ) -> Connection {
         let permits = Arc::new(Semaphore::new(STRANGER_REQUESTS_MAX));
         let (plain, peer, shown) = (OnceLock::new(), OnceLock::new(), Mutex::default());
-        Connection { router, member, origin, guest, permits, plain, peer, shown }
+        let (places, stop) = (Arc::new(Semaphore::new(CALL_STREAMS_MAX)), CancellationToken::new());
+        Connection { router, member, origin, guest, permits, plain, peer, shown, places, stop }
+    }
+
+    /// Its streams of calls end at `stop`.
+    pub(super) fn until(self, stop: CancellationToken) -> Connection {
+        Connection { stop, ..self }
+    }
+
+    /// Of a stream of calls that was let in.
+    fn terms<B>(&self, request: &Request<B>) -> Terms {
+        let secret = self.member.as_ref().map(|member| member.secret.clone());
+        let is_known = request.extensions().get::<Caller>().is_some();
+        let shown = shown_pass(request.headers()).map(|text| {
+            let last = self.shown.lock();
+            last.as_ref().filter(|shown| *shown.text == *text).map(|shown| shown.pass.clone())
+        });
+        let is_valid = move || {
+            let Some(gate) = secret.as_ref().map(Secret::gate).filter(|gate| gate.is_closed()) else {
+                return true;
+            };
+            is_known && shown.as_ref().is_none_or(|pass| pass.as_ref().is_some_and(|pass| gate.is_good(pass)))
+        };
+        Terms { is_valid: Arc::new(is_valid), stop: self.stop.clone(), places: Arc::clone(&self.places) }
     }
 
     /// Finds out who sends a request, for the service that gets it. The result is the answer to a request that gets no further: its

@@ -1,8 +1,7 @@
 //! What a new connection speaks, and whether it may.
 //!
 //! The first bytes decide: a TLS hello, the magic of [`Streams`], or else HTTP. Inside TLS, the protocol that both ends agreed
-//! on decides in the same way. `eggswire` is reserved for frames; until there are any, the port takes it for HTTP, which it is
-//! not, and refuses it.
+//! on decides in the same way. The protocol name `eggswire` is reserved, and refused.
 //!
 //! Plain text from other hosts is accepted until the cluster is closed. Within a host it always is. Who may ask for what is found out
 //! for each request (`server/caller.rs`).

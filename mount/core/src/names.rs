@@ -18,6 +18,7 @@ mod contested;
 mod dot_eggs;
 mod following;
 mod inherited;
+mod kept;
 mod link;
 mod listing;
 mod locked;
@@ -48,6 +49,7 @@ use crate::request::{
 };
 
 pub use following::OpenVersion;
+use kept::Kept;
 use listing::Listing;
 use locked::Locked;
 pub use locked::{Doubted, Lockable};
@@ -92,6 +94,7 @@ pub struct Names {
     changes: u64,
     changed_names: RecentNames,
     nearby: Nearby,
+    kept: Kept,
     walk: Walk,
     moved: Moved,
     /// The name whose change of attributes the kernel tries once more ([`newest`]).
@@ -148,6 +151,7 @@ impl Names {
             changes: 0,
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
+            kept: Kept::default(),
             walk: Walk::default(),
             moved: Moved::default(),
             refused_change: None,

@@ -31,8 +31,11 @@ impl Mount {
                 self.ask_reader(open, request, responder);
             }
             // Nothing was written, unless the file was cut off.
-            (None, FileRequest::Flush | FileRequest::Sync) => {
-                responder.send(self.writable.check_not_cut_off().map(|()| Reply::Done));
+            (None, request @ (FileRequest::Flush | FileRequest::Sync)) => {
+                match self.writable.check_not_cut_off() {
+                    Ok(()) if request == FileRequest::Sync => self.ask_sync(open.0, responder),
+                    checked => responder.send(checked.map(|()| Reply::Done)),
+                }
             }
             (None, _) => {
                 responder.send(Err(Errno::BADF));
@@ -82,7 +85,10 @@ impl Mount {
                     mount.copy(from, (node, handle), offset).await.map(|copied| Reply::Written(copied as u32))
                 }
                 FileRequest::Flush => file.close(handle, caller).await.map(|()| Reply::Done),
-                FileRequest::Sync => file.sync().await.map(|()| Reply::Done),
+                FileRequest::Sync => match file.sync().await {
+                    Ok(()) => mount.sync_file().await.map(|()| Reply::Done),
+                    Err(errno) => Err(errno),
+                },
                 FileRequest::Seek { offset, to_data } => {
                     // What was written may have holes, but nobody looks for them before it is published.
                     let size = mount.names().size(node);

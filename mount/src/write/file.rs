@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument as _;
 
 use crate::dispatch::Mount;
+use crate::eager;
 use crate::write::shared::{Activity, while_rising};
 use crate::write::sources::{Sources, StoredVersion};
 use crate::write::task::Task;
@@ -136,7 +137,7 @@ impl WritableFile {
         let task = Task::new(mount, file, place, reader, moved.clone());
         // The task outlives the request that opens the file.
         let span = tracing::debug_span!(parent: None, "file", node = file.node.0);
-        shared.tasks.spawn(Box::pin(task.run(received)).instrument(span));
+        eager::spawn((&shared.tasks, &mount.runtime), task.run(received).instrument(span)).detach();
         WritableFile { requests, moved, grace: shared.grace }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, ClientError, Directory, MountWarnings, Policies, UserRole};
+use eggs_client::{Client, ClientError, Directory, Durable, MountWarnings, Policies, UserRole};
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
@@ -47,6 +47,7 @@ pub(crate) struct Shared {
     pub recent: RecentChunks,
     pub rules: Rules,
     pub locks: LockTable,
+    pub durable: Durable,
     /// A request fails when nothing has moved for this long.
     pub grace: Duration,
     /// Nothing can be changed through this mount.
@@ -110,6 +111,7 @@ impl Shared {
             recent: RecentChunks::default(),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
             locks: LockTable::new(options, more),
+            durable: more.durable,
             grace: options.grace,
             policies: Mutex::default(),
             started: Instant::now(),

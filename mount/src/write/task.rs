@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use async_task::FallibleTask;
 use bytes::Bytes;
 use eggs_client::{FileReader, MoreAttributes, NewAttributes, file_time};
 use eggs_mount_core::attributes::{Attributes, UNPUBLISHED, Xattrs};
@@ -24,10 +25,9 @@ use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
-use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::contents::Blocked;
@@ -36,6 +36,7 @@ use super::file::{Command, Hidden, NameChange, ReplyTo};
 use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;
 use crate::dispatch::Mount;
+use crate::eager;
 use crate::write::closer::CloseQuery;
 use crate::write::shared::{Activity, Shared};
 use crate::write::sources::{Sources, StoredVersion};
@@ -57,15 +58,15 @@ fn reply<T>(answer: ReplyTo<T>, result: Result<T, Errno>) {
 
 /// A version that is being published.
 struct Publishing {
-    ended: AbortOnDropHandle<UploadOutcome>,
+    ended: FallibleTask<Option<UploadOutcome>>,
     is_stream: bool,
     began_at: Instant,
 }
 
 /// Waits for ever if nothing is being published.
-async fn end_of(publication: &mut Option<Publishing>) -> Result<UploadOutcome, JoinError> {
+async fn end_of(publication: &mut Option<Publishing>) -> Option<UploadOutcome> {
     match publication {
-        Some(publishing) => (&mut publishing.ended).await,
+        Some(publishing) => (&mut publishing.ended).await.flatten(),
         None => std::future::pending().await,
     }
 }
@@ -331,23 +332,22 @@ impl Task {
     fn publish(&mut self, publication: Publication) {
         let is_stream = publication.contents.is_stream();
         let stream = if is_stream { self.stream.take() } else { None };
-        let publishing = Box::pin(self.upload().publish(publication, stream)).in_current_span();
-        let ended = AbortOnDropHandle::new(self.shared.tasks.spawn(publishing));
+        let publishing = self.upload().publish(publication, stream).in_current_span();
+        let ended = eager::spawn((&self.shared.tasks, &Handle::current()), publishing).fallible();
         self.publication = Some(Publishing { ended, is_stream, began_at: Instant::now() });
         self.is_touched = false;
     }
 
-    async fn end_publication(&mut self, ended: Result<UploadOutcome, JoinError>) {
+    async fn end_publication(&mut self, ended: Option<UploadOutcome>) {
         let Some(Publishing { is_stream, began_at, .. }) = self.publication.take() else { return };
-        let UploadOutcome { event, published_at, stream, reader, inherited } =
-            ended.unwrap_or_else(|error| {
-                tracing::error!(%error, "a publication ended early");
-                UploadOutcome::with(if is_stream {
-                    Event::StreamLost(Errno::IO)
-                } else {
-                    Event::Refused(Errno::IO)
-                })
-            });
+        let UploadOutcome { event, published_at, stream, reader, inherited } = ended.unwrap_or_else(|| {
+            tracing::error!("a publication ended early");
+            UploadOutcome::with(if is_stream {
+                Event::StreamLost(Errno::IO)
+            } else {
+                Event::Refused(Errno::IO)
+            })
+        });
         let outcome = match event {
             Event::Published(_) => "published",
             Event::Changed(_) => "conflict",

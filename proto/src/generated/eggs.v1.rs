@@ -57,6 +57,9 @@ pub struct Error {
     /// Of a read of the past that is not kept any more: no earlier instant can be read there.
     #[prost(fixed64, tag = "5")]
     pub oldest: u64,
+    /// Of a shard: another client holds this directory. The leader has asked it to let go.
+    #[prost(fixed64, tag = "150")]
+    pub held: u64,
 }
 /// Attributes of an inode. Absent optional fields do not apply to its type. `mtime`, `atime` and `born_at` are what people set:
 /// signed nanoseconds in two's complement, so that they can be before 1970.
@@ -414,6 +417,17 @@ pub struct OtherName {
     #[prost(fixed64, tag = "3")]
     pub died_at: u64,
 }
+/// A request or its reply, on a stream that carries many calls. Replies come in any order. A server that ends the stream without an error has
+/// not begun the requests that it has not answered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Envelope {
+    /// The reply has that of its request.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The encoded message. A reply without one asks the client to make an ordinary call instead.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub message: ::core::option::Option<::prost::bytes::Bytes>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Steps {
     /// At most STEPS_MAX, of STEPS_BYTES_MAX together. Each needs the cluster secret.
@@ -596,6 +610,9 @@ pub struct Walk {
     /// Another path to resolve with the same request, at the same instant. Its own `second` is ignored.
     #[prost(message, optional, boxed, tag = "21")]
     pub second: ::core::option::Option<::prost::alloc::boxed::Box<Walk>>,
+    /// As in TakeLease: the asker passes its own holds.
+    #[prost(fixed64, tag = "150")]
+    pub token: u64,
 }
 /// As of `exchanged_at`, the name that `transaction` has locked leads to `target`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -724,6 +741,9 @@ pub struct List {
     /// Living map of now: the asker walks a tree. Hosts of 0.2.0 ignore this.
     #[prost(message, optional, tag = "140")]
     pub ahead: ::core::option::Option<ListAhead>,
+    /// As in TakeLease: the asker passes its own holds.
+    #[prost(fixed64, tag = "150")]
+    pub token: u64,
 }
 /// Asks for the directories that a walk enters next: depth first below the page, then `next` with what is below them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1404,6 +1424,9 @@ pub struct TakeLease {
     /// The holder keeps ranges for a while that it does not use any more. So AwaitChange tells it who wants them.
     #[prost(bool, tag = "3")]
     pub lingers: bool,
+    /// Not 0: the lease is for holds. Requests that show this number pass them.
+    #[prost(fixed64, tag = "150")]
+    pub token: u64,
 }
 /// Answers lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1596,12 +1619,20 @@ pub struct AwaitChangeReply {
     /// TRY, which the holder answers with UNLOCK or KEEP:
     #[prost(message, repeated, tag = "4")]
     pub tried: ::prost::alloc::vec::Vec<FileLock>,
+    /// Held directories that others wait for.
+    #[prost(fixed64, repeated, tag = "150")]
+    pub recalled: ::prost::alloc::vec::Vec<u64>,
 }
 /// Independent operations, applied in order, each with its own answer; one log entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Write {
     #[prost(message, repeated, tag = "1")]
     pub ops: ::prost::alloc::vec::Vec<WriteOp>,
+    /// As in TakeLease: the asker passes its own holds.
+    #[prost(fixed64, tag = "150")]
+    pub token: u64,
+    #[prost(message, optional, tag = "151")]
+    pub queue: ::core::option::Option<Queue>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteReply {
@@ -1612,7 +1643,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 90, 91, 92, 93, 94, 95, 96, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1751,6 +1782,14 @@ pub mod write_op {
         #[prost(message, tag = "111")]
         MarkLink(super::MarkLink),
         /// Leases, locks and keys.
+        #[prost(message, tag = "150")]
+        TakeHold(super::TakeHold),
+        #[prost(message, tag = "151")]
+        ReleaseHolds(super::ReleaseHolds),
+        #[prost(message, tag = "152")]
+        RecallHold(super::RecallHold),
+        #[prost(message, tag = "153")]
+        ReserveInodes(super::ReserveInodes),
         #[prost(message, tag = "90")]
         TakeLease(super::TakeLease),
         #[prost(message, tag = "91")]
@@ -1780,7 +1819,7 @@ pub struct WriteResult {
     pub time: u64,
     #[prost(
         oneof = "write_result::Result",
-        tags = "1, 2, 3, 110, 4, 5, 80, 6, 7, 90, 91"
+        tags = "1, 2, 3, 110, 4, 5, 80, 6, 7, 150, 90, 91"
     )]
     pub result: ::core::option::Option<write_result::Result>,
 }
@@ -1806,6 +1845,8 @@ pub mod write_result {
         Collect(super::CollectReply),
         #[prost(message, tag = "7")]
         LocalMkdir(super::LocalMkdirReply),
+        #[prost(message, tag = "150")]
+        Hold(super::HoldReply),
         #[prost(message, tag = "90")]
         Lease(super::LeaseReply),
         #[prost(message, tag = "91")]
@@ -2746,6 +2787,73 @@ pub struct ErasedBlock {
     #[prost(bytes = "bytes", tag = "4")]
     pub proof: ::prost::bytes::Bytes,
 }
+/// While the lease lasts, only requests with its token read or change the present names of the directory. Others get Busy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeHold {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HoldReply {
+    #[prost(message, optional, tag = "1")]
+    pub attributes: ::core::option::Option<Attributes>,
+    /// The first living entries, without attributes.
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<Entry>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHolds {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub directories: ::prost::alloc::vec::Vec<u64>,
+}
+/// Of the leader, when it has refused a request because of a hold.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecallHold {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+}
+/// Ids that the holder gives to new inodes, in rising order. Answers NumbersReply with the first id.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReserveInodes {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    /// An inode id of the wanted type.
+    #[prost(fixed64, tag = "2")]
+    pub like: u64,
+    #[prost(uint32, tag = "3")]
+    pub count: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InodeRange {
+    #[prost(fixed64, tag = "1")]
+    pub next: u64,
+    #[prost(fixed64, tag = "2")]
+    pub end: u64,
+}
+/// The operations of a Write come from the queue of a holder. They are refused once its lease has ended, and so are all after a refusal.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Queue {
+    /// One for each operation.
+    #[prost(message, repeated, tag = "1")]
+    pub ops: ::prost::alloc::vec::Vec<Queued>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Queued {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    /// The time that programs were shown for the change. Attributes get it; the past has the real instant.
+    #[prost(fixed64, tag = "2")]
+    pub shown_at: u64,
+    /// The reserved id of the inode that the operation makes.
+    #[prost(fixed64, tag = "3")]
+    pub inode: u64,
+}
 /// Where new directories go that are made in a directory, as its shard says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3237,6 +3345,308 @@ pub mod shard_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "eggs.v1.ShardService";
     impl<T> tonic::server::NamedService for ShardServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "rpc")]
+pub mod shard_calls_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Short requests of ShardService.Call, over one stream: walks, stats and writes.
+    #[derive(Debug, Clone)]
+    pub struct ShardCallsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ShardCallsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ShardCallsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ShardCallsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ShardCallsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn open(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Envelope>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Envelope>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/eggs.v1.ShardCalls/Open");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("eggs.v1.ShardCalls", "Open"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "rpc")]
+pub mod shard_calls_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ShardCallsServer.
+    #[async_trait]
+    pub trait ShardCalls: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Open method.
+        type OpenStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Envelope, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn open(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Envelope>>,
+        ) -> std::result::Result<tonic::Response<Self::OpenStream>, tonic::Status>;
+    }
+    /// Short requests of ShardService.Call, over one stream: walks, stats and writes.
+    #[derive(Debug)]
+    pub struct ShardCallsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ShardCallsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ShardCallsServer<T>
+    where
+        T: ShardCalls,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/eggs.v1.ShardCalls/Open" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenSvc<T: ShardCalls>(pub Arc<T>);
+                    impl<T: ShardCalls> tonic::server::StreamingService<super::Envelope>
+                    for OpenSvc<T> {
+                        type Response = super::Envelope;
+                        type ResponseStream = T::OpenStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Envelope>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ShardCalls>::open(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ShardCallsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "eggs.v1.ShardCalls";
+    impl<T> tonic::server::NamedService for ShardCallsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -5772,6 +6182,9 @@ pub struct BlockRange {
     pub offset: u32,
     #[prost(uint32, tag = "4")]
     pub length: u32,
+    /// The range lies in a cell of this size, and the asker wants `FetchedRange.rest`. Hosts of 0.2.0 ignore this.
+    #[prost(uint32, tag = "5")]
+    pub cell_size: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchBlocksReply {
@@ -5788,6 +6201,9 @@ pub struct FetchedRange {
     /// CRC-32 of the data.
     #[prost(fixed32, tag = "3")]
     pub crc: u32,
+    /// Unset if the cell does not consist of whole pages.
+    #[prost(message, optional, tag = "4")]
+    pub rest: ::core::option::Option<RestOfCell>,
     #[prost(oneof = "fetched_range::Result", tags = "1, 2")]
     pub result: ::core::option::Option<fetched_range::Result>,
 }
@@ -5800,6 +6216,14 @@ pub mod fetched_range {
         #[prost(bytes, tag = "2")]
         Data(::prost::bytes::Bytes),
     }
+}
+/// CRC-32 of what the cell has before a range and after it. With that of the range, they give the CRC that the metadata has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestOfCell {
+    #[prost(fixed32, tag = "1")]
+    pub before: u32,
+    #[prost(fixed32, tag = "2")]
+    pub after: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckBlocksRequest {
@@ -6643,6 +7067,308 @@ pub mod block_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+#[cfg(feature = "rpc")]
+pub mod block_calls_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Short requests of BlockService.FetchMany, over one stream.
+    #[derive(Debug, Clone)]
+    pub struct BlockCallsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl BlockCallsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> BlockCallsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BlockCallsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BlockCallsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn open(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Envelope>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Envelope>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/eggs.v1.BlockCalls/Open");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("eggs.v1.BlockCalls", "Open"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "rpc")]
+pub mod block_calls_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BlockCallsServer.
+    #[async_trait]
+    pub trait BlockCalls: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Open method.
+        type OpenStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Envelope, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn open(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Envelope>>,
+        ) -> std::result::Result<tonic::Response<Self::OpenStream>, tonic::Status>;
+    }
+    /// Short requests of BlockService.FetchMany, over one stream.
+    #[derive(Debug)]
+    pub struct BlockCallsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BlockCallsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BlockCallsServer<T>
+    where
+        T: BlockCalls,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/eggs.v1.BlockCalls/Open" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenSvc<T: BlockCalls>(pub Arc<T>);
+                    impl<T: BlockCalls> tonic::server::StreamingService<super::Envelope>
+                    for OpenSvc<T> {
+                        type Response = super::Envelope;
+                        type ResponseStream = T::OpenStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Envelope>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BlockCalls>::open(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BlockCallsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "eggs.v1.BlockCalls";
+    impl<T> tonic::server::NamedService for BlockCallsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// One normal entry of a group's log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEntry {
@@ -6686,6 +7412,11 @@ pub struct ChosenOp {
     /// From level 3 on: the leader's map has other disks or failure domains than the shard knows. It takes them in unless `op` is refused.
     #[prost(message, optional, tag = "7")]
     pub domains: ::core::option::Option<DiskDomains>,
+    /// From the Write.
+    #[prost(fixed64, tag = "150")]
+    pub token: u64,
+    #[prost(message, optional, tag = "151")]
+    pub queued: ::core::option::Option<Queued>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrossdirCommand {
@@ -6984,6 +7715,12 @@ pub struct DirectoryRow {
     pub links: u32,
     #[prost(uint32, tag = "111")]
     pub named_links: u32,
+    /// The lease that holds it. The hold is void once that has ended.
+    #[prost(fixed64, tag = "150")]
+    pub held_by: u64,
+    /// When its holder was last asked to let go.
+    #[prost(fixed64, tag = "151")]
+    pub recalled_at: u64,
 }
 /// L
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7275,7 +8012,7 @@ pub struct ShardMetaRow {
     pub domains_hash: u64,
 }
 /// Leases, locks and keys
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseRow {
     #[prost(uint32, tag = "1")]
     pub lifetime_ms: u32,
@@ -7301,6 +8038,15 @@ pub struct LeaseRow {
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "10")]
     pub name: ::prost::bytes::Bytes,
+    /// As in TakeLease.
+    #[prost(fixed64, tag = "150")]
+    pub token: u64,
+    /// As in AwaitChangeReply.
+    #[prost(fixed64, repeated, tag = "151")]
+    pub recalled: ::prost::alloc::vec::Vec<u64>,
+    /// Reserved, and not used yet.
+    #[prost(message, repeated, tag = "152")]
+    pub inodes: ::prost::alloc::vec::Vec<InodeRange>,
 }
 /// The locks of one kind on one file.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -74,7 +74,7 @@ mod tests {
     }
 
     fn write(op: WriteOp) -> Op {
-        Op::Write(pb::Write { ops: vec![pb::WriteOp { op: Some(op) }] })
+        Op::Write(pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() })
     }
 
     /// WI-9: what is refused here is never proposed.

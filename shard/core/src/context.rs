@@ -7,7 +7,7 @@ use eggs_proto::{
 };
 
 use crate::leases::Effect;
-use crate::{level, schema};
+use crate::{holds, level, schema};
 
 /// Why an operation does not come to its end.
 #[derive(Debug)]
@@ -63,6 +63,10 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     /// How many loans this command has ended without being asked to.
     pub loans_ended: usize,
     pub effects: Vec<Effect>,
+    /// By which the sender of this operation passes its holds.
+    pub token: u64,
+    /// Set if the operation comes from the queue of a holder.
+    pub queued: Option<pb::Queued>,
 }
 
 impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
@@ -84,6 +88,8 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             purged: pb::CollectReply::default(),
             loans_ended: 0,
             effects: Vec::new(),
+            token: 0,
+            queued: None,
         })
     }
 
@@ -116,7 +122,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
 
     /// For rows that say when they changed last.
     pub fn changed_at(&self) -> u64 {
-        if self.has_past() { self.time.0 } else { 0 }
+        if self.has_past() { self.shown_at() } else { 0 }
     }
 
     pub fn put(&mut self, key: Vec<u8>, row: &impl Message) -> Result<(), TableError> {
@@ -137,6 +143,9 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
 
     /// The next inode id of a kind. Takes it: call it when nothing can be refused any more.
     pub fn new_inode(&mut self, kind: InodeType) -> Result<InodeId, Stop> {
+        if let Some(reserved) = self.reserved_inode(kind)? {
+            return Ok(reserved);
+        }
         let shard = self.shard;
         let counter = next_inode(self.change_meta(), kind);
         if *counter > InodeId::COUNTER_MAX {
@@ -163,7 +172,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
         Ok(local(self.shard, id)?)
     }
 
-    /// A directory of this shard that is not removed, nor about to be.
+    /// A directory of this shard that is not removed, nor about to be, nor held by another client.
     pub fn directory(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
         self.directory_for(id, TransactionId(0))
     }
@@ -180,7 +189,10 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             Some(row) if row.transaction != 0 && row.transaction != transaction.0 => {
                 Err(ShardError::Locked.with(format_args!("directory {id} is being removed")).into())
             }
-            Some(row) if row.owner != 0 && !id.is_anchor() => Ok((id, row)),
+            Some(row) if row.owner != 0 && !id.is_anchor() => {
+                holds::check(&*self.tx, (id, &row), self.token)?;
+                Ok((id, row))
+            }
             _ => Err(ShardError::NotFound.with(format_args!("directory {id}")).into()),
         }
     }
@@ -205,7 +217,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
 
     /// Writes back a directory whose entries have changed now.
     pub fn touch(&mut self, id: InodeId, mut row: pb::DirectoryRow) -> Result<(), TableError> {
-        (row.mtime, row.mtime_set_at) = (self.time.0, 0);
+        (row.mtime, row.mtime_set_at) = (self.shown_at(), 0);
         row.changed_at = self.changed_at();
         self.call_collector(id, &mut row)?;
         self.put(schema::directory_key(id), &row)

@@ -66,11 +66,11 @@ pub(crate) fn changes<T: Table + ?Sized>(
 }
 
 pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TakeLease) -> Answer {
-    let pb::TakeLease { lifetime_ms, holder, lingers } = op;
+    let pb::TakeLease { lifetime_ms, holder, lingers, token } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
     }
-    context.begin_lease(pb::LeaseRow { lifetime_ms, holder, lingers, ..Default::default() })
+    context.begin_lease(pb::LeaseRow { lifetime_ms, holder, lingers, token, ..Default::default() })
 }
 
 pub(crate) fn renew<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RenewLease) -> Answer {
@@ -98,7 +98,7 @@ pub(crate) fn expire<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &p
     end(context, &pb::EndLease { lease: op.lease })
 }
 
-fn living<T: Table + ?Sized>(view: &T, lease: u64) -> Result<pb::LeaseRow, Stop> {
+pub(crate) fn living<T: Table + ?Sized>(view: &T, lease: u64) -> Result<pb::LeaseRow, Stop> {
     schema::get(view, &schema::lease_key(lease))?.ok_or_else(|| ShardError::LeaseEnded.into())
 }
 

@@ -128,6 +128,9 @@ fn take_leases(op: &mut Op) -> Addition {
         | Op::SetLock(_)
         | Op::PutKey(_)
         | Op::RemoveKey(_) => return Addition::All("locks and keys"),
+        Op::TakeHold(_) | Op::ReleaseHolds(_) | Op::RecallHold(_) | Op::ReserveInodes(_) => {
+            return Addition::All("holds");
+        }
         _ => None,
     })
 }
@@ -197,6 +200,10 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::Unmark(_)
         | Op::ForgetGarbage(_)
         | Op::SetLevel(_)
+        | Op::TakeHold(_)
+        | Op::ReleaseHolds(_)
+        | Op::RecallHold(_)
+        | Op::ReserveInodes(_)
         | Op::TakeLease(_)
         | Op::RenewLease(_)
         | Op::EndLease(_)

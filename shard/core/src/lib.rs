@@ -69,6 +69,8 @@
 //! - **LE-2** Nothing is written under an ended lease: a fenced publication happens before its lock has another holder, or never.
 //! - **LE-3** Conflicting locks never exist together. The numbers of grants and of keys only rise.
 //! - **LE-4** Every lock, and every key with a lifetime, has a lease that lists it. The directory of a key exists. M counts them all.
+//! - **HO-1** Only its holder reads or changes the present names of a held directory.
+//! - **HO-2** An operation from a queue is applied only while its lease lasts, and only if all before it in its command were.
 //! - **LN-4** All names of a file with hard links lead to the same version. Its anchor counts its links, and stays until the last of them
 //!   is purged.
 //!
@@ -84,6 +86,7 @@ mod dead_edges;
 mod eden;
 mod edges;
 mod garbage;
+pub mod holds;
 pub mod leases;
 pub mod level;
 mod links;

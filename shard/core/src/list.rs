@@ -16,8 +16,8 @@ use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 use crate::context::{Stop, local_directory};
 use crate::list_ahead::list_ahead;
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
-use crate::removal;
 use crate::schema::{self, Key, Step};
+use crate::{holds, removal};
 
 /// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries: names that were not
 /// visible, versions of other times.
@@ -53,6 +53,9 @@ pub(crate) fn list<T: Table + ?Sized>(
         }
         return Err(ShardError::NotFound.with(format_args!("directory {directory}")).into());
     };
+    if now {
+        holds::check(view, (directory, &row), op.token)?;
+    }
     if !op.dead && !removal::is_whole(view, directory, &row, Time(op.at))? {
         return Err(not_kept(format_args!("directory {directory}"), Time(row.whole_since)).into());
     }
@@ -66,7 +69,7 @@ pub(crate) fn list<T: Table + ?Sized>(
     } else if now {
         page.living(directory)?;
         if let Some(ahead) = op.ahead.as_ref().filter(|_| !page.reply.more) {
-            page.reply.ahead = list_ahead(shard, view, &page.reply, ahead)?;
+            page.reply.ahead = list_ahead(shard, view, &page.reply, (ahead, op.token))?;
         }
     } else {
         let is_known = removal::is_known(view, directory, &row, Time(op.at))?;

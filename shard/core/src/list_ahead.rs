@@ -18,7 +18,7 @@ pub(crate) fn list_ahead<T: Table + ?Sized>(
     shard: ShardId,
     view: &T,
     page: &pb::ListReply,
-    ahead: &pb::ListAhead,
+    (ahead, token): (&pb::ListAhead, u64),
 ) -> Result<Vec<pb::ListedAhead>, Stop> {
     // The next one is the last.
     let mut left: Vec<u64> = ahead.next.iter().take(DIRECTORIES_MAX).rev().copied().collect();
@@ -26,7 +26,7 @@ pub(crate) fn list_ahead<T: Table + ?Sized>(
     let (mut listed, mut entries, mut bytes) = (Vec::new(), 0, size(page));
     for _ in 0..DIRECTORIES_MAX {
         let Some(directory) = left.pop().filter(|_| entries < ENTRIES_MAX) else { break };
-        let op = pb::List { directory, limit: EACH_MAX, want_attributes: true, ..Default::default() };
+        let op = pb::List { directory, limit: EACH_MAX, want_attributes: true, token, ..Default::default() };
         let page = match list(shard, view, &op) {
             Err(Stop::Refused(_)) => continue,
             page => page?,

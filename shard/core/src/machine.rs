@@ -57,10 +57,14 @@ impl ShardMachine {
         ops: Vec<pb::ChosenOp>,
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
         let mut context = Context::new(self.shard, time, tx)?;
-        let mut results = Vec::with_capacity(ops.len());
-        for (instant, op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
+        let mut results: Vec<pb::WriteResult> = Vec::with_capacity(ops.len());
+        for (instant, mut op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);
             context.purged = pb::CollectReply::default();
+            (context.token, context.queued) = (op.token, op.queued);
+            if op.queued.is_some() && results.last().is_some_and(is_refusal) {
+                op.refused = Some(ShardError::Changed.with("an earlier operation of the queue was refused"));
+            }
             results.push(apply_one(&mut context, op)?);
         }
         Ok((results, context.finish()?))
@@ -75,13 +79,19 @@ fn apply_one<T: Table + ?Sized>(
     let outcome = match (chosen.refused.take(), op) {
         (Some(error), _) => settle(context.time, Err(Stop::Refused(error))),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
-        (None, Some(op)) => dispatch(context, op, &chosen),
+        (None, Some(op)) => match chosen.queued.map(|queued| context.own_lease(queued.lease)) {
+            Some(Err(ended)) => settle(context.time, Err(ended)),
+            _ => dispatch(context, op, &chosen),
+        },
     }?;
-    let is_refused = matches!(outcome.result, Some(pb::write_result::Result::Error(_)));
-    if let Some(domains) = chosen.domains.filter(|_| !is_refused) {
+    if let Some(domains) = chosen.domains.filter(|_| !is_refusal(&outcome)) {
         context.learn_domains(&domains)?;
     }
     Ok(outcome)
+}
+
+fn is_refusal(outcome: &pb::WriteResult) -> bool {
+    matches!(outcome.result, Some(pb::write_result::Result::Error(_)))
 }
 
 fn settle(time: Time, answer: Answer) -> Result<pb::WriteResult, TableError> {
@@ -145,7 +155,7 @@ eggs_proto::shard_writes!(dispatch);
 
 /// Runs a coordinator's step unless it has an outcome already, and remembers the outcome, refusals
 /// included (SH-13): the coordinator decides by the first answer, so a repetition, or a duplicate that
-/// comes late, must never do what the first one refused.
+/// comes late, must never do what the first one refused. A hold is no outcome: the coordinator repeats the step.
 fn once<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     transaction: u64,
@@ -163,8 +173,11 @@ fn once<T: Table + ?Sized>(
         return settle(context.time, Err(error.into()));
     }
     let answer = run(context);
+    let is_held = matches!(&answer, Err(Stop::Refused(error)) if error.held != 0);
     let outcome = settle(context.time, answer)?;
-    context.remember(transaction, step, outcome.clone())?;
+    if !is_held {
+        context.remember(transaction, step, outcome.clone())?;
+    }
     Ok(outcome)
 }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::layout_name;
 use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, ShardId, Time, mac, pb};
@@ -51,8 +51,9 @@ pub fn prepare<T: Table + ?Sized>(
     if write.ops.iter().any(|op| matches!(op.op, Some(Op::SetLevel(_)))) {
         return Err(ShardError::Unauthorized.with("the level of a shard is set by its leader"));
     }
-    let locking =
-        write.ops.iter().filter(|op| matches!(op.op, Some(Op::SetLock(_) | Op::EndLease(_)))).count();
+    let is_long =
+        |op: &&pb::WriteOp| matches!(op.op, Some(Op::SetLock(_) | Op::EndLease(_) | Op::TakeHold(_)));
+    let locking = write.ops.iter().filter(is_long).count();
     if locking > LOCK_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{locking} changes of locks at once")));
     }
@@ -65,9 +66,16 @@ pub fn prepare<T: Table + ?Sized>(
         return Err(ShardError::TooLarge.with(format_args!("{shared} pieces and loans at once")));
     }
     let meta = read_meta(view).map_err(|error| ShardError::Internal.with(error))?;
+    // Replicas of 0.2.0 would ignore the queue.
+    let fits = |queue: &pb::Queue| queue.ops.len() == write.ops.len() && meta.level >= LEVEL_PLACEHOLDERS;
+    if !write.queue.as_ref().is_none_or(fits) {
+        return Err(ShardError::Malformed.with("queue"));
+    }
     let mut preparation = Preparation { shard, view, now, entropy, cluster, level: meta.level };
     let ops = write.ops.into_iter().map(|op| preparation.choose(op)).collect::<Result<Vec<_>, TableError>>();
     let mut ops = ops.map_err(|error| ShardError::Internal.with(error))?;
+    let mut queue = write.queue.unwrap_or_default().ops.into_iter();
+    ops.iter_mut().for_each(|op| (op.token, op.queued) = (write.token, queue.next()));
     // A shard that learned of a disk only after it had blocks there would have to count all its spans again.
     if let Some(placing) = ops.iter_mut().find(|op| !op.block_services.is_empty()) {
         placing.domains = shapes::new_domains(&meta, cluster);
@@ -78,6 +86,7 @@ pub fn prepare<T: Table + ?Sized>(
 fn held_files(op: &pb::WriteOp) -> usize {
     match &op.op {
         Some(Op::HoldFiles(hold)) => hold.files.len(),
+        Some(Op::ReleaseHolds(release)) => release.directories.len(),
         _ => 0,
     }
 }
@@ -144,7 +153,7 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
-            Some(Op::SkipNumbers(_) | Op::CountSpans(_) | Op::ExpireLease(_)) => {
+            Some(Op::SkipNumbers(_) | Op::CountSpans(_) | Op::ExpireLease(_) | Op::RecallHold(_)) => {
                 Err(ShardError::Unauthorized.bare().into())
             }
             _ => Ok(()),

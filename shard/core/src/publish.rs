@@ -28,12 +28,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<pb::FileRow, TableError> {
         let line = self.line(file, replaced)?;
         let identity = if more.identity == 0 { line.identity } else { more.identity };
-        let continued = if identity == line.identity { line.born_at } else { 0 };
+        let continued = Some(line.born_at).filter(|&born_at| identity == line.identity && born_at != 0);
+        let shown_at = self.shown_at();
         Ok(pb::FileRow {
             size,
             created_at,
-            mtime: attributes.mtime.unwrap_or(self.time.0),
-            atime: more.atime.unwrap_or(self.time.0),
+            mtime: attributes.mtime.unwrap_or(shown_at),
+            atime: more.atime.unwrap_or(shown_at),
             mode: permissions(attributes.mode),
             uid: attributes.uid,
             gid: attributes.gid,
@@ -41,7 +42,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             xattrs: more.xattrs,
             identity: if identity == file.0 { 0 } else { identity },
             changed_at: self.changed_at(),
-            born_at: more.born_at.unwrap_or(continued),
+            born_at: more.born_at.or(continued).or(self.queued.map(|_| shown_at)).unwrap_or(0),
             anchor: line.anchor,
             ..Default::default()
         })

@@ -38,7 +38,14 @@ mod tests {
     fn only_what_a_client_adds_is_refused() {
         let passes = |ops: &[&Op], authorized, is_full| {
             let ops = ops.iter().map(|&op| pb::WriteOp { op: Some(op.clone()) }).collect();
-            check_room(ShardId(0), &pb::Write { ops }, authorized, &Cluster::default(), is_full).is_ok()
+            check_room(
+                ShardId(0),
+                &pb::Write { ops, ..Default::default() },
+                authorized,
+                &Cluster::default(),
+                is_full,
+            )
+            .is_ok()
         };
         let (adds, removes) = (Op::LocalMkdir(pb::LocalMkdir::default()), Op::Unlink(pb::Unlink::default()));
         assert!(!passes(&[&adds], false, true));

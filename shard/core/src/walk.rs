@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb, policy};
 use crate::cluster::Cluster;
 use crate::context::{Stop, check_name};
 use crate::edges::{Lookup, Seen, quoted, resolve};
-use crate::{past, read, removal, schema, trees};
+use crate::{holds, past, read, removal, schema, trees};
 
 /// Resolves the components, and those of the second walk; `views` gives the state of the shards led here.
 ///
@@ -57,6 +57,8 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         let here = InodeId(reply.inode);
         let seen = match next(view, here, directory.as_ref(), name, walk) {
             Ok(seen) => seen,
+            // Programs of 0.2.0 try again only if the whole request is refused.
+            Err(Stop::Refused(error)) if error.held != 0 => return Ok(Err(error)),
             Err(Stop::Refused(error)) => {
                 reply.stopped = Some(error);
                 break;
@@ -124,6 +126,9 @@ fn next<T: Table + ?Sized>(
     }
     check_name(name)?;
     let at = Time(walk.at);
+    if let Some(row) = row.filter(|_| at.is_unset()) {
+        holds::check(view, (here, row), walk.token)?;
+    }
     let found = if row.is_some() { resolve(view, here, name, at)? } else { Lookup::Nothing };
     let mut edge = match found {
         Lookup::Edge(seen) => Some(seen),

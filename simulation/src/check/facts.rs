@@ -100,8 +100,8 @@ impl Facts {
                 facts.row(shard, &key, value).map_err(|error| format!("shard {shard}: {error}"))?;
             }
         }
-        // The history of names does not know links.
-        if world.cluster.workload == crate::WorkloadKind::Links {
+        // The history of names knows neither links nor queues.
+        if world.cluster.workload.has_own_checks() {
             return Ok(facts);
         }
         facts.put_back_purged(&world.common.history.borrow())?;

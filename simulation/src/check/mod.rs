@@ -57,6 +57,9 @@ pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
     if world.cluster.workload == crate::WorkloadKind::Links {
         return of_links(world);
     }
+    if world.cluster.workload == crate::WorkloadKind::Holds {
+        return of_rows(world, Vec::new());
+    }
     let mut wrong = Vec::new();
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|error| vec![error])?;
@@ -106,6 +109,11 @@ fn of_links(world: &mut World) -> Result<(), Vec<String>> {
         wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
     }
     links::check(world, true, &mut wrong);
+    of_rows(world, wrong)
+}
+
+/// The checks that need no history, and what the clients have found themselves.
+fn of_rows(world: &mut World, mut wrong: Vec<String>) -> Result<(), Vec<String>> {
     let mut facts = Facts::read(world).map_err(|error| vec![error])?;
     facts.files.retain(|file, _| !file.is_link());
     world.report.files = facts.files.len();

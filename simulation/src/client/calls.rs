@@ -467,6 +467,27 @@ impl Calls {
         }
     }
 
+    /// A write with its token and queue. A refusal of the whole request is that of each operation.
+    pub async fn write_as_is(
+        &self,
+        shard: ShardId,
+        write: pb::Write,
+        until: u64,
+    ) -> Result<Vec<pb::WriteResult>, GaveUp> {
+        let (count, lane) = (write.ops.len(), self.port.take_lane());
+        let answer = self.shard(shard, ShardOp::Write(write), (lane.session, lane.sequence), until).await?;
+        self.port.answered(lane);
+        let error = match answer {
+            Ok(ShardAnswer::Write(reply)) => return Ok(reply.results),
+            Ok(_) => ShardError::Internal,
+            Err(error) => error,
+        };
+        Ok(vec![
+            pb::WriteResult { result: Some(pb::write_result::Result::Error(error.into())), time: 0 };
+            count
+        ])
+    }
+
     /// One write, whatever it is answered. A refusal of the whole request has no time.
     pub async fn write_once(
         &self,
@@ -474,7 +495,7 @@ impl Calls {
         ops: &[pb::WriteOp],
         until: u64,
     ) -> Result<Vec<pb::WriteResult>, GaveUp> {
-        let write = ShardOp::Write(pb::Write { ops: ops.to_vec() });
+        let write = ShardOp::Write(pb::Write { ops: ops.to_vec(), ..Default::default() });
         let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
         // A write that is given up may still be on its way: its numbers are not used again.
@@ -501,7 +522,7 @@ impl Calls {
         if !self.port.chance(REPEATED) || first.iter().any(eden) {
             return;
         }
-        let write = ShardOp::Write(pb::Write { ops: ops.to_vec() });
+        let write = ShardOp::Write(pb::Write { ops: ops.to_vec(), ..Default::default() });
         let until = self.port.now() + 20 * SECOND;
         match self.shard(shard, write, ids, until).await {
             Ok(Ok(ShardAnswer::Write(reply))) if logged(&reply.results) == logged(first) => {}

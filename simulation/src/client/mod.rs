@@ -12,6 +12,7 @@ mod changing;
 pub(crate) mod collecting;
 mod crossing;
 pub(crate) mod files;
+mod holding;
 pub(crate) mod janitor;
 mod keeping;
 mod leasing;

@@ -129,6 +129,9 @@ impl Workload {
         if self.port().cluster.workload == crate::WorkloadKind::Links {
             return self.one_of_links().await;
         }
+        if self.port().cluster.workload == WorkloadKind::Holds {
+            return self.one_of_holds().await;
+        }
         if super::mounting::is_due(self) {
             return super::mounting::run(self.clone()).await;
         }

@@ -289,7 +289,8 @@ impl Coordinator {
                     if self.cluster.bug == Some(Bug::UndeleteShares) {
                         as_it_is(&mut op);
                     }
-                    let write = pb::shard_request::Op::Write(pb::Write { ops: vec![op] });
+                    let write =
+                        pb::shard_request::Op::Write(pb::Write { ops: vec![op], ..Default::default() });
                     self.ask(kernel, shard, write, Asked::Write(tag));
                 }
                 Output::SendStat { inode, tag } => {

@@ -177,6 +177,7 @@ impl ShardStore {
             }
             eggs_shard_core::sign_garbage(garbage, &self.services);
         }
+        self.recall(kernel, &result);
         let time = self.store.clock.now(self.me.wall(kernel));
         let reply = pb::ShardReply { header: reply_header(time), result: Some(result) };
         self.me.reply(kernel, waiter.from, waiter.tag, Rpc::Shard, vec![encode(&reply)]);

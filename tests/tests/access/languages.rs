@@ -43,7 +43,7 @@ fn a_program_needs_its_login_and_one_header() {
 
         // It only reads.
         let op = Some(write_op::Op::Unlink(pb::Unlink::default()));
-        let write = pb::Write { ops: vec![pb::WriteOp { op }] };
+        let write = pb::Write { ops: vec![pb::WriteOp { op }], ..Default::default() };
         let refused = program.shard(shard_request::Op::Write(write)).await.expect("an answer");
         let shard_reply::Result::Error(error) = refused else { panic!("{refused:?}") };
         assert_eq!(error.code, ShardError::Unauthorized.code(), "{error:?}");

@@ -31,7 +31,7 @@ const TABLE: [(Role, [&[u32]; 4]); 4] = [
             &[15],
             &[
                 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 31, 40, 60, 61, 62, 63, 71, 81, 90, 91, 92, 94, 95,
-                96, 110, 111,
+                96, 110, 111, 150, 151, 153,
             ],
         ],
     ),
@@ -94,7 +94,7 @@ async fn allowed(caller: &Plain, role: Role) -> [Vec<u32>; 4] {
             note(0, is_let_in(role, caller.shard(op).await, unauthorized, shard_error));
         }
         if let Some(op) = with_operation::<pb::WriteOp>(number).op {
-            let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }] };
+            let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() };
             let answer = caller.shard(shard_request::Op::Write(write)).await;
             note(3, is_let_in(role, answer, unauthorized, shard_error));
         }
@@ -243,7 +243,10 @@ fn the_log_names_what_was_refused() {
         let answer = anybody.in_role(&up, Role::Reader).crossdir(crossdir_request::Op::Mkdir(mkdir)).await;
         assert!(matches!(answer, Ok(crossdir_reply::Result::Error(_))), "{answer:?}");
         let purge = pb::Purge { directory: root.0, name: "old\none".into(), ..Default::default() };
-        let write = pb::Write { ops: vec![pb::WriteOp { op: Some(write_op::Op::Purge(purge)) }] };
+        let write = pb::Write {
+            ops: vec![pb::WriteOp { op: Some(write_op::Op::Purge(purge)) }],
+            ..Default::default()
+        };
         let answer = anybody.in_role(&up, Role::Writer).shard(shard_request::Op::Write(write)).await;
         assert!(matches!(answer, Ok(shard_reply::Result::Error(_))), "{answer:?}");
     });

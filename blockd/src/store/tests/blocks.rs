@@ -267,3 +267,28 @@ fn many_writers_do_not_disturb_each_other() {
     assert_eq!(listed(&store), left);
     assert_eq!(store.totals().used_bytes, totals.used_bytes);
 }
+
+#[test]
+fn part_of_a_cell_comes_with_the_crcs_of_the_rest() {
+    const CELL: usize = 5 * 4096;
+    let (_folder, store) = disk();
+    let (id, bytes) = (block(1 << 40 | 9), contents(1, 3 * CELL + 100));
+    write(&store, id, &bytes).unwrap();
+    let stored = store.read(id).unwrap();
+    let read = |offset: usize, length: usize, cell: usize| {
+        stored.read_in_cell(offset as u32, length as u32, cell as u32).unwrap()
+    };
+    for cell in [0, 2 * CELL] {
+        for (from, to) in [(0, 1), (0, CELL), (4096, 8192), (4095, 4097), (9000, 17_000), (CELL - 1, CELL)] {
+            let (data, rest) = read(cell + from, to - from, CELL).unwrap();
+            assert_eq!(data, bytes[cell + from..cell + to]);
+            assert_eq!(rest.before, crc32fast::hash(&bytes[cell..cell + from]));
+            assert_eq!(rest.after, crc32fast::hash(&bytes[cell + to..cell + CELL]));
+        }
+    }
+    for (offset, length, cell) in
+        [(0, 1, 0), (0, 1, 5000), (CELL - 1, 2, CELL), (3 * CELL, 1, CELL), (0, 0, CELL)]
+    {
+        assert!(read(offset, length, cell).is_none(), "{length} at {offset} in cells of {cell}");
+    }
+}

@@ -285,3 +285,33 @@ fn a_slow_service_is_read_around_unless_there_is_no_way_around() {
     assert_eq!(asked(&[1, 2, 3]), [0], "one slow cell, not four of which one is slow");
     assert_eq!(asked(&[2]), [0]);
 }
+
+/// CL-34.
+#[test]
+fn parts_of_cells_are_the_range_and_are_checked() {
+    for (data, parity) in [(4, 2), (1, 2)] {
+        let disk = disk(100_000, data, parity, 8192);
+        let cell = disk.layout().cell_size() as u32;
+        let plan = |range, standing| CellPart::plan(&disk.span, range, |_| standing, 7);
+        for range in [0..1, 5000..5010, cell - 3..cell + 3, 5 * cell..5 * cell + cell / 2, 99_999..100_000] {
+            let mut read: Vec<u8> = Vec::new();
+            for part in plan(range.clone(), Standing::Good).unwrap() {
+                let (Fetch { offset, length, .. }, mut bytes) =
+                    (part.fetch, disk.fetch(&part.fetch).to_vec());
+                let (first, end) = (offset / cell * cell, offset + length);
+                let crc =
+                    |offset, length| crc32fast::hash(&disk.fetch(&Fetch { offset, length, ..part.fetch }));
+                let rest = eggs_proto::pb::RestOfCell {
+                    before: crc(first, offset - first),
+                    after: crc(end, first + cell - end),
+                };
+                assert!(part.is_right(&bytes, rest) && !part.is_right(&bytes[1..], rest));
+                read.extend(&bytes);
+                bytes[0] ^= 1;
+                assert!(!part.is_right(&bytes, rest));
+            }
+            assert_eq!(read, disk.plain[range.start as usize..range.end as usize]);
+        }
+        assert_eq!([plan(0..cell, Standing::Good), plan(0..1, Standing::Slow)], [None, None]);
+    }
+}

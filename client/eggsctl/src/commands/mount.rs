@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use eggs_client::{Client, ClientError};
+use eggs_client::{Client, ClientError, Durable};
 use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
 use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
@@ -78,6 +78,12 @@ pub struct Mount {
     /// Discard a new file if its writer is killed, instead of keeping the part that was written. Not for databases
     #[arg(long)]
     whole_files: bool,
+    /// When changes of names and small files are durable. With fsync, close does not wait for the cluster, and a crash loses the last moments
+    #[arg(long, value_name = "WHEN", value_enum, default_value = "close")]
+    durable: When,
+    /// Hold no directories. The mount is slower, but other hosts never wait 5 s for a directory when it dies
+    #[arg(long, conflicts_with = "durable")]
+    no_holds: bool,
     /// Where locks of flock and fcntl hold. In a read-only mount, that is always this host
     #[arg(long, value_name = "WHERE", value_enum, default_value = "cluster")]
     locks: Locks,
@@ -107,6 +113,12 @@ pub struct Mount {
 enum Locks {
     Cluster,
     Host,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum When {
+    Close,
+    Fsync,
 }
 
 fn lock_ttl(text: &str) -> Result<Duration, String> {
@@ -234,6 +246,8 @@ impl Mount {
             (self.allow_other, "--allow-other"),
             (self.no_exec, "--no-exec"),
             (self.whole_files, "--whole-files"),
+            (self.no_holds, "--no-holds"),
+            (self.durable == When::Fsync, "--durable=fsync"),
         ];
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;
@@ -360,7 +374,8 @@ impl Mount {
             eggs_daemon::systemd::ready();
         };
         let mut more = MoreOptions::default();
-        more.whole_files = self.whole_files;
+        (more.whole_files, more.no_holds) = (self.whole_files, self.no_holds);
+        more.durable = if self.durable == When::Fsync { Durable::AtSync } else { Durable::AtOnce };
         (more.host_locks, more.lock_lifetime) = (self.locks == Locks::Host, Some(self.lock_ttl));
         let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;
         eggs_daemon::systemd::stopping();

@@ -13,7 +13,8 @@ use super::{FileWriter, published};
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{check_name, done, is_changed};
 use crate::types::{CreateOptions, Death, Published, Replace};
-use crate::{Client, Directory};
+use crate::{Client, Directory, SMALL_FILE_BYTES_MAX};
+use eggs_client_core::holds::Urgency;
 
 /// How long a fresh cluster map is waited for.
 const MAP_PATIENCE: Duration = Duration::from_secs(1);
@@ -76,6 +77,8 @@ impl FileWriter {
             self.send_pieces(&mut || ()).await?;
             let linked = if !self.eden.has_begun() && self.buffer.len() <= self.inline_bytes_max() {
                 self.put(replace, expected).await
+            } else if let Some(queued) = self.queue(replace, expected).await? {
+                Ok(queued)
             } else {
                 self.send_all().await?;
                 self.eden.link(&self.name, replace, expected.0).await
@@ -113,6 +116,30 @@ impl FileWriter {
         self.failed
     }
 
+    /// The whole file as one operation.
+    fn as_one(&self, replace: Replace, expected: InodeId) -> (Crc, write_op::Op) {
+        let (sum, pieces) = self.eden.last_pieces.clone().unzip();
+        let file =
+            self.directory.put_small(self.name.clone(), Bytes::copy_from_slice(&self.buffer), &self.options);
+        let (more, replace) = (self.eden.more.with_name.clone(), replace.to_wire());
+        let (appends, expected) = (self.eden.appends && !expected.is_null(), expected.0);
+        let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected, pieces, appends, ..file });
+        (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
+    }
+
+    /// Leaves a short file to the queue of a held directory, which writes the blocks of many together.
+    async fn queue(&self, replace: Replace, expected: InodeId) -> Result<Option<Published>> {
+        let (shared, eden) = (&self.directory.client.shared, &self.eden);
+        let is_short = !eden.has_begun() && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
+        if !is_short || eden.fence.is_some() || eden.more.afterwards.is_some() || !shared.defers() {
+            return Ok(None);
+        }
+        let ((sum, op), policies) = (self.as_one(replace, expected), self.directory.policies().clone());
+        let queued =
+            shared.queue(self.directory.inode.shard(), &op, Urgency::WithBlocks(policies), shared.patience());
+        queued.await?.map(|result| published(result, sum, &self.what)).transpose()
+    }
+
     async fn send_all(&mut self) -> Result<()> {
         if !self.buffer.is_empty() {
             self.flush().await?;
@@ -125,20 +152,7 @@ impl FileWriter {
 
     /// Makes a small file with one request.
     async fn put(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
-        let (sum, pieces) = self.eden.last_pieces.clone().unzip();
-        let (sum, contents) =
-            (sum.unwrap_or_else(|| Crc::of(&self.buffer)), Bytes::copy_from_slice(&self.buffer));
-        let file = self.directory.put_small(self.name.clone(), contents, &self.options);
-        let (more, replace) = (self.eden.more.with_name.clone(), replace.to_wire());
-        let appends = self.eden.appends && !expected.is_null();
-        let op = write_op::Op::PutSmall(pb::PutSmall {
-            more,
-            replace,
-            expected: expected.0,
-            pieces,
-            appends,
-            ..file
-        });
+        let (sum, op) = self.as_one(replace, expected);
         let may_be_put = std::mem::replace(&mut self.may_be_put, true);
         let result = self
             .directory
@@ -183,10 +197,37 @@ impl Directory {
         name: impl AsRef<[u8]>,
         options: &CreateOptions,
     ) -> Result<Published> {
-        let (name, what) = self.checked(name.as_ref())?;
+        self.make_placeholder(name.as_ref(), options, false).await
+    }
+
+    /// As [`Directory::put_placeholder`]. In a held directory, this does not wait until it is durable.
+    #[doc(hidden)]
+    pub async fn queue_placeholder(
+        &self,
+        name: impl AsRef<[u8]>,
+        options: &CreateOptions,
+    ) -> Result<Published> {
+        self.make_placeholder(name.as_ref(), options, true).await
+    }
+
+    async fn make_placeholder(
+        &self,
+        name: &[u8],
+        options: &CreateOptions,
+        is_deferred: bool,
+    ) -> Result<Published> {
+        let ((name, what), shared) = (self.checked(name)?, &self.client.shared);
         let file = self.put_small(name, Bytes::new(), options);
         let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, ..file });
-        published(self.client.shared.write_one(self.inode, op).await?, Crc::of(&[]), &what)
+        let queued = match is_deferred {
+            true => shared.queue(self.inode.shard(), &op, Urgency::Deferred, shared.patience()).await?,
+            false => None,
+        };
+        let result = match queued {
+            Some(result) => result,
+            None => shared.write_one(self.inode, op).await?,
+        };
+        published(result, Crc::of(&[]), &what)
     }
 
     /// As [`Directory::unlink`], if the name leads to `expected`.

@@ -16,9 +16,6 @@
 //! [`handles`] (what a close means), [`pace`] and `preview` (what is shown before its close), `waiters` (who waits for a version).
 //!
 //! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `mount/core/tests/mount/file.rs` checks them.
-//!
-//! Not here yet: files whose directory this mount holds. Under a hold, a close will be
-//! answered before the publication; that is an answer to [`Event::Flushed`] in [`FileCore::step`] that does not wait.
 
 pub mod draft;
 mod events;

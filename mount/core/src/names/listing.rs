@@ -8,12 +8,14 @@
 //! would take the rest of the former directory for names of the new one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
+use super::kept::{Gathered, KeptEntry, Stamp};
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::View;
 use crate::errno::Errno;
@@ -33,6 +35,28 @@ const ENTRY_PLUS_BYTES: usize = 152;
 const WORD: usize = 8;
 /// For this long after a directory was opened, its names of then are listed if it is being removed. Later they would be too old.
 const AS_OPENED_FOR: Duration = Duration::from_secs(10);
+
+/// What is left of a reply.
+struct Room {
+    bytes: usize,
+    entry_bytes: usize,
+}
+
+impl Room {
+    fn of(wanted: Wanted) -> Room {
+        Room {
+            bytes: wanted.room as usize,
+            entry_bytes: if wanted.plus { ENTRY_PLUS_BYTES } else { ENTRY_BYTES },
+        }
+    }
+
+    fn takes(&mut self, name: &[u8]) -> bool {
+        let bytes = (self.entry_bytes + name.len()).next_multiple_of(WORD);
+        let fits = bytes <= self.bytes;
+        self.bytes = self.bytes.saturating_sub(bytes);
+        fits
+    }
+}
 
 /// What is known of an open directory.
 #[derive(Debug)]
@@ -56,6 +80,9 @@ pub(super) struct Listing {
     remembered: BTreeMap<u64, Bytes>,
     /// For `.eggs/snapshots`: what the names of the page lead to.
     snapshots: BTreeMap<Bytes, Past>,
+    /// All entries, if the directory has not changed since an earlier listing. Otherwise those that were read so far.
+    kept: Option<Arc<[KeptEntry]>>,
+    gathered: Option<Gathered>,
 }
 
 impl Listing {
@@ -72,6 +99,8 @@ impl Listing {
             asked: 0,
             remembered: BTreeMap::new(),
             snapshots: BTreeMap::new(),
+            kept: None,
+            gathered: None,
         }
     }
 
@@ -95,11 +124,18 @@ impl Listing {
 
     /// Whether the directory has no entry from this number on.
     fn ends_before(&self, number: u64) -> bool {
-        self.page.ended && number >= self.first + self.page.entries.len() as u64
+        match &self.kept {
+            Some(kept) => number >= FIRST + kept.len() as u64,
+            None => self.page.ended && number >= self.first + self.page.entries.len() as u64,
+        }
     }
 
     /// The nearest known name before an entry, and the number that follows it.
     fn before(&self, number: u64) -> (Bytes, u64) {
+        let before = number.checked_sub(FIRST + 1).and_then(|at| usize::try_from(at).ok());
+        if let Some(entry) = before.and_then(|at| self.kept.as_ref()?.get(at)) {
+            return (entry.name.clone(), number);
+        }
         let at = number.checked_sub(self.first + 1).and_then(|at| usize::try_from(at).ok());
         if let Some(entry) = at.and_then(|at| self.page.entries.get(at)) {
             return (entry.name.clone(), number);
@@ -120,6 +156,8 @@ impl Listing {
             }
         }
         let ended = page.ended || page.entries.is_empty();
+        self.kept = None;
+        self.gathered = self.gathered.take().and_then(|gathered| gathered.add(first - FIRST, &page.entries));
         (self.page, self.first, self.plus) = (Page { ended, ..page }, first, plus);
     }
 }
@@ -139,6 +177,11 @@ impl Names {
         if wanted.offset == 0 {
             // rewinddir(3) shows what is there now.
             *listing = Listing::new(listing.node, directory, listing.opened_at);
+            if view == View::Now && self.kept.has(directory) {
+                return Ok(Next::Ask(Call::Stat { view, inode: directory }));
+            }
+            let node = self.nodes.get(listing.node).filter(|_| view == View::Now);
+            listing.gathered = node.map(|node| Gathered::new(Stamp::of(&node.attributes)));
         }
         if listing.directory != directory {
             let is_whole = listing.ends_before(wanted.offset);
@@ -151,6 +194,9 @@ impl Names {
             listing.load_special(BTreeMap::new());
         }
         let number = wanted.offset.max(FIRST);
+        if listing.kept.is_some() && (!wanted.plus || listing.ends_before(number)) {
+            return self.list_kept(handle, wanted);
+        }
         if self.now < listing.known_until {
             return self.list_from(handle, number, wanted);
         }
@@ -161,6 +207,49 @@ impl Names {
             return step;
         }
         Ok(Next::Ask(Call::List { view, directory, after, first, plus: wanted.plus }))
+    }
+
+    /// The cluster has said how the directory is now.
+    fn have_stamp(&mut self, handle: HandleId, wanted: Wanted, stamp: Stamp) -> Decision {
+        let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
+        listing.kept = self.kept.get(stamp);
+        if listing.kept.is_some() {
+            return self.list_kept(handle, wanted);
+        }
+        listing.gathered = Some(Gathered::new(stamp));
+        let (directory, after) = (listing.directory, Bytes::new());
+        Ok(Next::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
+    }
+
+    /// The kernel always wants attributes with its first request. That gets only `.` and `..`, so the next one shows what the program needs.
+    fn list_kept(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
+        let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
+        let (mut names, mut room) = (Vec::new(), Room::of(wanted));
+        names.extend(self.dots(listing.node, wanted, &mut room));
+        let skipped = usize::try_from(wanted.offset.saturating_sub(FIRST)).unwrap_or(usize::MAX);
+        let entries = listing.kept.as_deref().filter(|_| !wanted.plus).and_then(|kept| kept.get(skipped..));
+        let numbered = entries.unwrap_or_default().iter().zip(wanted.offset.max(FIRST).saturating_add(1)..);
+        names.extend(numbered.take_while(|(entry, _)| room.takes(&entry.name)).map(|(entry, offset)| {
+            Named {
+                name: entry.name.clone(),
+                node: self.nodes.of_inode(View::Now, entry.inode).unwrap_or(entry.number),
+                kind: entry.inode.kind().unwrap_or(InodeType::File),
+                special_file: entry.inode.special_file(),
+                offset,
+                entry: None,
+            }
+        }));
+        Ok(Next::Reply(Reply::Names(names)))
+    }
+
+    /// `.` and `..`, as far as they are wanted.
+    fn dots(&self, directory: NodeId, wanted: Wanted, room: &mut Room) -> Vec<Named> {
+        let dots = (0..FIRST).zip(DOTS).filter(|(number, name)| *number >= wanted.offset && room.takes(name));
+        let named = |(number, name)| {
+            let (name, node, offset) = (Bytes::from_static(name), self.dot(directory, number), number + 1);
+            Named { name, node, kind: InodeType::Directory, special_file: None, offset, entry: None }
+        };
+        dots.map(named).collect()
     }
 
     /// The directory is being removed, so the page that `call` has asked for is taken from the past. `time`: now, in the cluster.
@@ -208,6 +297,9 @@ impl Names {
         let answer = answer.map_err(stale_if_gone)?;
         let (view, first, plus, page) = match (&question.call, answer) {
             (Call::List { view, first, plus, .. }, Answer::Page(page)) => (view, first, plus, page),
+            (Call::Stat { .. }, Answer::Found(found)) => {
+                return self.have_stamp(handle, wanted, Stamp::of(&found.attributes));
+            }
             (Call::Snapshots, Answer::Snapshots(snapshots)) => {
                 self.listings.get_mut(&handle).ok_or(Errno::BADF)?.load_special(snapshots);
                 return self.list_from(handle, wanted.offset.max(FIRST), wanted);
@@ -220,6 +312,13 @@ impl Names {
             self.walk.have_listed(&page);
         }
         listing.load(*first, page, *plus);
+        // A page that was listed ahead may be older than the stamp.
+        let is_whole = listing.page.ended && *view == View::Now && listing.age.is_zero();
+        if let Some(gathered) =
+            listing.gathered.take_if(|_| is_whole || *view != View::Now).filter(|_| is_whole)
+        {
+            self.kept.keep(gathered);
+        }
         (listing.known_until, listing.asked) = (known_until.saturating_sub(listing.age), question.asked);
         self.list_from(handle, wanted.offset.max(*first), wanted)
     }
@@ -231,27 +330,14 @@ impl Names {
         // Taken out, since entries change the nodes.
         let (page, node, first, asked) =
             (std::mem::take(&mut listing.page), listing.node, listing.first, listing.asked);
-        let entry_bytes = if wanted.plus { ENTRY_PLUS_BYTES } else { ENTRY_BYTES };
-        let mut room = wanted.room as usize;
-        let mut fits = |name: &[u8]| {
-            let bytes = (entry_bytes + name.len()).next_multiple_of(WORD);
-            let fits = bytes <= room;
-            room = room.saturating_sub(bytes);
-            fits
-        };
-        for (number, name) in (0..FIRST).zip(DOTS).filter(|(number, _)| *number >= wanted.offset) {
-            if fits(name) {
-                let (node, offset) = (self.dot(node, number), number + 1);
-                let (name, kind) = (Bytes::from_static(name), InodeType::Directory);
-                names.push(Named { name, node, kind, special_file: None, offset, entry: None });
-            }
-        }
+        let mut room = Room::of(wanted);
+        names.extend(self.dots(node, wanted, &mut room));
         for (listed, offset) in page.entries.iter().zip(first + 1..).skip(at) {
             // An inode that is gone since has nothing to show.
             if wanted.plus && listed.found.is_none() {
                 continue;
             }
-            if !fits(&listed.name) {
+            if !room.takes(&listed.name) {
                 break;
             }
             let past = self.listings.get(&handle).and_then(|listing| listing.snapshots.get(&listed.name));

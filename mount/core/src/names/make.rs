@@ -132,6 +132,7 @@ impl Names {
     pub(super) fn has_changed(&mut self, directory: NodeId, place: &NameInDir, at: Option<Time>) {
         self.changes += 1;
         self.changed_names.note(self.changes, place.clone());
+        self.kept.forget(place.directory);
         let Some(node) = self.nodes.get_mut(directory) else { return };
         node.changed = self.changes;
         match at {

@@ -83,7 +83,8 @@ pub(crate) fn test<T: Table + ?Sized>(
 
 /// What a lease should know of the files about which it was told after `seen`.
 pub(super) fn news<T: Table + ?Sized>(view: &T, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, Stop> {
-    let mut reply = pb::AwaitChangeReply { version: living(view, lease)?.noticed_at, ..Default::default() };
+    let pb::LeaseRow { noticed_at: version, recalled, .. } = living(view, lease)?;
+    let mut reply = pb::AwaitChangeReply { version, recalled, ..Default::default() };
     if reply.version == seen {
         return Ok(reply);
     }

@@ -27,7 +27,7 @@ pub(crate) fn make<T: Table + ?Sized>(
     more: pb::MoreAttributes,
 ) -> Result<(), TableError> {
     let attributes = attributes.unwrap_or_default();
-    let now = context.time.0;
+    let now = context.shown_at();
     let row = pb::DirectoryRow {
         owner,
         created_at: now,
@@ -38,6 +38,7 @@ pub(crate) fn make<T: Table + ?Sized>(
         gid: attributes.gid,
         xattrs: more.xattrs,
         changed_at: context.changed_at(),
+        held_by: context.queued.map_or(0, |queued| queued.lease),
         ..Default::default()
     };
     context.put(schema::directory_key(directory), &row)

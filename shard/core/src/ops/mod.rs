@@ -56,4 +56,5 @@ pub(crate) mod unlink_edge;
 pub(crate) mod unmark;
 pub(crate) mod visited;
 
+pub(crate) use crate::holds;
 pub(crate) use crate::leases::{self, keys, locks};

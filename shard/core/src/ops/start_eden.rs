@@ -15,7 +15,10 @@ pub(crate) fn apply<T: Table + ?Sized>(
     op: pb::StartEden,
     choices: &pb::ChosenOp,
 ) -> Answer {
-    beside(context, op.directory)?;
+    // A holder stores contents ahead of its queue, which may still have to make the directory.
+    if context.queued.is_none() {
+        beside(context, op.directory)?;
+    }
     if choices.cookie == 0 {
         return Err(ShardError::Internal.with("no cookie was chosen").into());
     }

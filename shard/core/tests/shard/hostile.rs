@@ -470,6 +470,7 @@ fn reads() -> impl Strategy<Value = Read> {
             |(directory, dead, after_name, [after_died_at, at, since, until], limit, prefix)| {
                 let want_attributes = true;
                 Read::List(pb::List {
+                    token: 0,
                     directory,
                     dead,
                     after_name,

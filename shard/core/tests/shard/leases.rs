@@ -28,7 +28,12 @@ fn file(range: LockRange) -> pb::FileLock {
 }
 
 fn take(lingers: bool) -> Op {
-    Op::TakeLease(pb::TakeLease { lifetime_ms: 30_000, holder: "ada".to_owned(), lingers })
+    Op::TakeLease(pb::TakeLease {
+        lifetime_ms: 30_000,
+        holder: "ada".to_owned(),
+        lingers,
+        ..Default::default()
+    })
 }
 
 fn set_lock(lease: u64, sequence: u64, action: LockAction, lock: pb::FileLock) -> Op {

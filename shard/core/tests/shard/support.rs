@@ -106,7 +106,10 @@ impl Shard {
     }
 
     pub fn prepare(&mut self, ops: Vec<Op>, authorized: bool) -> Result<pb::ShardCommand, pb::Error> {
-        let write = pb::Write { ops: ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect() };
+        let write = pb::Write {
+            ops: ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect(),
+            ..Default::default()
+        };
         let random = &mut self.random;
         let mut entropy = || {
             *random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);

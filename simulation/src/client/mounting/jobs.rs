@@ -101,8 +101,12 @@ impl Mount {
 
     async fn take_lease(self: &Rc<Self>, key: Key) -> Result<(), Errno> {
         let (sent, holder) = (self.now(), self.workload.prefix.clone());
-        let op =
-            Op::TakeLease(pb::TakeLease { lifetime_ms: LIFETIME.as_millis() as u32, holder, lingers: true });
+        let op = Op::TakeLease(pb::TakeLease {
+            lifetime_ms: LIFETIME.as_millis() as u32,
+            holder,
+            lingers: true,
+            ..Default::default()
+        });
         let Some(Written::Lease(reply)) = self.write(key, op).await else { return Err(Errno::IO) };
         let tenure = Some(Tenure::new(LIFETIME, sent, Time(reply.ends_at))).into();
         let lease = Rc::new(Lease { id: reply.lease, tenure, sequence: 0.into() });

@@ -8,7 +8,7 @@ use eggs_machine::Table as _;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ShardId, Time, pb};
 use eggs_shard_core::leases::{Effect, Timers, keeps, subject};
-use eggs_shard_core::schema;
+use eggs_shard_core::{holds, schema};
 
 use super::{ShardStore, storage};
 use crate::bug::Bug;
@@ -101,6 +101,19 @@ impl ShardStore {
         }
         self.arm(kernel);
         Ok(())
+    }
+
+    /// Asks the holders of the directories that have kept a request from its answer to let go.
+    pub(super) fn recall(&mut self, kernel: &mut Kernel, answer: &pb::shard_reply::Result) {
+        for directory in holds::wanted(answer) {
+            let Some(command) =
+                self.view(directory.shard()).and_then(|view| holds::recall_of(view, directory))
+            else {
+                continue;
+            };
+            let proposed = self.store.propose(kernel, &self.me, directory.shard().into(), encode(&command));
+            kernel.oracle.failures.extend(proposed.err());
+        }
     }
 
     /// The half of LE-1 that no client can see.

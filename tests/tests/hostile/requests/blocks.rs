@@ -30,6 +30,7 @@ impl Requests {
                     block: this.u64(),
                     offset: this.u32(),
                     length: this.u32(),
+                    ..Default::default()
                 });
                 pb::FetchBlocksRequest { header, ranges }.encode_to_vec()
             }

@@ -86,6 +86,7 @@ impl Requests {
                 lifetime_ms,
                 holder: "é".repeat(name.len()),
                 lingers: true,
+                ..Default::default()
             }),
             1 => WriteOp::RenewLease(pb::RenewLease { lease }),
             2 => WriteOp::EndLease(pb::EndLease { lease }),
@@ -340,6 +341,7 @@ impl Requests {
 
     fn walk(&mut self) -> pb::Walk {
         pb::Walk {
+            token: 0,
             start: self.inode(),
             components: self.many(Self::name),
             at: self.u64(),
@@ -380,6 +382,7 @@ impl Requests {
                 knows_pieces: false,
             }),
             3 => Op::List(pb::List {
+                token: 0,
                 directory: self.inode(),
                 dead: self.rng.random(),
                 after_name: self.name(),
@@ -409,7 +412,7 @@ impl Requests {
                 after_visit: self.u64(),
             }),
             _ if self.rng.random_bool(0.2) => self.lease_read(),
-            _ => Op::Write(pb::Write { ops: self.many(Self::write_op) }),
+            _ => Op::Write(pb::Write { ops: self.many(Self::write_op), ..Default::default() }),
         };
         pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op) }
     }

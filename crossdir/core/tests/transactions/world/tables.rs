@@ -58,7 +58,7 @@ impl Group<ShardMachine> {
     /// Runs one write, at once.
     pub fn write(&mut self, now: u64, op: pb::WriteOp, entropy: &mut dyn FnMut() -> u64) -> pb::WriteResult {
         let now = now.max(self.clock() + 1);
-        let write = pb::Write { ops: vec![op] };
+        let write = pb::Write { ops: vec![op], ..Default::default() };
         let cluster = Cluster::from_map(&pb::ClusterMapReply::default());
         let shard = self.machine.shard;
         let command =

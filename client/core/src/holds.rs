@@ -1,0 +1,414 @@
+//! The holder's side of holds: which requests are answered from memory, and which changes wait in a queue (ADR 0047).
+//!
+//! [`Holds`] stands between a client and the shards, and speaks their messages. So the code above it only sees a faster cluster. For each
+//! request it says one of three things:
+//!
+//! - *Answered*: the names of a held directory are known (`known`), or the result of a change can be foreseen (`foresee`) and the change is
+//!   queued.
+//! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown until it is looked up again (`scope`).
+//! - *Ask again*, because its directory is about to be held.
+//!
+//! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets as [`Job`]s. If the lease ends
+//! or a change is refused, the rest of the queue is applied one by one (`late`).
+
+mod foresee;
+mod holder;
+mod jobs;
+mod known;
+mod late;
+mod scope;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::lease::HOLD_PAUSE;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::{crossdir_request, shard_reply, shard_request};
+use eggs_proto::{InodeId, ShardId, Time, pb};
+
+use self::holder::Holder;
+pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
+use self::scope::Scope;
+
+/// How long others wait for a holder that has died.
+pub const LIFETIME: Duration = Duration::from_secs(5);
+/// A directory is held from this change on, if all came within [`BURST`].
+const CHANGES_BEFORE: u32 = 3;
+const BURST: Duration = Duration::from_secs(1);
+/// Shards on which directories are held at a time.
+const HOLDERS_MAX: usize = 32;
+/// Directories that are remembered as busy or as shared. When there are more, most are old, and all are forgotten.
+const REMEMBERED_MAX: usize = 4096;
+/// Failures that are kept until the shell takes them. Later ones are left out.
+const FAILURES_MAX: usize = 1024;
+
+/// A place in the order of all that a client has queued, asked and learned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Ticket(u64);
+
+/// What was queued up to a ticket, for one shard or for all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Mark {
+    shard: Option<ShardId>,
+    ticket: Ticket,
+}
+
+/// The client's steady clock, which goes on while the host sleeps, and the cluster's time.
+#[derive(Debug, Clone, Copy)]
+pub struct Now {
+    pub steady: Duration,
+    pub time: Time,
+}
+
+type Place = (InodeId, Bytes);
+
+/// A change that a program was told of, and that the cluster has refused.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Failure {
+    pub directory: InodeId,
+    /// Empty for a change of attributes. Then `directory` is the inode.
+    pub name: Bytes,
+    pub error: pb::Error,
+    /// The contents can be undeleted under this name.
+    pub buried_as: Option<Bytes>,
+}
+
+/// What becomes of a read.
+#[derive(Debug)]
+pub enum Read {
+    Answered(Box<shard_reply::Result>),
+    /// Send the request, which may have been changed, when the mark has passed. Then call [`Holds::have_read`].
+    Send(Mark, Ticket),
+}
+
+/// What becomes of a change that may be queued.
+#[derive(Debug)]
+pub enum Change {
+    Answered(Box<pb::WriteResult>),
+    /// It is queued. Wait for [`Holds::outcome`], or call [`Holds::abandon`].
+    Awaited(Ticket),
+    /// Ask again when a job has ended.
+    Later,
+    /// Send it, with [`Holds::pass`].
+    Unforeseen,
+}
+
+/// A write that goes past the queue. Send it when the mark has passed, and then call [`Holds::have_passed`].
+#[derive(Debug)]
+pub struct Pass {
+    pub after: Mark,
+    names: Vec<Place>,
+}
+
+/// When a change may be answered.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Urgency {
+    /// As the client's mode says.
+    Usual,
+    /// Before it is durable, in every mode.
+    Deferred,
+    /// It is a `PutSmall` with contents that need blocks, which are stored by these policies.
+    WithBlocks(pb::Policies),
+}
+
+/// The holds of one client.
+#[derive(Debug)]
+pub struct Holds {
+    /// Changes are answered before they are durable.
+    defers: bool,
+    /// The name of the client, for people.
+    name: String,
+    holders: BTreeMap<ShardId, Holder>,
+    /// How many changes a directory has had, and since when.
+    busy: BTreeMap<InodeId, (u32, Duration)>,
+    books: Books,
+}
+
+/// What all holders of a client share.
+#[derive(Debug, Default)]
+struct Books {
+    token: u64,
+    last: Ticket,
+    /// Names that writes on their way may change. The empty name stands for the attributes of its inode.
+    passing: BTreeMap<Place, u32>,
+    /// Directories that others use, and until when they are left alone.
+    shared: BTreeMap<InodeId, Duration>,
+    /// No directory is taken before this, so programs hear refusals at once.
+    paused_until: Duration,
+    outcomes: BTreeMap<Ticket, pb::WriteResult>,
+    failures: Vec<Failure>,
+    /// The ids of inodes that were made late, by the ids that programs have seen.
+    renumbered: BTreeMap<u64, u64>,
+}
+
+impl Books {
+    fn ticket(&mut self) -> Ticket {
+        self.last.0 += 1;
+        self.last
+    }
+
+    fn passing_in(&self, directory: InodeId) -> impl Iterator<Item = &Bytes> {
+        let from = self.passing.range((directory, Bytes::new())..).map(|(place, _)| place);
+        from.take_while(move |(of, _)| *of == directory).map(|(_, name)| name)
+    }
+
+    fn leave_alone(&mut self, directory: InodeId, now: Duration) {
+        if self.shared.len() >= REMEMBERED_MAX {
+            self.shared.clear();
+        }
+        self.shared.insert(directory, now + HOLD_PAUSE);
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        if self.failures.len() < FAILURES_MAX {
+            self.failures.push(failure);
+        }
+    }
+}
+
+impl Holds {
+    /// `token`: a random number. `defers`: changes are answered before they are durable.
+    pub fn new(name: String, token: u64, defers: bool) -> Holds {
+        let books = Books { token: token.max(1), ..Books::default() };
+        Holds { defers, name, holders: BTreeMap::new(), busy: BTreeMap::new(), books }
+    }
+
+    pub fn defers(&self) -> bool {
+        self.defers
+    }
+
+    /// What walks, listings and writes show, to pass the holds of this client.
+    pub fn token(&self) -> u64 {
+        self.books.token
+    }
+
+    /// Decides about a request that is not a write.
+    pub fn read(&mut self, shard: ShardId, op: &mut shard_request::Op, now: Duration) -> Read {
+        let asked = self.books.ticket();
+        let is_behind = self.holders.values().any(Holder::has_changes);
+        match op {
+            shard_request::Op::Walk(walk) if walk.at == 0 => {
+                walk.token = self.books.token;
+                // Further names may be in any directory, so they are asked for one by one.
+                walk.second = walk.second.take().filter(|_| !is_behind);
+                walk.second.iter_mut().for_each(|second| second.token = self.books.token);
+            }
+            shard_request::Op::List(list) => {
+                list.token = self.books.token;
+                list.ahead = list.ahead.take().filter(|_| !is_behind);
+            }
+            _ => {}
+        }
+        let after = match self.holders.get_mut(&shard).map(|holder| holder.read(op, now)) {
+            Some(Ok(answer)) => return Read::Answered(Box::new(answer)),
+            Some(Err(after)) => after,
+            None => Ticket::default(),
+        };
+        if let shard_request::Op::Walk(walk) = op
+            && walk.at == 0
+            && walk.components.len() > 1
+            && is_behind
+        {
+            walk.components.truncate(1);
+            (walk.want_attributes, walk.want_spans) = (false, false);
+        }
+        Read::Send(self.hurry(Some(shard), after), asked)
+    }
+
+    /// Takes in the reply to a read that was sent, and brings the attributes in it up to date with the queue.
+    pub fn have_read(
+        &mut self,
+        op: &shard_request::Op,
+        asked: Ticket,
+        reply: &mut shard_reply::Result,
+        now: Duration,
+    ) {
+        for holder in self.holders.values_mut() {
+            holder.have_read(op, asked, reply, now, &self.books);
+        }
+    }
+
+    /// Queues a change if its result can be foreseen. A directory that changes often is taken.
+    pub fn change(&mut self, shard: ShardId, op: &Op, urgency: Urgency, now: Now) -> Change {
+        let mut is_taking = false;
+        for directory in scope::worth_holding(op, self.defers).filter(|directory| directory.shard() == shard)
+        {
+            // A change that is not foreseen with its own urgency comes again with the usual one.
+            if urgency == Urgency::Usual {
+                self.take_if_busy(directory, now.steady);
+            }
+            is_taking |= self.holders.get(&shard).is_some_and(|holder| holder.is_taking(directory));
+        }
+        match self.holders.get_mut(&shard) {
+            Some(_) if is_taking && self.defers => Change::Later,
+            Some(holder) => {
+                let defers = self.defers || urgency == Urgency::Deferred;
+                holder.change(op, urgency, defers, now, &mut self.books)
+            }
+            None => Change::Unforeseen,
+        }
+    }
+
+    fn take_if_busy(&mut self, directory: InodeId, now: Duration) {
+        let holder = self.holders.get(&directory.shard());
+        let is_shared = self.books.shared.get(&directory).is_some_and(|&until| now < until);
+        let is_special = directory == InodeId::ROOT || !directory.is_directory() || directory.is_anchor();
+        if is_special
+            || is_shared
+            || now < self.books.paused_until
+            || holder.is_some_and(|it| it.has(directory))
+        {
+            return;
+        }
+        if self.busy.len() >= REMEMBERED_MAX {
+            self.busy.clear();
+        }
+        let (changes, since) = self.busy.entry(directory).or_insert((0, now));
+        if now > *since + BURST {
+            (*changes, *since) = (0, now);
+        }
+        *changes += 1;
+        // With a lease at hand, to take a directory costs no more than to send the change.
+        let is_worth_it = *changes >= CHANGES_BEFORE || (self.defers && holder.is_some());
+        if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
+            let (shard, books) = (directory.shard(), &mut self.books);
+            self.holders
+                .entry(shard)
+                .or_insert_with(|| Holder::new(shard, now, books))
+                .take(directory, now, books);
+        }
+    }
+
+    /// The result of an awaited change, once it is durable or refused.
+    pub fn outcome(&mut self, ticket: Ticket) -> Option<pb::WriteResult> {
+        self.books.outcomes.remove(&ticket)
+    }
+
+    /// The caller of an awaited change has stopped waiting. If it was not sent yet, it will not be.
+    pub fn abandon(&mut self, shard: ShardId, ticket: Ticket) {
+        if self.outcome(ticket).is_none()
+            && let Some(holder) = self.holders.get_mut(&shard)
+        {
+            holder.abandon(ticket);
+        }
+    }
+
+    /// Gives a write the ids of inodes that were made late, so files that were open then can still be saved. Call this before
+    /// [`Holds::change`], and again before the write is sent.
+    pub fn renumber(&self, ops: &mut [Op]) {
+        if !self.books.renumbered.is_empty() {
+            ops.iter_mut().for_each(|op| self.books.renumber(op));
+        }
+    }
+
+    /// Prepares for a write that is not queued.
+    pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Pass {
+        let (mut names, mut after, mut waits_for_all) = (Vec::new(), Ticket::default(), false);
+        for op in ops {
+            let scope = scope::of(op);
+            waits_for_all |= matches!(scope, Scope::Handover | Scope::Unknown);
+            if let Some(holder) = self.holders.get_mut(&shard) {
+                after = after.max(holder.make_way(&scope, now, &mut self.books));
+            }
+            names.extend(scope.into_names());
+        }
+        for place in &names {
+            *self.books.passing.entry(place.clone()).or_default() += 1;
+        }
+        self.forget(&names);
+        Pass { after: if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) }, names }
+    }
+
+    /// `is_answered`: if not, the write may still happen. Then all holds are given up, and later ones do not let it pass.
+    pub fn have_passed(&mut self, Pass { names, .. }: Pass, is_answered: bool) {
+        self.forget(&names);
+        if !is_answered && !names.is_empty() {
+            self.end();
+            self.books.token = self.books.token.checked_add(1).unwrap_or(1);
+        }
+        for place in names {
+            match self.books.passing.get_mut(&place) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.books.passing.remove(&place),
+            }
+        }
+    }
+
+    fn forget(&mut self, names: &[Place]) {
+        let ticket = self.books.ticket();
+        for place in names {
+            if let Some(holder) = self.holders.get_mut(&place.0.shard()) {
+                holder.forget(place, ticket);
+            }
+        }
+    }
+
+    /// Releases the directories that a transaction needs. Send it to the coordinator when the mark has passed.
+    pub fn transact(&mut self, op: &crossdir_request::Op, now: Duration) -> Mark {
+        for directory in scope::of_transaction(op) {
+            if let Some(holder) = self.holders.get_mut(&directory.shard()).filter(|it| it.has(directory)) {
+                holder.release(directory, now, &mut self.books);
+            }
+        }
+        self.sync()
+    }
+
+    /// All that was queued so far (HO-5).
+    pub fn sync(&mut self) -> Mark {
+        self.hurry(None, self.books.last)
+    }
+
+    fn hurry(&mut self, shard: Option<ShardId>, ticket: Ticket) -> Mark {
+        let meant = self.holders.iter_mut().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
+        meant.for_each(|(_, holder)| holder.hurry(ticket));
+        Mark { shard, ticket }
+    }
+
+    /// Whether all up to the mark has left the queues.
+    pub fn has_passed(&self, Mark { shard, ticket }: Mark) -> bool {
+        let mut meant = self.holders.iter().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
+        meant.all(|(_, holder)| holder.has_passed(ticket))
+    }
+
+    /// Sends the queues, and then ends the leases.
+    pub fn end(&mut self) {
+        self.holders.values_mut().for_each(Holder::retire);
+    }
+
+    /// Whether no lease is left.
+    pub fn is_idle(&self) -> bool {
+        self.holders.is_empty()
+    }
+
+    pub fn take_failures(&mut self) -> Vec<Failure> {
+        std::mem::take(&mut self.books.failures)
+    }
+
+    /// The names whose changes were answered, and are still queued.
+    pub fn unsent(&self) -> Vec<(InodeId, Bytes)> {
+        self.holders.values().flat_map(Holder::unsent).collect()
+    }
+
+    /// The jobs to begin now. Call this after every other call that may have made some, and at [`Holds::due_at`].
+    pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
+        self.holders.values_mut().for_each(|holder| holder.skip_late(&mut self.books));
+        self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.books)).collect()
+    }
+
+    pub fn due_at(&self) -> Option<Duration> {
+        self.holders.values().filter_map(Holder::due_at).min()
+    }
+
+    pub fn done(&mut self, id: JobId, done: Done, now: Duration) {
+        let shard = id.shard;
+        let Some(holder) = self.holders.get_mut(&shard) else { return };
+        holder.done(id, done, now, &mut self.books);
+        if holder.is_over() {
+            self.holders.remove(&shard);
+        }
+        if self.holders.is_empty() && self.books.renumbered.len() > REMEMBERED_MAX {
+            self.books.renumbered.clear();
+        }
+    }
+}

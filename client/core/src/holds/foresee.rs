@@ -1,0 +1,253 @@
+//! The result that the shard will give a change, and what the change does to the names and attributes that are known.
+//!
+//! Only plain changes that succeed are foreseen. Everything else is left to the shard, so its rules are not repeated here.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::{InodeId, pb};
+
+use super::Ticket;
+use super::known::{Directory, Inode, Known, Listed, Name};
+
+const PERMISSIONS: u32 = 0o7777;
+
+/// What a new inode is. Each kind has ids of its own, because ids must be used in rising order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Inline,
+    /// It gets its id before it gets its name.
+    WithBlocks,
+    Directory,
+    Symlink,
+}
+
+/// One change that is being foreseen.
+pub(super) struct Foresight<'a> {
+    pub known: &'a mut Known,
+    pub ticket: Ticket,
+    /// In the cluster's time.
+    pub at: u64,
+    pub now: Duration,
+    pub has_blocks: bool,
+    pub placing: pb::Placing,
+    pub new_inode: &'a mut dyn FnMut(Kind) -> Option<InodeId>,
+}
+
+pub(super) struct Foreseen {
+    pub result: Written,
+    /// The inode that the change makes, or else the one that it changes.
+    pub inode: InodeId,
+}
+
+/// A name that leads to something other than a hard link.
+fn plain(name: Name) -> Option<InodeId> {
+    match name {
+        Name::Present { target, .. } if !target.is_link() => Some(target),
+        _ => None,
+    }
+}
+
+impl Foresight<'_> {
+    /// `None`: nothing has changed. The operation may get a condition, for when it is applied late.
+    pub fn of(&mut self, op: &mut Op) -> Option<Foreseen> {
+        match op {
+            Op::PutSmall(op) => self.put(op),
+            Op::LocalMkdir(op) => self.mkdir(op),
+            Op::Unlink(op) => self.unlink(op),
+            Op::LocalRmdir(op) => self.rmdir(op),
+            Op::Rename(op) => {
+                self.rename((op.directory, &op.old_name), (op.directory, &op.new_name), 0, &mut op.replace)
+            }
+            Op::LocalMove(op)
+                if !InodeId(op.target).is_directory() && op.old_directory != op.new_directory =>
+            {
+                let (from, to) = ((op.old_directory, &op.old_name), (op.new_directory, &op.new_name));
+                self.rename(from, to, op.target, &mut op.replace)
+            }
+            Op::SetAttributes(op) => self.set_attributes(op),
+            _ => None,
+        }
+    }
+
+    fn put(&mut self, op: &pb::PutSmall) -> Option<Foreseen> {
+        let (given, more) = (op.attributes.unwrap_or_default(), op.more.clone().unwrap_or_default());
+        let is_plain =
+            op.pieces.is_none() && op.not_after == 0 && op.special_file == 0 && more.xattrs.is_empty();
+        let (kind, fits) = match op.symlink {
+            true => (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0)),
+            false if self.has_blocks => (Kind::WithBlocks, true),
+            false => (Kind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize),
+        };
+        let replaced = match self.known.name(op.directory, &op.name) {
+            _ if !is_plain || !fits => return None,
+            Name::Absent if op.expected == 0 && more.identity == 0 => None,
+            // The next version of a file.
+            name if op.replace() != pb::Replace::Refuse && !op.symlink => {
+                let old = self
+                    .known
+                    .attributes(plain(name).filter(|old| old.is_file() && old.0 == op.expected)?)?;
+                Some((InodeId(old.inode), Some(old).filter(|old| old.identity == more.identity)?.born_at))
+            }
+            _ => return None,
+        };
+        let inode = (self.new_inode)(kind)?;
+        self.make(pb::Attributes {
+            size: op.bytes.len() as u64,
+            crc: Some(crc32fast::hash(&op.bytes)),
+            identity: if replaced.is_some() { more.identity } else { inode.0 },
+            born_at: more.born_at.or(replaced.map(|(_, born_at)| born_at)).unwrap_or(self.at),
+            ..self.new_attributes(inode, given, &more)
+        });
+        self.give(op.directory, &op.name, Some(inode));
+        let replaced = replaced.map(|(old, _)| old);
+        match replaced {
+            // A file that is saved does not change the times of its directory, but a listing must wait for it.
+            Some(old) => {
+                self.change(InodeId(op.directory));
+                self.change(old).attributes = None;
+            }
+            None => self.touch(op.directory),
+        }
+        Some(self.linked(inode, replaced))
+    }
+
+    fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Foreseen> {
+        let ([name], more) = (&op.names[..], op.more.clone().unwrap_or_default()) else { return None };
+        if !more.xattrs.is_empty() || self.known.name(op.parent, name) != Name::Absent {
+            return None;
+        }
+        let inode = (self.new_inode)(Kind::Directory)?;
+        let attributes = self.new_attributes(inode, op.attributes.unwrap_or_default(), &more);
+        self.make(pb::Attributes {
+            parent: Some(op.parent),
+            policies: Some(pb::Policies::default()),
+            ..attributes
+        });
+        self.known.directories.insert(inode, Directory::new(Listed::All, self.ticket));
+        self.give(op.parent, name, Some(inode));
+        self.touch(op.parent);
+        let reply = pb::LocalMkdirReply { inode: inode.0, placing: self.placing.into(), weight: 0 };
+        Some(Foreseen { result: Written::LocalMkdir(reply), inode })
+    }
+
+    fn unlink(&mut self, op: &mut pb::Unlink) -> Option<Foreseen> {
+        let is_meant = |target: &InodeId| !target.is_directory() && [0, target.0].contains(&op.expected);
+        let inode = plain(self.known.name(op.directory, &op.name)).filter(is_meant)?;
+        op.expected = inode.0;
+        Some(self.remove(op.directory, &op.name, inode))
+    }
+
+    fn rmdir(&mut self, op: &pb::LocalRmdir) -> Option<Foreseen> {
+        let inode = plain(self.known.name(op.parent, &op.name)).filter(|target| target.0 == op.target)?;
+        // Its owner differs while it is being moved.
+        self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
+        self.known.directories.get(&inode).filter(|directory| directory.is_empty())?;
+        self.known.directories.remove(&inode);
+        Some(self.remove(op.parent, &op.name, inode))
+    }
+
+    fn remove(&mut self, directory: u64, name: &Bytes, inode: InodeId) -> Foreseen {
+        self.give(directory, name, None);
+        self.touch(directory);
+        self.change(inode).attributes = None;
+        Foreseen { result: Written::Done(pb::Done {}), inode }
+    }
+
+    /// `target`: what the old name must lead to, or 0.
+    fn rename(
+        &mut self,
+        from: (u64, &Bytes),
+        to: (u64, &Bytes),
+        target: u64,
+        replace: &mut i32,
+    ) -> Option<Foreseen> {
+        let inode = plain(self.known.name(from.0, from.1)).filter(|inode| [0, inode.0].contains(&target))?;
+        let may_replace =
+            pb::Replace::try_from(*replace).ok()? != pb::Replace::Refuse && !inode.is_directory();
+        let replaced = match self.known.name(to.0, to.1) {
+            Name::Absent => None,
+            name => Some(plain(name).filter(|old| may_replace && !old.is_directory() && from != to)?),
+        };
+        match replaced {
+            Some(old) => self.change(old).attributes = None,
+            None => *replace = pb::Replace::Refuse.into(),
+        }
+        self.give(from.0, from.1, None);
+        self.give(to.0, to.1, Some(inode));
+        self.touch(from.0);
+        self.touch(to.0);
+        let at = self.at;
+        self.change(inode).attributes.iter_mut().for_each(|attributes| attributes.changed_at = at);
+        Some(self.linked(inode, replaced))
+    }
+
+    fn set_attributes(&mut self, op: &pb::SetAttributes) -> Option<Foreseen> {
+        let conditions = [&op.remove_xattrs, &op.with_xattrs, &op.without_xattrs];
+        let is_plain = op.set_xattrs.is_empty() && conditions.iter().all(|names| names.is_empty());
+        let (inode, at) = (InodeId(op.inode), self.at);
+        self.known.attributes(inode).filter(|_| is_plain)?;
+        let attributes = self.change(inode).attributes.as_mut()?;
+        attributes.mode = op.mode.map_or(attributes.mode, |mode| mode & PERMISSIONS);
+        attributes.uid = op.uid.unwrap_or(attributes.uid);
+        attributes.gid = op.gid.unwrap_or(attributes.gid);
+        attributes.mtime = op.mtime.unwrap_or(attributes.mtime);
+        attributes.atime = op.atime.unwrap_or(attributes.atime);
+        attributes.changed_at = at;
+        Some(Foreseen { result: Written::Done(pb::Done {}), inode })
+    }
+
+    fn new_attributes(
+        &self,
+        inode: InodeId,
+        given: pb::NewAttributes,
+        more: &pb::MoreAttributes,
+    ) -> pb::Attributes {
+        pb::Attributes {
+            inode: inode.0,
+            mtime: given.mtime.unwrap_or(self.at),
+            atime: more.atime.unwrap_or(self.at),
+            mode: given.mode & PERMISSIONS,
+            uid: given.uid,
+            gid: given.gid,
+            created_at: self.at,
+            changed_at: self.at,
+            ..Default::default()
+        }
+    }
+
+    fn linked(&self, inode: InodeId, replaced: Option<InodeId>) -> Foreseen {
+        let reply =
+            pb::LinkReply { inode: inode.0, replaced: replaced.map_or(0, |old| old.0), created_at: self.at };
+        Foreseen { result: Written::Link(reply), inode }
+    }
+
+    fn give(&mut self, directory: u64, name: &Bytes, target: Option<InodeId>) {
+        let now = target.map_or(Name::Absent, |target| Name::Present { target, created_at: self.at });
+        if let Some(directory) = self.known.directories.get_mut(&InodeId(directory)) {
+            directory.names.insert(name.clone(), (now, self.ticket));
+        }
+    }
+
+    fn make(&mut self, attributes: pb::Attributes) {
+        let made = self.ticket;
+        let inode = self.change(InodeId(attributes.inode));
+        (inode.attributes, inode.made) = (Some(attributes), made);
+    }
+
+    fn touch(&mut self, directory: u64) {
+        let at = self.at;
+        if let Some(attributes) = &mut self.change(InodeId(directory)).attributes {
+            (attributes.mtime, attributes.changed_at) = (at, at);
+        }
+    }
+
+    fn change(&mut self, inode: InodeId) -> &mut Inode {
+        let known = self.known.inodes.entry(inode).or_default();
+        (known.changed, known.changed_at) = (self.ticket, self.now);
+        known
+    }
+}

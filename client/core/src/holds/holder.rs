@@ -1,0 +1,366 @@
+//! The lease, the holds and the queue of a client on one shard. `jobs` sends what waits here.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::lease::RESERVED_MAX;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::{shard_reply, shard_request};
+use eggs_proto::{InodeId, InodeType, ShardId, pb};
+
+use super::foresee::{Foreseen, Foresight, Kind};
+use super::jobs::Task;
+use super::known::{Directory, Known, Listed};
+use super::late::{Late, Step};
+use super::scope::{self, Scope};
+use super::{Books, Change, Now, Place, Ticket, Urgency};
+use crate::lease::Tenure;
+
+/// Beyond one of these, changes are answered only when they are durable. They bound what a crash loses.
+const AGE_MAX: Duration = Duration::from_secs(1);
+const BYTES_MAX: usize = 64 << 20;
+const ITEMS_MAX: usize = 8192;
+const KINDS: [Kind; 4] = [Kind::Inline, Kind::WithBlocks, Kind::Directory, Kind::Symlink];
+
+#[derive(Debug)]
+pub(super) enum Phase {
+    Holding,
+    /// Nothing more is answered or queued. The lease ends when the queue is empty.
+    Ending,
+    /// The same, and the queue is applied without the lease.
+    Late(Late),
+    Over,
+}
+
+/// An operation in the queue.
+#[derive(Debug)]
+pub(super) struct Item {
+    pub ticket: Ticket,
+    pub op: Op,
+    pub queued_at: Duration,
+    pub what: What,
+}
+
+#[derive(Debug)]
+pub(super) enum What {
+    Change(Box<Queued>),
+    /// It takes or releases holds.
+    Holds,
+    Reserves(Kind),
+}
+
+/// A change whose result was foreseen.
+#[derive(Debug)]
+pub(super) struct Queued {
+    pub result: pb::WriteResult,
+    /// [`Foreseen::inode`]
+    pub inode: InodeId,
+    pub caller: Caller,
+    /// Its contents still need blocks.
+    pub unstored: Option<pb::Policies>,
+    /// What it was before it got them under the lease.
+    pub stored_from: Option<(pb::PutSmall, pb::Policies)>,
+    /// The empty version that its contents replace.
+    pub placeholder: Option<InodeId>,
+    pub bytes: usize,
+    pub step: Step,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    /// It was told that the change is made.
+    Answered,
+    Waits,
+    Gone,
+}
+
+impl Item {
+    pub fn change(&self) -> Option<&Queued> {
+        if let What::Change(change) = &self.what { Some(change) } else { None }
+    }
+
+    /// Whether a program relies on it. A placeholder has nothing to lose.
+    pub fn is_promised(&self) -> bool {
+        let is_placeholder = matches!(&self.op, Op::PutSmall(op) if op.placeholder);
+        !is_placeholder && self.change().is_some_and(|change| change.caller == Caller::Answered)
+    }
+
+    /// The name that it makes or changes.
+    pub fn place(&self) -> Place {
+        let mut names = scope::of(&self.op).into_names();
+        let place = if matches!(self.op, Op::LocalRmdir(_)) { names.into_iter().next() } else { names.pop() };
+        place.unwrap_or((InodeId::NULL, Bytes::new()))
+    }
+}
+
+/// Reserved ids of one kind.
+#[derive(Debug, Default)]
+pub(super) struct Ids {
+    pub ranges: VecDeque<Range<u64>>,
+    pub is_asking: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Holder {
+    pub shard: ShardId,
+    /// Tells its jobs from those of earlier holders.
+    pub began: Ticket,
+    pub token: u64,
+    pub phase: Phase,
+    pub lease: Option<(u64, Tenure)>,
+    /// The version of the last recalls.
+    pub seen: u64,
+    pub running: BTreeSet<Task>,
+    pub known: Known,
+    pub queue: VecDeque<Item>,
+    pub bytes: usize,
+    pub ids: BTreeMap<usize, Ids>,
+    /// Where new directories go, as the shard has said last.
+    pub placing: pb::Placing,
+    /// The last change in the queue, and the last one before something was released. What is not known may depend on the latter.
+    last_change: Ticket,
+    floor: Ticket,
+    /// A request waits for the queue up to here.
+    pub awaited: Ticket,
+    pub used_at: Duration,
+    pub pruned_at: Duration,
+}
+
+impl Holder {
+    pub fn new(shard: ShardId, now: Duration, books: &mut Books) -> Holder {
+        let mut holder = Holder {
+            shard,
+            began: books.ticket(),
+            token: books.token,
+            phase: Phase::Holding,
+            lease: None,
+            seen: 0,
+            running: BTreeSet::new(),
+            known: Known::default(),
+            queue: VecDeque::new(),
+            bytes: 0,
+            ids: BTreeMap::new(),
+            placing: pb::Placing::Stays,
+            last_change: Ticket::default(),
+            floor: Ticket::default(),
+            awaited: Ticket::default(),
+            used_at: now,
+            pruned_at: now,
+        };
+        holder.reserve(now, books);
+        holder
+    }
+
+    /// HO-3.
+    fn is_trusted(&self, now: Duration) -> bool {
+        matches!(self.phase, Phase::Holding) && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
+    }
+
+    pub fn has(&self, directory: InodeId) -> bool {
+        self.known.directories.contains_key(&directory)
+    }
+
+    pub fn is_taking(&self, directory: InodeId) -> bool {
+        self.known.directories.get(&directory).is_some_and(|directory| directory.listed == Listed::Nothing)
+    }
+
+    pub fn has_changes(&self) -> bool {
+        !self.has_passed(self.last_change)
+    }
+
+    pub fn has_passed(&self, ticket: Ticket) -> bool {
+        self.queue.front().is_none_or(|front| front.ticket > ticket)
+    }
+
+    pub fn is_over(&self) -> bool {
+        matches!(self.phase, Phase::Over)
+    }
+
+    pub fn hurry(&mut self, ticket: Ticket) {
+        self.awaited = self.awaited.max(ticket);
+    }
+
+    /// The answer, or the last change that the read must wait for.
+    pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, Ticket> {
+        if !self.is_trusted(now) {
+            return Err(self.last_change);
+        }
+        let seen = |known: &Known| known.seen_by(op).map_or(self.last_change, |seen| seen.max(self.floor));
+        self.known.answer(op).ok_or_else(|| seen(&self.known).min(self.last_change))
+    }
+
+    pub fn have_read(
+        &mut self,
+        op: &shard_request::Op,
+        asked: Ticket,
+        reply: &mut shard_reply::Result,
+        now: Duration,
+        books: &Books,
+    ) {
+        if self.is_trusted(now) {
+            self.known.learn(op, asked, reply, books);
+        }
+    }
+
+    pub fn change(&mut self, op: &Op, urgency: Urgency, defers: bool, now: Now, books: &mut Books) -> Change {
+        let Some((lease, _)) = self.lease.filter(|_| self.is_trusted(now.steady)) else {
+            return Change::Unforeseen;
+        };
+        let unstored = if let Urgency::WithBlocks(policies) = urgency { Some(policies) } else { None };
+        let replaced = if let Op::PutSmall(op) = op { InodeId(op.expected) } else { InodeId::NULL };
+        let is_placeholder = |old: &pb::Attributes| old.size == 0 && old.identity == old.inode;
+        let placeholder = self.known.attributes(replaced).is_some_and(is_placeholder).then_some(replaced);
+        let (mut op, ticket, at, ids) = (op.clone(), books.ticket(), now.time.0.max(lease), &mut self.ids);
+        let mut foresight = Foresight {
+            known: &mut self.known,
+            ticket,
+            at,
+            now: now.steady,
+            has_blocks: unstored.is_some(),
+            placing: self.placing,
+            new_inode: &mut |kind| {
+                let ranges = &mut ids.get_mut(&(kind as usize))?.ranges;
+                ranges.retain(|range| !range.is_empty());
+                ranges.front_mut()?.next().map(InodeId)
+            },
+        };
+        let Some(Foreseen { result, inode }) = foresight.of(&mut op) else { return Change::Unforeseen };
+        let result = pb::WriteResult { result: Some(result), time: at };
+        let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
+        let waits = !defers || is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
+        let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
+        let caller = if waits { Caller::Waits } else { Caller::Answered };
+        let step = if matches!(op, Op::Rename(_)) { Step::Verify } else { Step::Apply };
+        let (placeholder, stored_from) = (placeholder.filter(|_| bytes > 0), None);
+        let change =
+            Queued { result: result.clone(), inode, caller, unstored, stored_from, placeholder, bytes, step };
+        self.queue.push_back(Item {
+            ticket,
+            op,
+            queued_at: now.steady,
+            what: What::Change(Box::new(change)),
+        });
+        (self.bytes, self.last_change, self.used_at) = (self.bytes + bytes, ticket, now.steady);
+        self.reserve(now.steady, books);
+        if !waits {
+            return Change::Answered(Box::new(result));
+        }
+        self.hurry(ticket);
+        Change::Awaited(ticket)
+    }
+
+    /// Asks for more ids when half of a kind are used.
+    fn reserve(&mut self, now: Duration, books: &mut Books) {
+        for kind in KINDS {
+            let ids = self.ids.entry(kind as usize).or_default();
+            let left: u64 = ids.ranges.iter().map(|range| range.end - range.start).sum();
+            if left < u64::from(RESERVED_MAX / 2) && !std::mem::replace(&mut ids.is_asking, true) {
+                let of_type = match kind {
+                    Kind::Inline | Kind::WithBlocks => InodeType::File,
+                    Kind::Directory => InodeType::Directory,
+                    Kind::Symlink => InodeType::Symlink,
+                };
+                let op = pb::ReserveInodes {
+                    lease: 0,
+                    like: InodeId::new(of_type, self.shard, 1).0,
+                    count: RESERVED_MAX,
+                };
+                self.control(Op::ReserveInodes(op), What::Reserves(kind), now, books);
+            }
+        }
+    }
+
+    /// Queues an operation about the lease itself, and sends it at once.
+    fn control(&mut self, op: Op, what: What, now: Duration, books: &mut Books) -> Ticket {
+        let ticket = books.ticket();
+        self.queue.push_back(Item { ticket, op, queued_at: now, what });
+        self.hurry(ticket);
+        ticket
+    }
+
+    pub fn take(&mut self, directory: InodeId, now: Duration, books: &mut Books) {
+        if !matches!(self.phase, Phase::Holding) {
+            return;
+        }
+        let op = Op::TakeHold(pb::TakeHold { lease: 0, directory: directory.0 });
+        let ticket = self.control(op, What::Holds, now, books);
+        self.known.directories.insert(directory, Directory::new(Listed::Nothing, ticket));
+        for name in books.passing_in(directory) {
+            self.known.forget(&(directory, name.clone()), ticket);
+        }
+        self.used_at = now;
+    }
+
+    pub fn release(&mut self, directory: InodeId, now: Duration, books: &mut Books) {
+        if matches!(self.phase, Phase::Holding) {
+            self.drop_directory(directory);
+            let op = Op::ReleaseHolds(pb::ReleaseHolds { lease: 0, directories: vec![directory.0] });
+            self.control(op, What::Holds, now, books);
+        }
+    }
+
+    pub fn drop_directory(&mut self, directory: InodeId) {
+        self.known.release(directory);
+        self.floor = self.last_change;
+    }
+
+    /// Gives up all holds, in order.
+    pub fn retire(&mut self) {
+        if matches!(self.phase, Phase::Holding) {
+            (self.phase, self.known) = (Phase::Ending, Known::default());
+            self.hurry(Ticket(u64::MAX));
+        }
+    }
+
+    /// Gives up all holds, because the queue may not be applied as it was foreseen.
+    pub fn go_late(&mut self) {
+        self.retire();
+        if matches!(self.phase, Phase::Ending) {
+            self.phase = Phase::Late(Late::default());
+        }
+    }
+
+    pub fn abandon(&mut self, ticket: Ticket) {
+        if let Some(What::Change(change)) =
+            self.queue.iter_mut().find(|item| item.ticket == ticket).map(|item| &mut item.what)
+        {
+            change.caller = Caller::Gone;
+            self.go_late();
+        }
+    }
+
+    /// Prepares for a write that is not queued, and returns the last change that it must wait for.
+    pub fn make_way(&mut self, scope: &Scope, now: Duration, books: &mut Books) -> Ticket {
+        match scope {
+            Scope::Nothing => return Ticket::default(),
+            Scope::Beside(directory) if self.has(*directory) => {
+                return self
+                    .known
+                    .inodes
+                    .get(directory)
+                    .map_or(self.floor, |known| known.made.max(self.floor));
+            }
+            Scope::Rules(directory) if self.has(*directory) => self.release(*directory, now, books),
+            Scope::Unknown => self.retire(),
+            _ => {}
+        }
+        self.last_change
+    }
+
+    pub fn forget(&mut self, place: &Place, ticket: Ticket) {
+        self.known.forget(place, ticket);
+    }
+
+    pub fn unsent(&self) -> impl Iterator<Item = Place> {
+        self.queue.iter().filter(|item| item.is_promised()).map(Item::place)
+    }
+
+    /// Takes the first item out of the queue.
+    pub fn pop(&mut self) -> Option<Item> {
+        let item = self.queue.pop_front()?;
+        self.bytes -= item.change().map_or(0, |change| change.bytes);
+        Some(item)
+    }
+}

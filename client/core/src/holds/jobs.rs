@@ -1,0 +1,453 @@
+//! The requests that a holder makes by itself, and what their answers mean.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::lease::HOLD_PAUSE;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::pb::{shard_reply, shard_request};
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
+
+use super::holder::{Caller, Holder, Item, Phase, What};
+use super::known::{FILES_KNOWN_FOR, Listed};
+use super::{Books, LIFETIME, Ticket};
+use crate::lease::Tenure;
+
+/// How long a change that no request waits for gathers others.
+const GATHERS_FOR: Duration = Duration::from_millis(20);
+/// The lease ends when nothing was changed for this long.
+const IDLE_FOR: Duration = Duration::from_secs(2);
+/// Of one write. Few of its operations may take holds, since each lists a directory.
+const BATCH_OPS: usize = 256;
+const BATCH_HOLDS: usize = 8;
+/// Contents that get their blocks together.
+const STORE_BYTES: usize = 8 << 20;
+const PAGE_ENTRIES: u32 = 1024;
+/// With more known names, the holder begins again.
+const NAMES_MAX: usize = 1 << 18;
+const AWAIT_MS: u32 = 4000;
+
+/// A holder runs one job of each kind at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Task {
+    Lease,
+    Recalls,
+    Page,
+    Store,
+    Queue,
+}
+
+/// What a job is for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// To take or renew the lease, which began then.
+    Lease(Duration),
+    End,
+    Recalls,
+    /// With [`super::known::Directory::since`].
+    Page(InodeId, Ticket),
+    Store {
+        tickets: Vec<Ticket>,
+        is_late: bool,
+    },
+    /// The first items of the queue, this many.
+    Batch(usize),
+    /// The first item of the queue.
+    Late,
+}
+
+impl Purpose {
+    fn task(&self) -> Task {
+        match self {
+            Purpose::Lease(_) | Purpose::End => Task::Lease,
+            Purpose::Recalls => Task::Recalls,
+            Purpose::Page(..) => Task::Page,
+            Purpose::Store { .. } => Task::Store,
+            Purpose::Batch(_) | Purpose::Late => Task::Queue,
+        }
+    }
+}
+
+/// Goes back with the end of its job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobId {
+    pub shard: ShardId,
+    holder: Ticket,
+    purpose: Purpose,
+}
+
+#[derive(Debug)]
+pub struct Job {
+    pub id: JobId,
+    pub work: Work,
+}
+
+#[derive(Debug)]
+pub enum Work {
+    /// Ends with [`Done::Written`].
+    Write(pb::Write, Patience),
+    /// Ends with [`Done::Read`].
+    Read(shard_request::Op),
+    /// Ends with [`Done::Stored`].
+    Store(Unstored),
+}
+
+/// How long a write is repeated without an answer, always with the same session and sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Patience {
+    /// For a third of [`LIFETIME`].
+    Short,
+    Usual,
+    /// Programs were told that it is done.
+    Endless,
+}
+
+/// Files to begin and to write the blocks of, without giving them names.
+#[derive(Debug)]
+pub struct Unstored {
+    pub files: Vec<pb::PutSmall>,
+    pub policies: pb::Policies,
+    /// For the write that begins them.
+    pub token: u64,
+    pub queue: Option<pb::Queue>,
+}
+
+#[derive(Debug)]
+pub enum Done {
+    /// One for each operation.
+    Written(Vec<pb::WriteResult>),
+    /// The reply, or a refusal.
+    Read(Box<shard_reply::Result>),
+    /// For each file the operation that gives it its name, or why there is none. `None`: it may work later.
+    Stored(Vec<Result<pb::LinkEden, Option<pb::Error>>>),
+    Unanswered,
+}
+
+impl Done {
+    /// Whether the same job may follow, so that the shell should wait a moment before it reports this.
+    pub fn asks_for_a_pause(&self) -> bool {
+        match self {
+            Done::Written(results) => results.first().is_some_and(is_busy),
+            Done::Read(_) => false,
+            Done::Stored(stored) => matches!(stored[..], [Err(None)]),
+            Done::Unanswered => true,
+        }
+    }
+}
+
+/// Another client holds the directory, or a transaction has locked the name.
+pub(super) fn is_busy(result: &pb::WriteResult) -> bool {
+    let code = refusal(result).and_then(|error| ShardError::from_code(error.code));
+    matches!(code, Some(ShardError::Busy | ShardError::Locked))
+}
+
+pub(super) fn refusal(result: &pb::WriteResult) -> Option<&pb::Error> {
+    if let Some(Written::Error(error)) = &result.result { Some(error) } else { None }
+}
+
+impl Holder {
+    pub(super) fn write(&self, ops: Vec<Op>, queue: Option<pb::Queue>, patience: Patience) -> Work {
+        let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
+        Work::Write(pb::Write { ops, token: self.token, queue }, patience)
+    }
+
+    pub fn jobs(&mut self, name: &str, now: Duration, books: &Books) -> Vec<Job> {
+        self.tidy(now);
+        let mut jobs = Vec::new();
+        for task in [Task::Lease, Task::Store, Task::Queue, Task::Recalls, Task::Page] {
+            let job = match (task, self.lease) {
+                _ if self.running.contains(&task) => None,
+                (Task::Lease, _) => self.keep_lease(name, now),
+                (Task::Store, Some((lease, _))) => self.store(lease, now, books),
+                (Task::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.next_late(books),
+                (Task::Queue, Some((lease, _))) => self.batch(lease, now),
+                (Task::Recalls, Some((lease, _))) if matches!(self.phase, Phase::Holding) => {
+                    let op =
+                        pb::AwaitChange { lease, seen: self.seen, wait_ms: AWAIT_MS, ..Default::default() };
+                    Some((Purpose::Recalls, Work::Read(shard_request::Op::AwaitChange(op))))
+                }
+                (Task::Page, _) => self.page(),
+                _ => None,
+            };
+            if let Some((purpose, work)) = job {
+                self.running.insert(task);
+                jobs.push(Job { id: JobId { shard: self.shard, holder: self.began, purpose }, work });
+            }
+        }
+        jobs
+    }
+
+    /// When [`Holder::jobs`] has something to do next, unless a job ends before. It may be in the past.
+    pub fn due_at(&self) -> Option<Duration> {
+        let is_free = |task| !self.running.contains(&task);
+        let Some((_, tenure)) = self.lease else { return is_free(Task::Lease).then_some(Duration::ZERO) };
+        let send_at =
+            |item: &Item| if self.is_urgent() { Duration::ZERO } else { item.queued_at + GATHERS_FOR };
+        let is_holding = matches!(self.phase, Phase::Holding);
+        let ends = !is_holding && self.queue.is_empty();
+        let renew_at = if ends { Duration::ZERO } else { tenure.renew_at() };
+        let times = [
+            self.queue.front().filter(|item| is_free(Task::Queue) && !is_unstored(item)).map(send_at),
+            is_free(Task::Store).then(|| self.to_store().next().map(send_at)).flatten(),
+            (is_free(Task::Lease) && (ends || !matches!(self.phase, Phase::Late(_)))).then_some(renew_at),
+            is_holding.then_some(self.pruned_at + FILES_KNOWN_FOR / 2),
+            (is_free(Task::Page) && !self.known.wanted_pages.is_empty()).then_some(Duration::ZERO),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    fn is_urgent(&self) -> bool {
+        !self.has_passed(self.awaited) || self.queue.len() >= BATCH_OPS
+    }
+
+    fn is_due(&self, item: &Item, now: Duration) -> bool {
+        self.is_urgent() || now >= item.queued_at + GATHERS_FOR
+    }
+
+    fn tidy(&mut self, now: Duration) {
+        if now >= self.pruned_at + FILES_KNOWN_FOR / 2 {
+            self.pruned_at = now;
+            self.known.prune(self.queue.front().map(|item| item.ticket), now);
+            if (self.queue.is_empty() && now >= self.used_at + IDLE_FOR) || self.known.count() > NAMES_MAX {
+                self.retire();
+            }
+        }
+    }
+
+    fn keep_lease(&self, name: &str, now: Duration) -> Option<(Purpose, Work)> {
+        let (purpose, op) = match (self.lease, &self.phase) {
+            (None, _) => {
+                let (lifetime_ms, holder) = (LIFETIME.as_millis() as u32, name.to_owned());
+                (
+                    Purpose::Lease(now),
+                    Op::TakeLease(pb::TakeLease { lifetime_ms, holder, lingers: false, token: self.token }),
+                )
+            }
+            (Some((lease, _)), Phase::Ending | Phase::Late(_)) if self.queue.is_empty() => {
+                (Purpose::End, Op::EndLease(pb::EndLease { lease }))
+            }
+            (Some((lease, tenure)), Phase::Holding | Phase::Ending) if now >= tenure.renew_at() => {
+                (Purpose::Lease(now), Op::RenewLease(pb::RenewLease { lease }))
+            }
+            _ => return None,
+        };
+        Some((purpose, self.write(vec![op], None, Patience::Short)))
+    }
+
+    fn page(&mut self) -> Option<(Purpose, Work)> {
+        let inode = self.known.wanted_pages.pop_first()?;
+        let directory = self.known.directories.get(&inode)?;
+        let Listed::Until(after_name) = &directory.listed else { return None };
+        let (after_name, token) = (after_name.clone(), self.token);
+        let list =
+            pb::List { directory: inode.0, after_name, limit: PAGE_ENTRIES, token, ..Default::default() };
+        Some((Purpose::Page(inode, directory.since), Work::Read(shard_request::Op::List(list))))
+    }
+
+    /// Contents that need blocks. Without the lease, each waits for its turn, because its directory must exist.
+    fn to_store(&self) -> impl Iterator<Item = &Item> {
+        let ahead = if matches!(self.phase, Phase::Late(_)) { 1 } else { 4 * BATCH_OPS };
+        self.queue.iter().take(ahead).filter(|item| is_unstored(item))
+    }
+
+    /// The next contents that need blocks, as far as they have the same policies.
+    fn store(&self, lease: u64, now: Duration, books: &Books) -> Option<(Purpose, Work)> {
+        let mut unstored = self.to_store().peekable();
+        let policies = unstored.peek().filter(|first| self.is_due(first, now))?.change()?.unstored.clone()?;
+        let (mut tickets, mut files, mut ops, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        for item in unstored.take(BATCH_OPS) {
+            let (Op::PutSmall(file), Some(change)) = (&item.op, item.change()) else { continue };
+            if bytes >= STORE_BYTES || change.unstored.as_ref() != Some(&policies) {
+                break;
+            }
+            bytes += change.bytes;
+            tickets.push(item.ticket);
+            files.push(file.clone());
+            ops.push(pb::Queued { lease, shown_at: change.result.time, inode: change.inode.0 });
+        }
+        let mut queue = Some(pb::Queue { ops });
+        if matches!(self.phase, Phase::Late(_)) {
+            files.iter_mut().for_each(|file| file.directory = books.real(file.directory));
+            queue = None;
+        }
+        Some((
+            Purpose::Store { tickets, is_late: queue.is_none() },
+            Work::Store(Unstored { files, policies, token: self.token, queue }),
+        ))
+    }
+
+    fn batch(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
+        self.queue.front().filter(|first| !is_unstored(first) && self.is_due(first, now))?;
+        let (mut ops, mut queued, mut holds, mut patience) = (Vec::new(), Vec::new(), 0, Patience::Usual);
+        for item in self.queue.iter().take(BATCH_OPS).take_while(|item| !is_unstored(item)) {
+            holds += usize::from(matches!(item.op, Op::TakeHold(_)));
+            if holds > BATCH_HOLDS {
+                break;
+            }
+            let mut op = item.op.clone();
+            let makes = matches!(op, Op::PutSmall(_) | Op::LocalMkdir(_));
+            if let Op::TakeHold(pb::TakeHold { lease: of, .. })
+            | Op::ReleaseHolds(pb::ReleaseHolds { lease: of, .. })
+            | Op::ReserveInodes(pb::ReserveInodes { lease: of, .. }) = &mut op
+            {
+                *of = lease;
+            }
+            let inode = item.change().filter(|_| makes).map_or(0, |change| change.inode.0);
+            ops.push(op);
+            queued.push(pb::Queued {
+                lease,
+                shown_at: item.change().map_or(0, |change| change.result.time),
+                inode,
+            });
+            if item.is_promised() {
+                patience = Patience::Endless;
+            }
+        }
+        Some((Purpose::Batch(ops.len()), self.write(ops, Some(pb::Queue { ops: queued }), patience)))
+    }
+
+    pub fn done(&mut self, id: JobId, done: Done, now: Duration, books: &mut Books) {
+        if id.holder != self.began {
+            return;
+        }
+        self.running.remove(&id.purpose.task());
+        match (id.purpose, done) {
+            (Purpose::End, _) => self.phase = Phase::Over,
+            (Purpose::Lease(sent), done) => self.have_lease(sent, &done, now, books),
+            (Purpose::Recalls, Done::Read(reply)) => self.have_recalls(*reply, now, books),
+            (Purpose::Page(inode, since), Done::Read(reply)) => {
+                let directory =
+                    self.known.directories.get_mut(&inode).filter(|directory| directory.since == since);
+                if let (Some(directory), shard_reply::Result::List(page)) = (directory, *reply) {
+                    directory.add_page(&page.entries, page.more);
+                }
+            }
+            (Purpose::Page(..), _) => {}
+            (Purpose::Store { tickets, is_late }, Done::Stored(stored)) => {
+                self.have_stored((&tickets, is_late), stored, now, books)
+            }
+            (Purpose::Batch(count), Done::Written(results)) if results.len() == count => {
+                self.have_sent(results, now, books);
+            }
+            (Purpose::Late, done) => self.have_late(done, books),
+            // Without recalls, others would wait for ever.
+            (Purpose::Recalls, _) => self.retire(),
+            (Purpose::Store { .. } | Purpose::Batch(_), _) => self.go_late(),
+        }
+        self.skip_late(books);
+    }
+
+    fn have_lease(&mut self, sent: Duration, done: &Done, now: Duration, books: &mut Books) {
+        let result = if let Done::Written(results) = done { results.first() } else { None };
+        match (result.and_then(|result| result.result.as_ref()), &mut self.lease) {
+            (Some(Written::Lease(reply)), Some((_, tenure))) => tenure.renewed(sent, Time(reply.ends_at)),
+            (Some(Written::Lease(reply)), None) => {
+                self.lease = Some((reply.lease, Tenure::new(LIFETIME, sent, Time(reply.ends_at))));
+            }
+            // Nothing was foreseen yet.
+            (_, None) => (self.phase, books.paused_until) = (Phase::Over, now + HOLD_PAUSE),
+            (Some(_), Some(_)) => self.go_late(),
+            (None, Some(_)) => {}
+        }
+    }
+
+    fn have_recalls(&mut self, reply: shard_reply::Result, now: Duration, books: &mut Books) {
+        let shard_reply::Result::AwaitChange(reply) = reply else { return self.retire() };
+        if std::mem::replace(&mut self.seen, reply.version) == reply.version {
+            return;
+        }
+        for directory in reply.recalled.into_iter().map(InodeId) {
+            books.leave_alone(directory, now);
+            self.release(directory, now, books);
+        }
+    }
+
+    fn have_stored(
+        &mut self,
+        (tickets, is_late): (&[Ticket], bool),
+        stored: Vec<Result<pb::LinkEden, Option<pb::Error>>>,
+        now: Duration,
+        books: &mut Books,
+    ) {
+        for (ticket, stored) in tickets.iter().zip(stored) {
+            let Ok(at) = self.queue.binary_search_by_key(ticket, |item| item.ticket) else { continue };
+            match (stored, &mut self.queue[at]) {
+                (Ok(link), Item { op, what: What::Change(change), .. }) => {
+                    let Op::PutSmall(put) = op else { continue };
+                    let (directory, expected, appends) = (put.directory, put.expected, put.appends);
+                    let policies = change.unstored.take().filter(|_| !is_late);
+                    change.stored_from = policies.map(|policies| (std::mem::take(put), policies));
+                    *op = Op::LinkEden(pb::LinkEden { directory, expected, appends, ..link });
+                }
+                (Err(Some(error)), _) if is_late => self.give_up(error, books),
+                _ => {
+                    books.paused_until = now + HOLD_PAUSE;
+                    self.go_late();
+                }
+            }
+        }
+    }
+
+    /// The shard has stopped at the first refusal (HO-2), so what follows that stays in the queue.
+    fn have_sent(&mut self, results: Vec<pb::WriteResult>, now: Duration, books: &mut Books) {
+        for result in results {
+            let is_refused = refusal(&result).is_some();
+            if is_refused && self.queue.front().is_some_and(|item| item.change().is_some()) {
+                books.paused_until = now + HOLD_PAUSE;
+                return self.go_late();
+            }
+            let Some(Item { ticket, op, what, .. }) = self.pop() else { return };
+            match (what, op, result.result) {
+                (What::Change(change), _, written) => {
+                    if let Some(Written::LocalMkdir(made)) = written {
+                        self.placing = made.placing();
+                    }
+                    books
+                        .outcomes
+                        .extend((change.caller == Caller::Waits).then_some((ticket, change.result)));
+                }
+                (What::Reserves(kind), Op::ReserveInodes(op), Some(Written::Numbers(reply))) => {
+                    let ids = self.ids.entry(kind as usize).or_default();
+                    ids.ranges.push_back(reply.first..reply.first.saturating_add(op.count.into()));
+                    ids.is_asking = false;
+                }
+                (_, Op::TakeHold(op), written) => {
+                    self.have_hold((InodeId(op.directory), ticket), written, now, books)
+                }
+                _ if is_refused => self.go_late(),
+                _ => {}
+            }
+            if is_refused {
+                return;
+            }
+        }
+    }
+
+    fn have_hold(
+        &mut self,
+        (inode, asked): (InodeId, Ticket),
+        written: Option<Written>,
+        now: Duration,
+        books: &mut Books,
+    ) {
+        let Some(directory) =
+            self.known.directories.get_mut(&inode).filter(|directory| directory.since == asked)
+        else {
+            return;
+        };
+        let Some(Written::Hold(mut reply)) = written else {
+            books.leave_alone(inode, now);
+            return self.drop_directory(inode);
+        };
+        directory.listed = Listed::Until(Bytes::new());
+        directory.add_page(&reply.entries, reply.more);
+        directory.policies = reply.attributes.as_ref().and_then(|it| it.policies.clone()).unwrap_or_default();
+        self.known.merge(&mut reply.attributes, asked, books);
+        self.known.directories.entry(inode).and_modify(|directory| directory.since = books.ticket());
+    }
+}
+
+pub(super) fn is_unstored(item: &Item) -> bool {
+    item.change().is_some_and(|change| change.unstored.is_some())
+}

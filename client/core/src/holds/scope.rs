@@ -1,0 +1,96 @@
+//! What a write may change, and so what it must wait for and what a holder must forget.
+
+use bytes::Bytes;
+use eggs_proto::pb::crossdir_request;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, pb};
+
+use super::Place;
+
+pub(super) enum Scope {
+    /// Nothing that a holder knows, and it depends on nothing in the queue.
+    Nothing,
+    /// The same, but this directory must exist.
+    Beside(InodeId),
+    /// These names, their directories, and what they lead to. The empty name stands for the attributes of its inode.
+    Names(Vec<Place>),
+    /// How a directory stores and places what is made in it.
+    Rules(InodeId),
+    /// Others rely on all that this client did before, as when it gives back a lock.
+    Handover,
+    Unknown,
+}
+
+impl Scope {
+    pub fn into_names(self) -> Vec<Place> {
+        match self {
+            Scope::Names(names) => names,
+            Scope::Rules(directory) => vec![(directory, Bytes::new())],
+            _ => Vec::new(),
+        }
+    }
+}
+
+pub(super) fn of(op: &Op) -> Scope {
+    let names = |names: &[(u64, &Bytes)]| {
+        Scope::Names(names.iter().map(|&(directory, name)| (InodeId(directory), name.clone())).collect())
+    };
+    match op {
+        Op::ExtendEden(pb::ExtendEden { pieces: None, .. })
+        | Op::ReplaceBlocks(_)
+        | Op::AbandonEden(_)
+        | Op::CertifyEarly(_)
+        | Op::TakeNumbers(_)
+        | Op::TakeLease(_)
+        | Op::RenewLease(_) => Scope::Nothing,
+        Op::ExtendEden(_) | Op::HoldFiles(_) | Op::Lend(_) | Op::MarkLink(_) | Op::Purge(_) => names(&[]),
+        Op::StartEden(op) => Scope::Beside(InodeId(op.directory)),
+        Op::PutSmall(pb::PutSmall { directory, name, .. })
+        | Op::LinkEden(pb::LinkEden { directory, name, .. })
+        | Op::Unlink(pb::Unlink { directory, name, .. }) => names(&[(*directory, name)]),
+        Op::LocalMkdir(op) => names(&[(op.parent, op.names.first().unwrap_or(&Bytes::new()))]),
+        Op::LocalRmdir(op) => names(&[(op.parent, &op.name), (op.target, &Bytes::new())]),
+        Op::Rename(op) => names(&[(op.directory, &op.old_name), (op.directory, &op.new_name)]),
+        Op::LocalMove(op) => names(&[(op.old_directory, &op.old_name), (op.new_directory, &op.new_name)]),
+        Op::Exchange(op) => names(&[(op.directory, &op.name), (op.directory, &op.other_name)]),
+        Op::LocalExchange(op) => names(&[(op.directory, &op.name), (op.other_directory, &op.other_name)]),
+        Op::HardLink(op) => {
+            names(&[(op.directory, &op.name), (op.new_directory, &op.new_name), (op.file, &Bytes::new())])
+        }
+        // An extended attribute says whether new directories spread.
+        Op::SetAttributes(op) if InodeId(op.inode).is_directory() && !op.set_xattrs.is_empty() => {
+            Scope::Rules(InodeId(op.inode))
+        }
+        Op::SetAttributes(op) => names(&[(op.inode, &Bytes::new())]),
+        Op::SetLock(_) | Op::EndLease(_) | Op::PutKey(_) | Op::RemoveKey(_) => Scope::Handover,
+        _ => Scope::Unknown,
+    }
+}
+
+/// The directories in which a hold would make such changes faster. Unless changes are deferred, it only saves the look-up of a new name.
+pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = InodeId> {
+    let directories = match op {
+        Op::PutSmall(op) if op.expected == 0 => [op.directory, 0],
+        Op::LocalMkdir(op) => [op.parent, 0],
+        Op::Rename(op) => [op.directory, 0],
+        Op::LocalMove(op) => [op.old_directory, op.new_directory],
+        Op::Unlink(op) if defers => [op.directory, 0],
+        Op::LocalRmdir(op) if defers => [op.parent, op.target],
+        _ => [0, 0],
+    };
+    directories.into_iter().filter(|&directory| directory != 0).map(InodeId)
+}
+
+/// The directories that the steps of a transaction change. A hold that is missing here is recalled, which only takes longer.
+pub(super) fn of_transaction(op: &crossdir_request::Op) -> Vec<InodeId> {
+    let directories = match op {
+        crossdir_request::Op::Mkdir(op) => vec![op.parent],
+        crossdir_request::Op::MkdirPath(op) => vec![op.parent],
+        crossdir_request::Op::Rmdir(op) => vec![op.parent, op.target],
+        crossdir_request::Op::Move(op) => {
+            vec![op.old_directory, op.new_directory, op.target, op.replaced_directory]
+        }
+        _ => Vec::new(),
+    };
+    directories.into_iter().map(InodeId).collect()
+}

@@ -1,0 +1,353 @@
+//! The shell of [`Holds`]: requests to shards pass through it, and one task runs its jobs.
+
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::holds::{
+    self, Change, Done, Holds, Job, JobId, Mark, Now, Pass, Read, Ticket, Urgency, Work,
+};
+use eggs_proto::pb::{crossdir_request, shard_reply, shard_request, write_op, write_result};
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+use eggs_wire::entropy;
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::Client;
+use crate::error::{ClientError, Refusal, Result};
+use crate::link::ask::Patience;
+use crate::link::call::READ;
+use crate::link::connection::Shared;
+use crate::link::lease::{PAUSE, boot_time};
+
+/// When a client answers a change in a directory that it holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Durable {
+    /// When the change is durable.
+    #[default]
+    AtOnce,
+    /// At once. It is durable some milliseconds later, or after [`Client::sync`].
+    AtSync,
+}
+
+/// A change that was answered before it was durable, and that the cluster has refused.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct LateFailure {
+    pub directory: InodeId,
+    /// Empty for a change of attributes. Then `directory` is their inode.
+    pub name: Bytes,
+    pub error: ClientError,
+    /// The contents can be undeleted under this name in the same directory.
+    pub buried_as: Option<Bytes>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Holding {
+    state: Mutex<State>,
+    /// Wakes the task.
+    work: Notify,
+    /// A job has ended.
+    progress: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    holds: Holds,
+    /// When the task wakes by itself.
+    wakes_at: Option<Duration>,
+}
+
+/// # Holding directories
+impl Client {
+    /// From now on, this client holds directories that it changes often, and answers look-ups in them from memory. Other clients that
+    /// need such a directory wait until it is released: for milliseconds, or for 5 s if this process dies. `holder` names the client, for
+    /// people. Later calls have no effect.
+    pub fn hold_directories(&self, holder: &str, durable: Durable) {
+        self.shared.holding.get_or_init(|| {
+            let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
+            let state = Mutex::new(State { holds, wakes_at: None });
+            let holding = Arc::new(Holding { state, work: Notify::new(), progress: Notify::new() });
+            let running = run(Arc::clone(&holding), Arc::downgrade(&self.shared), Handle::current());
+            let runtime =
+                self.shared.runtimes.get().map_or_else(Handle::current, |runtimes| runtimes.calls.clone());
+            (holding, AbortOnDropHandle::new(runtime.spawn(running)))
+        });
+    }
+
+    /// Waits until all changes that were answered so far are durable, or are among [`Client::late_failures`].
+    pub async fn sync(&self) -> Result<()> {
+        let Some(holding) = self.shared.holding() else { return Ok(()) };
+        holding.passed(holding.with(Holds::sync), self.shared.patience()).await
+    }
+
+    /// As [`Client::sync`], and then releases all directories.
+    pub async fn release_directories(&self) -> Result<()> {
+        let Some(holding) = self.shared.holding() else { return Ok(()) };
+        holding.with(Holds::end);
+        self.sync().await?;
+        // The leases end by themselves, too.
+        let patience = Patience::new(holds::LIFETIME / 5);
+        let _ = holding.when(patience, |holds| holds.is_idle().then_some(())).await;
+        Ok(())
+    }
+
+    /// Returns each failure once.
+    pub fn late_failures(&self) -> Vec<LateFailure> {
+        let failures = self.shared.holding().map(|holding| holding.state.lock().holds.take_failures());
+        let late = |holds::Failure { directory, name, error, buried_as }| {
+            let error = ClientError::from_shard(&error, name.escape_ascii());
+            LateFailure { directory, name, error, buried_as }
+        };
+        failures.into_iter().flatten().map(late).collect()
+    }
+
+    /// The directories and names whose changes were answered, and are not durable yet.
+    pub fn unsynced(&self) -> Vec<(InodeId, Bytes)> {
+        self.shared.holding().map_or_else(Vec::new, |holding| holding.state.lock().holds.unsent())
+    }
+}
+
+impl Holding {
+    /// Calls the core, and wakes the task if that has made a job due earlier.
+    fn with<T>(&self, call: impl FnOnce(&mut Holds) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = call(&mut state.holds);
+        let due_at = state.holds.due_at();
+        if due_at.is_some_and(|due_at| state.wakes_at.is_none_or(|wakes_at| due_at < wakes_at)) {
+            state.wakes_at = Some(Duration::ZERO);
+            drop(state);
+            self.work.notify_one();
+        }
+        result
+    }
+
+    /// Asks the core again whenever a job has ended.
+    async fn when<T>(&self, patience: Patience, mut ask: impl FnMut(&mut Holds) -> Option<T>) -> Result<T> {
+        loop {
+            let progress = self.progress.notified();
+            if let Some(answer) = self.with(&mut ask) {
+                return Ok(answer);
+            }
+            if timeout(patience.left(), progress).await.is_err() {
+                let tried = "the shards have not taken the queued changes".to_owned();
+                return Err(ClientError::Unreachable { tried, after: patience.elapsed() });
+            }
+        }
+    }
+
+    async fn passed(&self, mark: Mark, patience: Patience) -> Result<()> {
+        self.when(patience, |holds| holds.has_passed(mark).then_some(())).await
+    }
+}
+
+/// Tells the core if the caller of a queued change stops waiting.
+struct Awaiting<'a>(&'a Holding, ShardId, Option<Ticket>);
+
+impl Drop for Awaiting<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.2 {
+            self.0.with(|holds| holds.abandon(self.1, ticket));
+        }
+    }
+}
+
+/// Tells the core how a write has ended that went past the queue, also if its caller is dropped.
+struct Passing<'a> {
+    holding: &'a Holding,
+    pass: Option<Pass>,
+    is_in_flight: bool,
+}
+
+impl Drop for Passing<'_> {
+    fn drop(&mut self) {
+        if let Some(pass) = self.pass.take() {
+            self.holding.with(|holds| holds.have_passed(pass, !self.is_in_flight));
+        }
+    }
+}
+
+impl Shared {
+    fn holding(&self) -> Option<&Holding> {
+        self.holding.get().map(|(holding, _)| &**holding)
+    }
+
+    /// Whether changes may be answered before they are durable.
+    pub fn defers(&self) -> bool {
+        self.holding().is_some_and(|holding| holding.state.lock().holds.defers())
+    }
+
+    /// Reads from memory, or from the shard.
+    pub(super) fn read_held(
+        self: &Arc<Self>,
+        shard: ShardId,
+        mut op: shard_request::Op,
+    ) -> BoxFuture<'_, Result<Result<shard_reply::Result, pb::Error>>> {
+        let patience = self.patience();
+        let Some(holding) = self.holding() else { return self.shard_call(shard, op, READ, patience) };
+        Box::pin(async move {
+            let (mark, asked) = match holding.with(|holds| holds.read(shard, &mut op, boot_time())) {
+                Read::Answered(answer) => return Ok(Ok(*answer)),
+                Read::Send(mark, asked) => (mark, asked),
+            };
+            holding.passed(mark, patience).await?;
+            let mut reply = self.shard_call(shard, op.clone(), READ, patience).await?;
+            if let Ok(reply) = &mut reply {
+                holding.state.lock().holds.have_read(&op, asked, reply, boot_time());
+            }
+            Ok(reply)
+        })
+    }
+
+    /// Queues a change in a held directory. `None`: it must be sent.
+    pub async fn queue(
+        &self,
+        shard: ShardId,
+        op: &write_op::Op,
+        urgency: Urgency,
+        patience: Patience,
+    ) -> Result<Option<pb::WriteResult>> {
+        let Some(holding) = self.holding().filter(|_| self.map_at_hand().has_level_placeholders) else {
+            return Ok(None);
+        };
+        let change = |holds: &mut Holds| {
+            let now = Now { steady: boot_time(), time: self.now() };
+            Some(holds.change(shard, op, urgency.clone(), now))
+                .filter(|change| !matches!(change, Change::Later))
+        };
+        match holding.when(patience, change).await? {
+            Change::Answered(result) => Ok(Some(*result)),
+            Change::Awaited(ticket) => {
+                let mut awaiting = Awaiting(holding, shard, Some(ticket));
+                let result = holding.when(patience, |holds| holds.outcome(ticket)).await?;
+                awaiting.2 = None;
+                Ok(Some(result))
+            }
+            Change::Later | Change::Unforeseen => Ok(None),
+        }
+    }
+
+    /// Queues a write, or sends it after what it depends on.
+    pub(super) fn send_write(
+        self: &Arc<Self>,
+        shard: ShardId,
+        mut ops: Vec<write_op::Op>,
+        patience: Patience,
+    ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
+        let write = |ops: Vec<write_op::Op>, token| pb::Write {
+            ops: ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect(),
+            token,
+            queue: None,
+        };
+        let Some(holding) = self.holding() else {
+            return self.send_as_is(shard, write(ops, 0), Some(patience));
+        };
+        Box::pin(async move {
+            holding.state.lock().holds.renumber(&mut ops);
+            if let [op] = &ops[..]
+                && let Some(result) = self.queue(shard, op, Urgency::Usual, patience).await?
+            {
+                return Ok(vec![result]);
+            }
+            let (pass, token) = holding.with(|holds| (holds.pass(shard, &ops, boot_time()), holds.token()));
+            let after = pass.after;
+            let mut passing = Passing { holding, pass: Some(pass), is_in_flight: false };
+            holding.passed(after, patience).await?;
+            holding.state.lock().holds.renumber(&mut ops);
+            passing.is_in_flight = true;
+            let results = self.send_as_is(shard, write(ops, token), Some(patience)).await?;
+            passing.is_in_flight = false;
+            Ok(results)
+        })
+    }
+
+    /// Waits until the coordinator can run a transaction.
+    pub(super) async fn make_way_for(&self, op: &crossdir_request::Op) -> Result<()> {
+        let Some(holding) = self.holding() else { return Ok(()) };
+        holding.passed(holding.with(|holds| holds.transact(op, boot_time())), self.patience()).await
+    }
+}
+
+/// `bulk`: the runtime for work on contents.
+async fn run(holding: Arc<Holding>, shared: Weak<Shared>, bulk: Handle) {
+    let (mut running, mut timer) = (FuturesUnordered::new(), pin!(sleep(Duration::ZERO)));
+    loop {
+        let (now, jobs, wakes_at) = {
+            let (mut state, now) = (holding.state.lock(), boot_time());
+            let jobs = state.holds.jobs(now);
+            state.wakes_at = state.holds.due_at();
+            (now, jobs, state.wakes_at)
+        };
+        holding.progress.notify_waiters();
+        for job in jobs {
+            let Some(shared) = shared.upgrade() else { return };
+            running.push(perform(shared, job, bulk.clone()));
+        }
+        timer.as_mut().reset(tokio::time::Instant::now() + wakes_at.unwrap_or(now).saturating_sub(now));
+        tokio::select! {
+            biased;
+            Some((id, done)) = running.next() => holding.state.lock().holds.done(id, done, boot_time()),
+            () = holding.work.notified() => {}
+            () = &mut timer, if wakes_at.is_some() => {}
+        }
+    }
+}
+
+async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (JobId, Done) {
+    let done = match work {
+        Work::Write(write, patience) => {
+            let count = write.ops.len();
+            let patience = match patience {
+                holds::Patience::Short => Some(Patience::new(holds::LIFETIME / 3)),
+                holds::Patience::Usual => Some(shared.patience()),
+                holds::Patience::Endless => None,
+            };
+            let written = shared.send_as_is(id.shard, write, patience).await;
+            let refused =
+                |error| pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
+            match written.map_err(|error| as_refusal(&error)) {
+                Ok(results) => Done::Written(results),
+                Err(Some(error)) => Done::Written(vec![refused(error); count]),
+                Err(None) => Done::Unanswered,
+            }
+        }
+        Work::Read(op) => match shared.shard_call(id.shard, op, READ, shared.patience()).await {
+            Ok(reply) => Done::Read(Box::new(reply.unwrap_or_else(shard_reply::Result::Error))),
+            Err(error) => as_refusal(&error)
+                .map_or(Done::Unanswered, |error| Done::Read(Box::new(shard_reply::Result::Error(error)))),
+        },
+        Work::Store(unstored) => {
+            let stored =
+                AbortOnDropHandle::new(bulk.spawn(Client::new(shared).store_unnamed(unstored))).await;
+            let passing_or_not = |stored: Result<pb::LinkEden>| stored.map_err(|error| as_refusal(&error));
+            stored.map_or(Done::Unanswered, |stored| {
+                Done::Stored(stored.into_iter().map(passing_or_not).collect())
+            })
+        }
+    };
+    if done.asks_for_a_pause() {
+        sleep(PAUSE).await;
+    }
+    (id, done)
+}
+
+/// An error as a shard would say it. `None`: the same may work later.
+fn as_refusal(error: &ClientError) -> Option<pb::Error> {
+    let code = match error.refusal() {
+        _ if error.is_unreachable() || matches!(error, ClientError::WriteFailed { .. }) => return None,
+        Some(Refusal::Busy) => return None,
+        Some(Refusal::NoSpace) => ShardError::NoSpace,
+        Some(Refusal::NotFound) => ShardError::NotFound,
+        Some(Refusal::PermissionDenied) => ShardError::Unauthorized,
+        _ => ShardError::Internal,
+    };
+    Some(pb::Error { message: error.to_string(), ..code.bare() })
+}

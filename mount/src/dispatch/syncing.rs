@@ -1,0 +1,73 @@
+//! What `fsync` waits for with `--durable fsync`, and how programs and people hear of queued changes that the cluster has refused.
+
+use std::sync::Arc;
+
+use eggs_client::{Durable, LateFailure};
+use eggs_mount_core::request::NameInDir;
+use eggs_mount_core::{Errno, NodeId, Reply};
+
+use crate::backend::errors::errno;
+use crate::dispatch::{Mount, WRITE_PATIENCE};
+use crate::kernel::Responder;
+
+/// Lost names that are kept for `umount`. The log has all.
+const LOST_MAX: usize = 1024;
+
+/// Changes that were answered and then refused.
+#[derive(Debug, Default)]
+pub(crate) struct LateErrors {
+    /// For the next fsync.
+    unreported: Option<Errno>,
+    lost: Vec<String>,
+}
+
+impl Mount {
+    /// Follows the fsync of a file, whose publication may only be queued.
+    pub async fn sync_file(&self) -> Result<(), Errno> {
+        if self.writable.shared.durable == Durable::AtOnce { Ok(()) } else { self.sync_queues().await }
+    }
+
+    /// Waits until all that was answered so far is durable. Fails once after a change was refused.
+    async fn sync_queues(&self) -> Result<(), Errno> {
+        self.cluster.client.sync().await.map_err(|error| errno(&error))?;
+        self.note_late_failures();
+        self.late.lock().unreported.take().map_or(Ok(()), Err)
+    }
+
+    /// Takes an fsync of a directory, or of a file that is not open for writing.
+    pub fn ask_sync(self: &Arc<Self>, node: NodeId, responder: Responder) {
+        let (id, mount) = (self.wait(responder, ("fsync", node), WRITE_PATIENCE), Arc::clone(self));
+        self.spawn(async move { mount.respond(id, mount.sync_queues().await.map(|()| Reply::Done)) });
+    }
+
+    pub fn note_late_failures(&self) {
+        // Locked first, so no fsync succeeds while another thread has taken a failure and not yet recorded it.
+        let mut late = self.late.lock();
+        for LateFailure { directory, name, error, buried_as, .. } in self.cluster.client.late_failures() {
+            let place = NameInDir { directory, name };
+            let path = self.names().path_at(&place);
+            tracing::error!(%path, %error, is_buried = buried_as.is_some(), "a queued change was refused");
+            self.error_log.note("queued change", &path, &error);
+            let errno = errno(&error);
+            late.unreported = Some(if errno == Errno::NOSPC { errno } else { Errno::IO });
+            if let Some(name) = buried_as {
+                let below = self.names().path_at(&NameInDir { directory, name });
+                let root = String::from_utf8_lossy(&self.cluster.root);
+                self.writable.shared.keep(&place, &format!("{}{below}", root.trim_end_matches('/')));
+            }
+            if late.lost.len() < LOST_MAX {
+                late.lost.push(path);
+            }
+        }
+    }
+
+    /// The paths whose changes were answered and are not stored: they were refused, or are still queued.
+    pub fn unstored(&self) -> Vec<String> {
+        self.note_late_failures();
+        let queued = self.cluster.client.unsynced().into_iter();
+        let queued = queued.map(|(directory, name)| self.names().path_at(&NameInDir { directory, name }));
+        let mut paths: Vec<String> = queued.collect();
+        paths.append(&mut self.late.lock().lost);
+        paths
+    }
+}

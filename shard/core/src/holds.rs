@@ -1,0 +1,181 @@
+//! Holds: while one lasts, only its holder reads or changes the present names of a directory (HO-1, ADR 0047).
+//!
+//! A hold is the id of a lease in the directory's row, and is void once that lease has ended. A request of another client is refused as
+//! busy. The leader then logs a recall, which the holder hears by `AwaitChange`, and the other client asks again.
+//!
+//! The holder answers programs from memory, so its queued operations bring the inode ids and times that these have seen.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::lease::{HOLD_PAUSE, RESERVED_MAX};
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
+
+use crate::context::{Answer, Context, Stop, done, local_directory, next_inode};
+use crate::leases::{Effect, living};
+use crate::{list, read, schema, trees};
+
+/// Entries that come with a grant. The reply is stored with its session.
+const FIRST_ENTRIES: u32 = 256;
+/// Recalls that one holder has not answered. Further ones are made when their requests come again.
+const RECALLED_MAX: usize = 256;
+/// Ranges of one lease. A new one replaces the oldest.
+const RANGES_MAX: usize = 16;
+
+/// Refuses a request that shows `token`, if another client holds the directory.
+pub(crate) fn check<T: Table + ?Sized>(
+    view: &T,
+    (directory, row): (InodeId, &pb::DirectoryRow),
+    token: u64,
+) -> Result<(), Stop> {
+    if holder(view, row)?.is_none_or(|lease| lease.token == token) {
+        return Ok(());
+    }
+    let error = ShardError::Busy.with(format_args!("directory {directory} is held by a mount"));
+    Err(pb::Error { held: directory.0, ..error }.into())
+}
+
+fn holder<T: Table + ?Sized>(view: &T, row: &pb::DirectoryRow) -> Result<Option<pb::LeaseRow>, TableError> {
+    if row.held_by == 0 { Ok(None) } else { schema::get(view, &schema::lease_key(row.held_by)) }
+}
+
+/// The held directories that have kept a request from its answer.
+pub fn wanted(reply: &Reply) -> Vec<InodeId> {
+    let of_result = |result: &pb::WriteResult| match &result.result {
+        Some(Written::Error(error)) if error.held != 0 => Some(InodeId(error.held)),
+        _ => None,
+    };
+    let mut wanted: Vec<InodeId> = match reply {
+        Reply::Error(error) if error.held != 0 => vec![InodeId(error.held)],
+        Reply::Write(reply) => reply.results.iter().filter_map(of_result).collect(),
+        _ => Vec::new(),
+    };
+    wanted.sort_unstable();
+    wanted.dedup();
+    wanted
+}
+
+/// The command that asks the holder of a directory to let go. `None`: it was asked already, or there is no holder.
+pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::ShardCommand> {
+    // If the state cannot be read, the next request reports that.
+    to_recall(view, directory).ok()??;
+    let op = Some(pb::WriteOp { op: Some(Op::RecallHold(pb::RecallHold { directory: directory.0 })) });
+    Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }] })
+}
+
+fn to_recall<T: Table + ?Sized>(
+    view: &T,
+    directory: InodeId,
+) -> Result<Option<(pb::DirectoryRow, pb::LeaseRow)>, TableError> {
+    let Some(row) = schema::get(view, &schema::directory_key(directory))? else { return Ok(None) };
+    let is_new =
+        |lease: &pb::LeaseRow| lease.recalled.len() < RECALLED_MAX && !lease.recalled.contains(&directory.0);
+    Ok(holder(view, &row)?.filter(is_new).map(|lease| (row, lease)))
+}
+
+pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::TakeHold) -> Answer {
+    context.own_lease(op.lease)?;
+    let (directory, mut row) = context.directory(op.directory)?;
+    let is_shared = row.recalled_at != 0 && context.time.since(Time(row.recalled_at)) < HOLD_PAUSE;
+    if is_shared || trees::spreads(directory, &row) {
+        return Err(ShardError::Changed.with(format_args!("others use directory {directory}")).into());
+    }
+    let first =
+        pb::List { directory: directory.0, limit: FIRST_ENTRIES, token: context.token, ..Default::default() };
+    let pb::ListReply { entries, more, .. } = list::list(context.shard, &*context.tx, &first)?;
+    row.held_by = op.lease;
+    context.put(schema::directory_key(directory), &row)?;
+    let attributes = Some(read::of_directory(directory, row, Time::ZERO));
+    Ok(Written::Hold(pb::HoldReply { attributes, entries, more }))
+}
+
+pub(crate) fn release<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ReleaseHolds) -> Answer {
+    let mut lease = context.own_lease(op.lease)?;
+    if op.directories.len() > BATCH_OPS_MAX {
+        return Err(ShardError::Malformed.with("too many holds to release at once").into());
+    }
+    for &directory in &op.directories {
+        local_directory(context.shard, directory)?;
+    }
+    for &directory in &op.directories {
+        let key = schema::directory_key(InodeId(directory));
+        let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &key)?;
+        if let Some(row) = row.filter(|row| row.held_by == op.lease) {
+            context.put(key, &pb::DirectoryRow { held_by: 0, ..row })?;
+        }
+    }
+    lease.recalled.retain(|directory| !op.directories.contains(directory));
+    context.put(schema::lease_key(op.lease), &lease)?;
+    done()
+}
+
+pub(crate) fn recall<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RecallHold) -> Answer {
+    let directory = local_directory(context.shard, op.directory)?;
+    let Some((mut row, mut lease)) = to_recall(&*context.tx, directory)? else { return done() };
+    (row.recalled_at, lease.noticed_at) = (context.time.0, context.time.0);
+    lease.recalled.push(directory.0);
+    context.put(schema::lease_key(row.held_by), &lease)?;
+    context.effects.push(Effect::Changed(schema::lease_key(row.held_by)));
+    context.put(schema::directory_key(directory), &row)?;
+    done()
+}
+
+/// Reserved ids count as gone until they are used, so that they are no weight.
+pub(crate) fn reserve<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ReserveInodes) -> Answer {
+    let mut lease = context.own_lease(op.lease)?;
+    let Some(kind) = InodeId(op.like).kind().filter(|_| (1..=RESERVED_MAX).contains(&op.count)) else {
+        return Err(ShardError::Malformed.with("inodes to reserve").into());
+    };
+    let (count, mut meta) = (u64::from(op.count), *context.meta());
+    let counter = next_inode(&mut meta, kind);
+    if *counter > InodeId::COUNTER_MAX - count {
+        return Err(ShardError::Internal.with("no inode numbers are left").into());
+    }
+    let first = InodeId::new(kind, context.shard, *counter).0;
+    *counter += count;
+    *gone(&mut meta, kind) += count;
+    *context.change_meta() = meta;
+    lease.inodes.drain(..lease.inodes.len().saturating_sub(RANGES_MAX - 1));
+    lease.inodes.push(pb::InodeRange { next: first, end: first + count });
+    context.put(schema::lease_key(op.lease), &lease)?;
+    Ok(Written::Numbers(pb::NumbersReply { first }))
+}
+
+fn gone(meta: &mut pb::ShardMetaRow, kind: InodeType) -> &mut u64 {
+    if kind == InodeType::Directory { &mut meta.gone_directories } else { &mut meta.gone_files }
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// A living lease of the client that has sent this operation.
+    pub fn own_lease(&self, lease: u64) -> Result<pb::LeaseRow, Stop> {
+        let row = living(&*self.tx, lease)?;
+        if row.token == 0 || row.token != self.token {
+            return Err(ShardError::Malformed.with("the lease is not for the holds of this client").into());
+        }
+        Ok(row)
+    }
+
+    /// The time that attributes get: what the holder has shown to programs, or else now.
+    pub fn shown_at(&self) -> u64 {
+        self.queued.map_or(self.time.0, |queued| queued.shown_at.max(queued.lease).min(self.time.0))
+    }
+
+    /// Takes the id that the holder has given to the inode of this operation. Ranges only shrink, so no id is used twice.
+    pub fn reserved_inode(&mut self, kind: InodeType) -> Result<Option<InodeId>, Stop> {
+        let Some(queued) = self.queued.as_mut().filter(|queued| queued.inode != 0) else { return Ok(None) };
+        let (lease, inode) = (queued.lease, InodeId(std::mem::take(&mut queued.inode)));
+        let mut row = self.own_lease(lease)?;
+        let range = row.inodes.iter_mut().find(|range| (range.next..range.end).contains(&inode.0));
+        let Some(range) = range.filter(|_| inode.kind() == Some(kind)) else {
+            return Err(ShardError::Malformed.with(format_args!("inode {inode} is not reserved")).into());
+        };
+        range.next = inode.0 + 1;
+        row.inodes.retain(|range| range.next < range.end);
+        self.put(schema::lease_key(lease), &row)?;
+        let gone = gone(self.change_meta(), kind);
+        *gone = gone.saturating_sub(1);
+        Ok(Some(inode))
+    }
+}

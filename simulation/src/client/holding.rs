@@ -1,0 +1,399 @@
+//! The workload `holds`: a client changes a directory through [`Holds`], while a rival without holds reads and changes it.
+//!
+//! One future plays both, one request after the other, so a map says what each answer must be. The holder is a bad one: it stands still
+//! for longer than its lease, and goes away with a full queue. Contents that need blocks are left to the tests with real processes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::holds::{Change, Done, Holds, JobId, LIFETIME, Now, Read, Urgency, Work};
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::shard_request::Op as Request;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::{InodeId, pb};
+use eggs_wire_core::ask::Link;
+
+use super::port::Sleep;
+use super::workload::Workload;
+use crate::bug::Bug;
+use crate::history::Outcome;
+use crate::kernel::{MILLISECOND, SECOND};
+
+const STEPS: usize = 30;
+const NAMES: usize = 5;
+/// A request is repeated until faults have ended, so that its outcome is known.
+const PATIENCE: u64 = 3600 * SECOND;
+
+/// Names with the sizes of their files, which all differ.
+type Names = BTreeMap<Bytes, u64>;
+type Running<'a> = Pin<Box<dyn Future<Output = (JobId, Done)> + 'a>>;
+
+/// What the holder's shell has seen of its lease.
+#[derive(Default)]
+struct Seen {
+    /// The lease, and when its last renewal that was answered was sent.
+    renewed: Option<(u64, Duration)>,
+    /// A lease that the rival has got past.
+    ended: Option<u64>,
+    wrong: Vec<String>,
+}
+
+struct Session<'a> {
+    workload: &'a Workload,
+    seen: &'a RefCell<Seen>,
+    directory: InodeId,
+    holds: Holds,
+    running: Vec<Running<'a>>,
+    timer: Option<(Duration, Sleep)>,
+    /// The holder's names after each change since its last sync. The last is what it was told.
+    states: Vec<Names>,
+    rivals: Names,
+    size: u64,
+    began: Duration,
+}
+
+impl Workload {
+    pub(super) async fn one_of_holds(&self) {
+        let id = self.begin("hold".to_owned(), Vec::new());
+        // A session has many requests, so few turns have one.
+        let seen = RefCell::default();
+        if self.port().chance(12)
+            && let Some(directory) = self.own_directory(id).await
+        {
+            let holds = Holds::new(self.prefix.clone(), self.port().entropy(), self.port().chance(75));
+            let (running, states, began) = (Vec::new(), vec![Names::new()], Link::now(self.port()));
+            let (workload, seen, rivals) = (self, &seen, Names::new());
+            Session {
+                workload,
+                seen,
+                directory,
+                holds,
+                running,
+                timer: None,
+                states,
+                rivals,
+                size: 0,
+                began,
+            }
+            .run()
+            .await;
+        }
+        seen.take().wrong.into_iter().for_each(|wrong| self.common.history.borrow_mut().fail(wrong));
+        self.end(id, Outcome::Acknowledged, Vec::new());
+    }
+
+    async fn own_directory(&self, id: u32) -> Option<InodeId> {
+        let mkdir = pb::LocalMkdir {
+            parent: InodeId::ROOT.0,
+            names: vec![format!("held{id}").into()],
+            ..Default::default()
+        };
+        match self.send(InodeId::ROOT, Op::LocalMkdir(mkdir), 0).await? {
+            Written::LocalMkdir(made) => Some(InodeId(made.inode)),
+            _ => None,
+        }
+    }
+
+    /// Repeats a write while its directory is held by another client.
+    async fn send(&self, at: InodeId, op: Op, token: u64) -> Option<Written> {
+        loop {
+            let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], token, queue: None };
+            match self
+                .calls
+                .write_as_is(at.shard(), write, self.port().now() + PATIENCE)
+                .await
+                .ok()?
+                .pop()?
+                .result?
+            {
+                Written::Error(error) if error.held != 0 => self.port().sleep(50 * MILLISECOND).await,
+                written => return Some(written),
+            }
+        }
+    }
+
+    async fn ask_shard(&self, at: InodeId, request: Request) -> Option<Reply> {
+        let reply = self.calls.read(at.shard(), request, self.port().now() + PATIENCE).await.ok()?;
+        Some(reply.unwrap_or_else(|error| Reply::Error(error.into())))
+    }
+
+    async fn perform(&self, at: InodeId, work: Work, seen: &RefCell<Seen>) -> Done {
+        let write = match work {
+            Work::Write(write, _) => write,
+            Work::Read(request) => {
+                return self
+                    .ask_shard(at, request)
+                    .await
+                    .map_or(Done::Unanswered, |it| Done::Read(Box::new(it)));
+            }
+            Work::Store(_) => return Done::Unanswered,
+        };
+        let lease = write.queue.as_ref().and_then(|queue| Some(queue.ops.first()?.lease));
+        let (is_ended, sent) = (lease.is_some() && lease == seen.borrow().ended, Link::now(self.port()));
+        let Ok(results) = self.calls.write_as_is(at.shard(), write, self.port().now() + PATIENCE).await
+        else {
+            return Done::Unanswered;
+        };
+        match results.first().and_then(|first| first.result.as_ref()) {
+            Some(Written::Error(_)) => self.port().sleep(10 * MILLISECOND).await,
+            Some(Written::Lease(reply)) => seen.borrow_mut().renewed = Some((reply.lease, sent)),
+            _ if is_ended => {
+                seen.borrow_mut().wrong.push("HO-2: a queue was applied after its lease".to_owned())
+            }
+            _ => {}
+        }
+        Done::Written(results)
+    }
+}
+
+impl Session<'_> {
+    /// Ends early if a request is refused, as on a full disk, or the holder goes away.
+    async fn run(mut self) -> Option<()> {
+        let port = self.workload.port();
+        for _ in 0..STEPS {
+            match port.below(20) {
+                0..8 => self.save().await?,
+                8..10 => self.remove_or_rename().await?,
+                10..13 => self.look_up().await?,
+                13 => self.sync().await?,
+                14 => self.beside(port.sleep(port.below(1500) as u64 * MILLISECOND)).await,
+                15 => self.rival_lists(true).await?,
+                16 => self.rival_puts(true).await?,
+                17 if port.chance(30) => self.rival_lists(false).await?,
+                18 if port.chance(30) => self.rival_puts(false).await?,
+                19 if port.chance(20) => return self.rival_lists(false).await,
+                _ => {}
+            }
+        }
+        self.sync().await?;
+        self.holds.end();
+        self.until(|holds| holds.is_idle().then_some(())).await;
+        self.rival_lists(false).await
+    }
+
+    fn steady(&self) -> Duration {
+        Link::now(self.workload.port())
+    }
+
+    fn told(&self) -> Names {
+        self.states.last().cloned().unwrap_or_default()
+    }
+
+    fn expect(&self, is_right: bool, what: impl FnOnce() -> String) -> Option<()> {
+        if !is_right {
+            self.seen.borrow_mut().wrong.push(format!("directory {}: {}", self.directory, what()));
+        }
+        is_right.then_some(())
+    }
+
+    // ---- the shell ----
+
+    /// Runs the holder's jobs as far as they can go now.
+    fn pump(&mut self, context: &mut Context<'_>) {
+        loop {
+            let (workload, seen, at, now) = (self.workload, self.seen, self.directory, self.steady());
+            for job in self.holds.jobs(now) {
+                self.running
+                    .push(Box::pin(async move { (job.id, workload.perform(at, job.work, seen).await) }));
+            }
+            let mut polled = self.running.iter_mut().map(|job| job.as_mut().poll(context)).enumerate();
+            let ended =
+                polled.find_map(|(n, job)| if let Poll::Ready(end) = job { Some((n, end)) } else { None });
+            let Some((n, (id, done))) = ended else { break };
+            drop(self.running.remove(n));
+            self.holds.done(id, done, now);
+        }
+        let (due_at, now) = (self.holds.due_at(), self.steady());
+        if due_at != self.timer.as_ref().map(|(at, _)| *at) || due_at.is_some_and(|at| at <= now) {
+            self.timer = due_at.map(|at| (at, Link::sleep(self.workload.port(), at.saturating_sub(now))));
+        }
+    }
+
+    async fn until<T>(&mut self, mut ask: impl FnMut(&mut Holds) -> Option<T>) -> T {
+        poll_fn(|context| {
+            let answer = ask(&mut self.holds);
+            self.pump(context);
+            answer.or_else(|| ask(&mut self.holds)).map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Does something while the holder goes on.
+    async fn beside<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        poll_fn(|context| {
+            self.pump(context);
+            work.as_mut().poll(context)
+        })
+        .await
+    }
+
+    async fn write(&mut self, op: Op, urgency: &Urgency) -> Option<Written> {
+        let (workload, shard) = (self.workload, self.directory.shard());
+        let change = |holds: &mut Holds| {
+            let now = Now { steady: Link::now(workload.port()), time: workload.port().time() };
+            Some(holds.change(shard, &op, urgency.clone(), now))
+                .filter(|change| !matches!(change, Change::Later))
+        };
+        let written = match self.until(change).await {
+            Change::Answered(result) => result.result,
+            Change::Awaited(ticket) => self.until(|holds| holds.outcome(ticket)).await.result,
+            Change::Later | Change::Unforeseen => {
+                let pass = self.holds.pass(shard, std::slice::from_ref(&op), self.steady());
+                self.until(|holds| holds.has_passed(pass.after).then_some(())).await;
+                let written = self.beside(workload.send(self.directory, op, self.holds.token())).await;
+                self.holds.have_passed(pass, written.is_some());
+                written
+            }
+        };
+        written.filter(|written| !matches!(written, Written::Error(_)))
+    }
+
+    /// The attributes of what has the name.
+    async fn find(&mut self, name: &Bytes) -> Option<Option<pb::Attributes>> {
+        let (start, components) = (self.directory.0, vec![name.clone()]);
+        let mut request =
+            Request::Walk(pb::Walk { start, components, want_attributes: true, ..Default::default() });
+        let now = if self.workload.port().cluster.bug == Some(Bug::HoldsForEver) {
+            self.began
+        } else {
+            self.steady()
+        };
+        let reply = match self.holds.read(self.directory.shard(), &mut request, now) {
+            Read::Answered(reply) => *reply,
+            Read::Send(mark, asked) => {
+                self.until(|holds| holds.has_passed(mark).then_some(())).await;
+                let mut reply = self.beside(self.workload.ask_shard(self.directory, request.clone())).await?;
+                self.holds.have_read(&request, asked, &mut reply, self.steady());
+                reply
+            }
+        };
+        let Reply::Walk(walk) = reply else { return None };
+        self.holds.take_failures().is_empty().then(|| walk.attributes.filter(|_| walk.consumed == 1))
+    }
+
+    // ---- the holder ----
+
+    fn some_name(&self, of: &str) -> Bytes {
+        format!("{of}{}", self.workload.port().below(NAMES)).into()
+    }
+
+    fn put(&mut self, name: &Bytes) -> pb::PutSmall {
+        self.size += 1;
+        let (bytes, replace) = (vec![7; self.size as usize].into(), pb::Replace::File.into());
+        pb::PutSmall { directory: self.directory.0, name: name.clone(), bytes, replace, ..Default::default() }
+    }
+
+    fn changed(&mut self, change: impl FnOnce(&mut Names)) {
+        let mut names = self.told();
+        change(&mut names);
+        self.states.push(names);
+    }
+
+    /// Makes a file or its next version, as a mount does.
+    async fn save(&mut self) -> Option<()> {
+        let name = self.some_name("h");
+        let mut put = self.put(&name);
+        if let Some(old) = self.find(&name).await? {
+            let identity = if old.identity == 0 { old.inode } else { old.identity };
+            (put.expected, put.more) =
+                (old.inode, Some(pb::MoreAttributes { identity, ..Default::default() }));
+        }
+        let size = self.size;
+        self.write(Op::PutSmall(put), &Urgency::Usual).await?;
+        self.changed(|names| _ = names.insert(name, size));
+        Some(())
+    }
+
+    async fn remove_or_rename(&mut self) -> Option<()> {
+        let (name, new_name, directory) = (self.some_name("h"), self.some_name("h"), self.directory.0);
+        let Some(&size) = self.told().get(&name) else { return Some(()) };
+        let op = match name == new_name {
+            true => Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0 }),
+            false => {
+                let (old_name, new_name, replace) =
+                    (name.clone(), new_name.clone(), pb::Replace::File.into());
+                Op::Rename(pb::Rename { directory, old_name, new_name, replace })
+            }
+        };
+        self.write(op, &Urgency::Usual).await?;
+        self.changed(|names| {
+            names.insert(new_name, size);
+            names.remove(&name);
+        });
+        Some(())
+    }
+
+    async fn look_up(&mut self) -> Option<()> {
+        let name = self.some_name(if self.workload.port().chance(50) { "h" } else { "r" });
+        self.check_name(&name).await
+    }
+
+    async fn check_name(&mut self, name: &Bytes) -> Option<()> {
+        let expected = self.told().get(name).or(self.rivals.get(name)).copied();
+        let found = self.find(name).await?.map(|found| found.size);
+        self.expect(found == expected, || {
+            format!("HO-3: the holder finds {found:?} for {name:?}, not {expected:?}")
+        })
+    }
+
+    async fn sync(&mut self) -> Option<()> {
+        let mark = self.holds.sync();
+        if self.workload.port().cluster.bug != Some(Bug::SyncSkipsQueue) {
+            self.until(|holds| holds.has_passed(mark).then_some(())).await;
+        }
+        self.states = vec![self.told()];
+        self.holds.take_failures().is_empty().then_some(())
+    }
+
+    // ---- the rival ----
+
+    /// `holder_runs`: otherwise it stands still until the rival has its answer.
+    async fn rival<T>(&mut self, holder_runs: bool, work: impl Future<Output = T>) -> T {
+        if holder_runs { self.beside(work).await } else { work.await }
+    }
+
+    async fn rival_puts(&mut self, holder_runs: bool) -> Option<()> {
+        let name = self.some_name("r");
+        let put = Op::PutSmall(self.put(&name));
+        let Written::Link(_) = self.rival(holder_runs, self.workload.send(self.directory, put, 0)).await?
+        else {
+            return None;
+        };
+        self.rivals.insert(name.clone(), self.size);
+        self.check_name(&name).await
+    }
+
+    async fn rival_lists(&mut self, holder_runs: bool) -> Option<()> {
+        let list = Request::List(pb::List {
+            directory: self.directory.0,
+            want_attributes: true,
+            ..Default::default()
+        });
+        let Reply::List(page) =
+            self.rival(holder_runs, self.workload.ask_shard(self.directory, list)).await?
+        else {
+            return None;
+        };
+        let entries = page.entries.into_iter().filter(|entry| entry.name.starts_with(b"h"));
+        let found: Names =
+            entries.map(|entry| (entry.name, entry.attributes.unwrap_or_default().size)).collect();
+        if !self.holds.take_failures().is_empty() || found == self.told() {
+            return Some(());
+        }
+        self.expect(self.states.contains(&found), || {
+            format!("HO-4, HO-5: {found:?} is none of {:?}", self.states)
+        })?;
+        let (lease, renewed) = self.seen.borrow().renewed?;
+        self.seen.borrow_mut().ended = Some(lease);
+        self.expect(self.steady() > renewed + LIFETIME * 4 / 5, || {
+            format!("HO-1: a rival has listed {found:?} under the lease")
+        })
+    }
+}
