@@ -4,6 +4,7 @@ mod costs;
 mod crowd;
 mod ends;
 mod following;
+mod holds;
 mod kills;
 mod large;
 mod links;
@@ -214,7 +215,8 @@ fn large_directories_are_listed_and_emptied() {
     assert_eq!(names(&mounted), names(&many));
     let listed = run(Command::new("ls").arg("-l").arg(&mounted), b"", TOO_LONG).ok().text();
     assert_eq!(listed.lines().count(), 5001);
-    run(Command::new("rm").arg("-r").arg(&mounted), b"", TOO_LONG).ok();
+    // 5,000 commits, one after the other.
+    run(Command::new("rm").arg("-r").arg(&mounted), b"", 5 * TOO_LONG).ok();
     assert!(up.ctl().names("/").is_empty());
     mount.stop();
     up.stop();

@@ -1,0 +1,257 @@
+//! Held directories and their queues: what they save, what other hosts see, and what a crash or a lapsed lease leaves.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, can_mount, get, reserve_port, scratch, until};
+use rustix::process::Signal;
+
+use super::names;
+
+const FSYNC: &str = "--durable=fsync";
+
+/// Runs a test with a cluster that has `/d`, and a folder.
+fn with_cluster(test: impl FnOnce(&Up, &Path)) {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    up.ctl().ok("mkdir /d");
+    test(&up, folder.path());
+    up.ctl().ok("fsck");
+    up.stop();
+}
+
+/// The sum of a mount's series whose lines contain `part`.
+fn counted(metrics: SocketAddr, name: &str, part: &str) -> f64 {
+    let page = get(metrics, "/metrics").body;
+    let lines = page.lines().filter(|line| line.starts_with(name) && line.contains(part));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+}
+
+/// Inline, in mirrored blocks, and coded.
+fn contents(n: usize) -> Vec<u8> {
+    bytes([100, 3000, 9000, 100_000][n % 4] + n, n as u64)
+}
+
+fn sync(directory: &Path) -> std::io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// All that `stat` says of the entries of a tree, but for the numbers of blocks.
+fn facts(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) {
+    let it = fs::symlink_metadata(path.join(below)).unwrap();
+    let times = (it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec(), it.created().unwrap());
+    all.insert(below.display().to_string(), format!("{} {:o} {} {times:?}", it.ino(), it.mode(), it.len()));
+    if it.is_dir() {
+        names(&path.join(below)).iter().for_each(|name| facts(path, &below.join(name), all));
+    }
+}
+
+#[test]
+fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
+    with_cluster(|up, folder| {
+        let metrics = reserve_port();
+        let mount = MountedDirectory::start(
+            up.address(),
+            &folder.join("m"),
+            &[FSYNC, "--metrics", &metrics.to_string()],
+        );
+        let (top, mut shown) = (mount.path().join("d"), BTreeMap::new());
+        let file = |n: usize| top.join(format!("{}/{n}", n / 50));
+        for n in 0..400 {
+            fs::create_dir_all(file(n).parent().unwrap()).unwrap();
+            fs::write(file(n).with_extension("new"), contents(n)).unwrap();
+            fs::set_permissions(file(n).with_extension("new"), fs::Permissions::from_mode(0o640)).unwrap();
+            fs::rename(file(n).with_extension("new"), file(n)).unwrap();
+            symlink("somewhere", file(n).with_extension("link")).unwrap();
+            facts(&top, file(n).strip_prefix(&top).unwrap(), &mut shown);
+        }
+        sync(&top).unwrap();
+        let reads = counted(metrics, "eggs_client_requests_total", "shard_read");
+        assert!((1.0..1000.0).contains(&reads), "{reads} reads; without holds, each file takes four or more");
+
+        let other = MountedDirectory::start(up.address(), &folder.join("other"), &[]);
+        let mut stored = BTreeMap::new();
+        facts(&other.path().join("d"), Path::new(""), &mut stored);
+        shown.iter().for_each(|(path, shown)| assert_eq!(*shown, stored[path], "{path}"));
+        (0..400).for_each(|n| {
+            assert!(fs::read(other.path().join(format!("d/{}/{n}", n / 50))).unwrap() == contents(n))
+        });
+        other.stop();
+
+        fs::remove_dir_all(&top).unwrap();
+        mount.stop();
+        assert_eq!(up.ctl().ok("ls /").text(), "");
+    });
+}
+
+#[test]
+fn another_host_finds_what_was_closed_and_takes_part() {
+    for durable in ["--durable=close", FSYNC] {
+        with_cluster(|up, folder| {
+            let [here, there] = super::two_mounts(up.address(), folder, &[durable]);
+            // A directory that was recalled is not held again for a while, so each round has its own.
+            for round in 0..6 {
+                let [near, far] = [&here, &there].map(|mount| mount.path().join(format!("d/{round}")));
+                fs::create_dir(&near).unwrap();
+                (0..20).for_each(|n| fs::write(near.join(n.to_string()), contents(n)).unwrap());
+                match round % 3 {
+                    0 => assert!(fs::read(far.join("19")).unwrap() == contents(19)),
+                    1 => assert_eq!(names(&far).len(), 20),
+                    _ => assert!(File::create_new(far.join("19")).is_err()),
+                }
+                fs::write(far.join("theirs"), "theirs").unwrap();
+                assert_eq!(fs::read(near.join("theirs")).unwrap(), b"theirs");
+                // The coordinator moves it.
+                fs::rename(&near, here.path().join(format!("moved{round}"))).unwrap();
+            }
+            [here, there].into_iter().for_each(MountedDirectory::stop);
+        });
+    }
+}
+
+#[test]
+fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
+    for durable in ["--durable=close", FSYNC] {
+        with_cluster(|up, folder| {
+            let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[durable]);
+            let (top, closed, promised) = (
+                mount.path().join("d"),
+                [const { AtomicUsize::new(0) }; 4],
+                [const { AtomicUsize::new(0) }; 4],
+            );
+            let write = |writer: usize| -> std::io::Result<()> {
+                let directory = top.join(writer.to_string());
+                fs::create_dir(&directory)?;
+                for n in 0.. {
+                    let file = File::create(directory.join(n.to_string()))?;
+                    file.write_all_at(&contents(n), 0)?;
+                    drop(file);
+                    // This fails if the mount has died before it answered the close.
+                    File::open(&directory)?;
+                    closed[writer].store(n + 1, Ordering::SeqCst);
+                    if durable != FSYNC || (n % 40 == 20 && sync(&directory).is_ok()) {
+                        promised[writer].store(n + 1, Ordering::SeqCst);
+                    }
+                }
+                Ok(())
+            };
+            thread::scope(|scope| {
+                (0..4).for_each(|writer| _ = scope.spawn(move || write(writer)));
+                let has_enough = || closed.iter().all(|closed| closed.load(Ordering::SeqCst) > 110);
+                until("files of every writer", TOO_LONG, || has_enough().then_some(()));
+                mount.process().kill();
+            });
+            let other = MountedDirectory::start(up.address(), &folder.join("other"), &[]);
+            for (writer, promised) in promised.iter().enumerate() {
+                let directory = other.path().join(format!("d/{writer}"));
+                let count = names(&directory).len();
+                let read = |n: usize| fs::read(directory.join(n.to_string())).unwrap();
+                let whole = count - usize::from(read(count - 1).is_empty());
+                assert!(whole >= promised.load(Ordering::SeqCst), "{whole} files of {promised:?}");
+                (0..whole).for_each(|n| assert!(read(n) == contents(n), "{n} of {count}"));
+            }
+            other.stop();
+        });
+    }
+}
+
+#[test]
+fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
+    with_cluster(|up, folder| {
+        let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+        let ctl = up.ctl();
+        // A busy machine may send the queue before the mount is stopped.
+        let round = (0..20).find(|round| {
+            let top = mount.path().join(format!("d/{round}"));
+            fs::create_dir(&top).unwrap();
+            (0..5).for_each(|n| fs::write(top.join(n.to_string()), "warm").unwrap());
+            sync(&top).unwrap();
+            fs::create_dir(top.join("sub")).unwrap();
+            fs::write(top.join("sub/large"), contents(3)).unwrap();
+            fs::write(top.join("contested"), "ours").unwrap();
+            mount.process().signal(Signal::STOP);
+            let is_queued = !ctl.ok(&format!("ls /d/{round}")).text().contains("contested");
+            ctl.run_with(["put", "-", &format!("/d/{round}/contested")], b"theirs").ok();
+            mount.process().signal(Signal::CONT);
+            is_queued
+        });
+        let top = format!("/d/{}", round.expect("no queue has outlived its lease"));
+        assert_eq!(
+            sync(mount.path()).unwrap_err().raw_os_error(),
+            Some(rustix::io::Errno::IO.raw_os_error())
+        );
+        sync(mount.path()).unwrap();
+        assert_eq!(ctl.ok(&format!("cat {top}/contested")).text(), "theirs");
+        assert!(fs::read(mount.path().join(format!("{}/sub/large", &top[1..]))).unwrap() == contents(3));
+        let dead = ctl.ok(&format!("ls --dead {top}")).text().to_owned();
+        let buried = dead.split_whitespace().find(|word| word.ends_with(".unfinished")).expect(&dead);
+        ctl.ok(&format!("undelete {top}/{buried}"));
+        assert_eq!(ctl.ok(&format!("cat {top}/{buried}")).text(), "ours");
+        ctl.refused(
+            &format!("umount {}", mount.path().display()),
+            &[&format!("not stored: {top}/contested")],
+        );
+    });
+}
+
+#[test]
+fn a_kept_listing_shows_every_change() {
+    with_cluster(|up, folder| {
+        let metrics = reserve_port();
+        let mount =
+            MountedDirectory::start(up.address(), &folder.join("m"), &["--metrics", &metrics.to_string()]);
+        let (top, ctl) = (mount.path().join("d"), up.ctl().in_folder(folder));
+        fs::create_dir(folder.join("many")).unwrap();
+        (0..3000).for_each(|n| fs::write(folder.join(format!("many/{n}")), "").unwrap());
+        ctl.ok("sync many eggs:/d");
+        let mut expected = names(&folder.join("many"));
+        let mut compare = |gone: &str, new: &str| {
+            expected.retain(|name| name != gone);
+            expected.push(new.to_owned());
+            expected.sort();
+            (0..3).for_each(|_| assert_eq!(names(&top), expected));
+        };
+        compare("0", "0");
+        let requests = || counted(metrics, "eggs_client_requests_total", "shard_read");
+        let before = requests();
+        compare("0", "0");
+        assert!(requests() - before < 9.0, "a listing of the cluster takes three pages");
+        ctl.ok("mv /d/7 /d/seven");
+        compare("7", "seven");
+        fs::rename(top.join("8"), top.join("eight")).unwrap();
+        compare("8", "eight");
+        assert!(fs::read_dir(&top).unwrap().all(|entry| entry.unwrap().metadata().unwrap().is_file()));
+        mount.stop();
+    });
+}
+
+#[test]
+fn a_small_read_fetches_little() {
+    with_cluster(|up, folder| {
+        let (metrics, all) = (reserve_port(), bytes(40 << 20, 5));
+        up.ctl().run_with(["put", "-", "/large"], &all).ok();
+        let mount =
+            MountedDirectory::start(up.address(), &folder.join("m"), &["--metrics", &metrics.to_string()]);
+        let (file, mut page) = (File::open(mount.path().join("large")).unwrap(), [0; 4096]);
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).unwrap();
+        for at in (0..200).map(|n| n * 1531 % (all.len() / 4096) * 4096) {
+            file.read_exact_at(&mut page, at as u64).unwrap();
+            assert!(page == all[at..at + 4096], "at {at}");
+        }
+        // A late answer costs whole cells, and a busy machine has some.
+        let fetched = counted(metrics, "eggs_client_block_read_bytes_total", "");
+        let hedged = counted(metrics, "eggs_client_hedges_total", "");
+        assert!(hedged > 0.0 || fetched == 200.0 * 4096.0, "{fetched} bytes");
+        assert!(fetched < 200.0 * 262_144.0, "{fetched} bytes, {hedged} hedges");
+        drop(file);
+        mount.stop();
+    });
+}
