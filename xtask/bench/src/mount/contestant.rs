@@ -18,6 +18,11 @@ const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
 /// Does operations for several threads at a time.
 pub trait Files: Sync {
     fn operate(&self, operation: &Operation) -> Result<()>;
+
+    /// Ends a phase in a directory. What was put off until now counts as part of the phase.
+    fn sync(&self, _directory: &str) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Somewhere that files can be, and how fast it has been.
@@ -133,6 +138,7 @@ fn run(files: &dyn Files, phase: &Phase, at: &str, limits: &[u32], time: Duratio
         });
         done.collect()
     });
+    files.sync(at)?;
     let seconds = began.elapsed().as_secs_f64();
     Ok(Work { done: done?, seconds, cpu: machine_cpu_seconds()? - cpu })
 }

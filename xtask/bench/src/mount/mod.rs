@@ -1,6 +1,6 @@
 //! Suite `mount`: what programs get from a mounted cluster, beside what they could get.
 //!
-//! Every place does the same [`phases`]: the mount, a directory of the disk, an empty FUSE filesystem (`bin/eggs-empty-fuse.rs`), the
+//! Every place does the same [`phases`]: the mount, one with `--durable fsync`, a directory of the disk, an empty FUSE filesystem (`bin/eggs-empty-fuse.rs`), the
 //! client library, and whatever else is mounted on this host and named with `--beside`. The places take turns within each round, and
 //! ratios are those of one round: what else the machine does meets all of them. Each round begins with another place, because what one
 //! leaves to be done in the background slows down the next.
@@ -31,7 +31,7 @@ use phases::{Phase, Rival, TURNS};
 use posix::{Contents, Posix};
 
 /// Rows that end with these words mean something else.
-const TAKEN: [&str; 5] = ["ext4", "library", "shared", "across", "ratio"];
+const TAKEN: [&str; 6] = ["ext4", "fsync", "library", "shared", "across", "ratio"];
 
 /// Another filesystem that is mounted on this host.
 #[derive(Debug, Clone)]
@@ -77,10 +77,13 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         ["mount", "library"].map(|name| format!("/bench-{name}-{}", std::process::id()));
     client.make(&for_mount).directory().await?;
     client.make(&for_library).directory().await?;
-    let [mountpoint, empty, ext4] = ["mount", "empty", "ext4"].map(|name| scratch.join(name));
+    let [mountpoint, deferring, empty, ext4] =
+        ["mount", "fsync", "empty", "ext4"].map(|name| scratch.join(name));
 
     let mut mount = local("", &mountpoint, &contents)?;
-    mount.mounted = Some(mount_cluster(setup, &cluster, &for_mount, &mountpoint)?);
+    mount.mounted = Some(mount_cluster(setup, &cluster, (&for_mount, "close"), &mountpoint)?);
+    let mut fsync = local("_fsync", &deferring, &contents)?;
+    fsync.mounted = Some(mount_cluster(setup, &cluster, (&for_mount, "fsync"), &deferring)?);
     let files = Library::new(client.clone(), Handle::current(), contents.random.clone());
     let mut library = Contestant::new("_library", for_library, files);
     library.rival = Some(Rival::Library);
@@ -88,7 +91,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let empty_mount = mount_empty(&empty)?;
     let files = Posix { contents: contents.clone(), keeps_contents: false };
     let empty = Contestant::new("_empty_fuse", text(&empty)?, files);
-    let mut places = vec![mount, library, local("_ext4", &ext4, &contents)?, empty];
+    let mut places = vec![mount, fsync, library, local("_ext4", &ext4, &contents)?, empty];
     for beside in &setup.beside {
         places.push(beside.place(scratch, &contents)?);
     }
@@ -118,9 +121,22 @@ fn text(path: &Path) -> Result<String> {
 }
 
 /// Mounts one directory of the cluster. The others may be somebody's.
-fn mount_cluster(setup: &Setup, cluster: &Cluster, directory: &str, mountpoint: &Path) -> Result<Mounted> {
+fn mount_cluster(
+    setup: &Setup,
+    cluster: &Cluster,
+    (directory, durable): (&str, &str),
+    mountpoint: &Path,
+) -> Result<Mounted> {
     let mut command = Command::new(&setup.eggsctl);
-    command.args(["mount", "--foreground", "--shuckle", cluster.address()?, "--cache-dir"]);
+    command.args([
+        "mount",
+        "--foreground",
+        "--durable",
+        durable,
+        "--shuckle",
+        cluster.address()?,
+        "--cache-dir",
+    ]);
     command.arg(mountpoint.with_extension("cache")).arg(mountpoint).arg(directory);
     command.env_remove("EGGS_SHUCKLE").stdin(Stdio::null());
     Mounted::start(command, mountpoint)

@@ -54,6 +54,10 @@ pub struct Posix {
 }
 
 impl Files for Posix {
+    fn sync(&self, directory: &str) -> Result<()> {
+        Ok(std::fs::File::open(directory)?.sync_all()?)
+    }
+
     fn operate(&self, operation: &Operation) -> Result<()> {
         match operation {
             Operation::Create(path) => {
