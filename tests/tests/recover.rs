@@ -32,8 +32,8 @@ fn copy_without_loan(hosts: &Hosts) {
     });
 }
 
-/// No purged file goes until the janitor's fsck has made the loans again.
-fn purges_wait_for_fsck(hosts: &Hosts) {
+/// No purged file goes until the janitor's fsck has made the loans again. Returns the janitor.
+fn purges_wait_for_fsck(hosts: &Hosts) -> Process {
     let ctl = hosts.ctl();
     ctl.ok("rm /lender /a/f1");
     assert_eq!(ctl.ok("purge --yes --json /").json()["shared_files"], 2);
@@ -52,6 +52,7 @@ fn purges_wait_for_fsck(hosts: &Hosts) {
     assert!(report["loans_restored"] == 0 && report["nameless_files"] == 1, "{report}");
     ctl.ok("rm /a/f2");
     assert_eq!(ctl.ok("purge --yes --json /").json()["shared_files"], 0);
+    janitor
 }
 
 #[test]
@@ -104,12 +105,14 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     ctl.ok("mkdir -p /c/d/e");
     ctl.ok("mv /a/f0 /c/d/f0");
     ctl.run_with(["put", "-", "/c/new"], &bytes(1000, FILES)).ok();
-    purges_wait_for_fsck(&hosts);
+    // A cluster whose janitor has gone is not whole.
+    let janitor = purges_wait_for_fsck(&hosts);
 
     for host in 0..LEFT {
         hosts.launch_host(host);
     }
     hosts.wait_until_whole();
+    drop(janitor);
     hosts.kill_host(LEFT);
     assert!(ctl.ok("cat /large").stdout == bytes(3_000_000, 1));
     assert!(ctl.ok("cat /a/b/copy").stdout == bytes(2_000_000, 2));
