@@ -215,15 +215,15 @@ bugs! {
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", seed 1 of Leases;
     /// A shard grants a hold, and lets others pass it.
-    HoldNotKept = "hold-not-kept", seed 1 of Holds;
+    HoldNotKept = "hold-not-kept", seed 3 of Holds;
     /// A shard applies a queue whose lease has ended.
-    LateQueue = "late-queue", seed 1 of Holds;
+    LateQueue = "late-queue", seed 3 of Holds;
     /// A shard goes on with a queue after it has refused one of its operations.
-    QueueGoesOn = "queue-goes-on", seed 1 of Holds;
+    QueueGoesOn = "queue-goes-on", seed 3 of Holds;
     /// A holder answers from memory without looking at its clock.
-    HoldsForEver = "holds-for-ever", seed 1 of Holds;
+    HoldsForEver = "holds-for-ever", seed 3 of Holds;
     /// A holder answers a sync before its queue is durable.
-    SyncSkipsQueue = "sync-skips-queue", seed 1 of Holds;
+    SyncSkipsQueue = "sync-skips-queue", seed 3 of Holds;
     /// An anchor goes with its last living name.
     AnchorGoesEarly = "anchor-goes-early", seed 2 of Links;
     /// A mount gives a lock back before it publishes.

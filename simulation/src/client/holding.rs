@@ -161,7 +161,11 @@ impl Session<'_> {
                 0..8 => self.save().await?,
                 8..10 => self.remove_or_rename().await?,
                 10..13 => self.look_up().await?,
-                13 => self.sync().await?,
+                13 if port.chance(50) => self.sync().await?,
+                13 => {
+                    self.sync().await?;
+                    return self.rival_lists(false).await;
+                }
                 14 => self.beside(port.sleep(port.below(1500) as u64 * MILLISECOND)).await,
                 15 => self.rival_lists(true).await?,
                 16 => self.rival_puts(true).await?,
