@@ -312,7 +312,7 @@ impl Machine for BuggyShard {
                 command = leases::unchecked(&command, bug).into();
             }
             Some(bug @ (Bug::LateQueue | Bug::QueueGoesOn)) => {
-                command = holds::misread(tx, &command, bug)?.into()
+                command = holds::misread(tx, &command, bug)?.into();
             }
             Some(Bug::NoSessionCheck) => delete_all(tx, &[0, b'C'])?,
             Some(Bug::ClockGoesBack) if time.0.is_multiple_of(8) => time = Time(time.0 - 20_000_000),

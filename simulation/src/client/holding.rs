@@ -144,7 +144,7 @@ impl Workload {
             Some(Written::Error(_)) => self.port().sleep(10 * MILLISECOND).await,
             Some(Written::Lease(reply)) => seen.borrow_mut().renewed = Some((reply.lease, sent)),
             _ if is_ended => {
-                seen.borrow_mut().wrong.push("HO-2: a queue was applied after its lease".to_owned())
+                seen.borrow_mut().wrong.push("HO-2: a queue was applied after its lease".to_owned());
             }
             _ => {}
         }

@@ -325,7 +325,7 @@ impl Holder {
             }
             (Purpose::Page(..), _) => {}
             (Purpose::Store { tickets, is_late }, Done::Stored(stored)) => {
-                self.have_stored((&tickets, is_late), stored, now, books)
+                self.have_stored((&tickets, is_late), stored, now, books);
             }
             (Purpose::Batch(count), Done::Written(results)) if results.len() == count => {
                 self.have_sent(results, now, books);
@@ -413,7 +413,7 @@ impl Holder {
                     ids.is_asking = false;
                 }
                 (_, Op::TakeHold(op), written) => {
-                    self.have_hold((InodeId(op.directory), ticket), written, now, books)
+                    self.have_hold((InodeId(op.directory), ticket), written, now, books);
                 }
                 _ if is_refused => self.go_late(),
                 _ => {}

@@ -186,7 +186,7 @@ impl Known {
     pub fn learn(&mut self, op: &Op, asked: Ticket, reply: &mut Reply, books: &Books) {
         match (op, reply) {
             (Op::Stat(pb::Stat { at: 0, .. }), Reply::Stat(reply)) => {
-                self.merge(&mut reply.attributes, asked, books)
+                self.merge(&mut reply.attributes, asked, books);
             }
             (Op::List(pb::List { at: 0, dead: false, .. }), Reply::List(reply)) => {
                 reply.entries.iter_mut().for_each(|entry| self.merge(&mut entry.attributes, asked, books));
