@@ -82,7 +82,7 @@ fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
         facts(&other.path().join("d"), Path::new(""), &mut stored);
         shown.iter().for_each(|(path, shown)| assert_eq!(*shown, stored[path], "{path}"));
         (0..400).for_each(|n| {
-            assert!(fs::read(other.path().join(format!("d/{}/{n}", n / 50))).unwrap() == contents(n))
+            assert!(fs::read(other.path().join(format!("d/{}/{n}", n / 50))).unwrap() == contents(n));
         });
         other.stop();
 
