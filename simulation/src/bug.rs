@@ -217,7 +217,7 @@ bugs! {
     /// A shard grants a hold, and lets others pass it.
     HoldNotKept = "hold-not-kept", seed 3 of Holds;
     /// A shard applies a queue whose lease has ended.
-    LateQueue = "late-queue", seed 3 of Holds;
+    LateQueue = "late-queue", seed 2 of Holds;
     /// A shard goes on with a queue after it has refused one of its operations.
     QueueGoesOn = "queue-goes-on", seed 3 of Holds;
     /// A holder answers from memory without looking at its clock.
