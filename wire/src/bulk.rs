@@ -89,7 +89,7 @@ pub async fn call<Q: Part, R: Part>(
 /// The one message of a request or reply that is no stream.
 ///
 /// # Errors
-/// There is none, or more than one.
+/// The stream does not have exactly one message.
 pub async fn only<P>(mut parts: Parts<P>) -> Result<P, Status> {
     match (parts.next().await.transpose()?, parts.next().await.transpose()?) {
         (Some(part), None) => Ok(part),

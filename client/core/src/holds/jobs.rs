@@ -119,7 +119,7 @@ pub enum Done {
     Written(Vec<pb::WriteResult>),
     /// The reply, or a refusal.
     Read(Box<shard_reply::Result>),
-    /// For each file the operation that gives it its name, or why there is none. `None`: it may work later.
+    /// For each file, the operation that publishes it, or its error. `None`: it may work later.
     Stored(Vec<Result<pb::LinkEden, Option<pb::Error>>>),
     Unanswered,
 }
