@@ -1,12 +1,13 @@
 //! What systemd and people rely on to end a service: the watchdog, a second signal, and the abort after a panic.
 
 use std::fs::File;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use eggs_tests::{
     Connection, Daemons, Hosts, HostsConfig, Process, SlowDisk, TOO_LONG, Up, bytes, program, run, scratch,
@@ -16,28 +17,28 @@ use rustix::process::Signal;
 
 const IS_STUCK: &str = "makes no progress";
 
-/// systemd's end of the watchdog.
-struct Supervisor(UnixDatagram);
+/// systemd's end of the watchdog. Like systemd it reads all the time: the socket holds only ten messages, and a daemon waits to say
+/// that it is ready.
+struct Supervisor(Arc<AtomicUsize>);
 
 impl Supervisor {
     /// Starts a program with a watchdog of a fifth of a second.
     fn spawn(socket: &Path, command: &mut Command) -> (Supervisor, Process) {
-        let supervisor = Supervisor(UnixDatagram::bind(socket).unwrap());
-        supervisor.0.set_nonblocking(true).unwrap();
+        let (listener, fed) = (UnixDatagram::bind(socket).unwrap(), Arc::new(AtomicUsize::new(0)));
+        let supervisor = Supervisor(Arc::clone(&fed));
+        std::thread::spawn(move || {
+            let mut said = [0; 64];
+            while let Ok(length) = listener.recv(&mut said) {
+                fed.fetch_add(usize::from(&said[..length] == b"WATCHDOG=1"), Ordering::Relaxed);
+            }
+        });
         command.env("NOTIFY_SOCKET", socket).env("WATCHDOG_USEC", "200000").env_remove("WATCHDOG_PID");
         (supervisor, Process::spawn("supervised", command))
     }
 
     /// How often it was fed since the last call.
     fn take(&self) -> usize {
-        let (mut said, mut fed) = ([0; 64], 0);
-        loop {
-            match self.0.recv(&mut said) {
-                Ok(length) => fed += usize::from(&said[..length] == b"WATCHDOG=1"),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return fed,
-                Err(error) => panic!("{error}"),
-            }
-        }
+        self.0.swap(0, Ordering::Relaxed)
     }
 
     /// Waits until it was fed for several of its periods from now on.
