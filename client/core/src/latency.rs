@@ -131,8 +131,7 @@ impl Latencies {
         let others = self.others(bytes);
         let Some(service) = self.service(service) else { return };
         if others.is_none_or(|others| took <= others) {
-            service.strikes = 0;
-            service.slow_for = Duration::ZERO;
+            (service.strikes, service.slow_for, service.slow_until) = (0, Duration::ZERO, Duration::ZERO);
         }
         if service.sizes[size].add(took) {
             let known = self.services.values().filter_map(|service| service.sizes[size].percentile);
@@ -146,7 +145,8 @@ impl Latencies {
     pub fn late(&mut self, service: BlockServiceId, now: Duration) {
         let Some(service) = self.service(service) else { return };
         service.strikes += 1;
-        if service.strikes >= STRIKES {
+        // Fetches that were under way together are late together, which counts once.
+        if service.strikes >= STRIKES && now >= service.slow_until {
             service.slow_for = (service.slow_for * 2).clamp(SLOW_MIN, SLOW_MAX);
             service.slow_until = now + service.slow_for;
         }
@@ -253,6 +253,16 @@ mod tests {
         latencies.answered(one, CELL, ms(3));
         latencies.late(one, at);
         assert!(!latencies.is_slow(one, at), "it was in time: all is forgiven");
+    }
+
+    #[test]
+    fn one_stall_does_not_make_a_service_slow_for_long() {
+        let mut latencies = fleet(ms(4), ms(4));
+        let (one, now) = (BlockServiceId(1), ms(10_000));
+        (0..20).for_each(|_| latencies.late(one, now));
+        assert!(latencies.is_slow(one, now) && !latencies.is_slow(one, now + SLOW_MIN));
+        latencies.answered(one, CELL, ms(4));
+        assert!(!latencies.is_slow(one, now));
     }
 
     #[test]
