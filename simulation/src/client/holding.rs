@@ -392,7 +392,7 @@ impl Session<'_> {
             return Some(());
         }
         self.expect(self.states.contains(&found), || {
-            format!("HO-4, HO-5: {found:?} is none of {:?}", self.states)
+            format!("HO-4, HO-5: {found:?} is not among {:?}", self.states)
         })?;
         let (lease, renewed) = self.seen.borrow().renewed?;
         self.seen.borrow_mut().ended = Some(lease);

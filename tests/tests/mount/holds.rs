@@ -8,7 +8,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, can_mount, get, reserve_port, scratch, until};
+use eggs_client::{ListOptions, Replace};
+use eggs_tests::{
+    MountedDirectory, TOO_LONG, Up, bytes, can_mount, get, reserve_port, runtime, scratch, until,
+};
 use rustix::process::Signal;
 
 use super::names;
@@ -163,27 +166,99 @@ fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
     }
 }
 
+/// Lets `queue` change a held directory that has the files `0` to `4`, and stops the mount until its lease has ended and another client
+/// has written the file `theirs` there. Returns the directory's path in the cluster.
+fn outlive_the_lease<T>(
+    up: &Up,
+    mount: &mut MountedDirectory,
+    theirs: &str,
+    queue: impl Fn(&Path) -> T,
+) -> (String, T) {
+    // A new process would close the files that are open here, and wait for the stopped mount.
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    // A busy machine may send the queue before the mount is stopped.
+    for round in 0..20 {
+        let (top, mounted) = (format!("/d/{round}"), mount.path().join(format!("d/{round}")));
+        fs::create_dir(&mounted).unwrap();
+        (0..5).for_each(|n| fs::write(mounted.join(n.to_string()), "warm").unwrap());
+        sync(&mounted).unwrap();
+        let queued = queue(&mounted);
+        mount.process().signal(Signal::STOP);
+        let is_queued = runtime.block_on(async {
+            let listing = client.list(&top, ListOptions::default()).await.unwrap();
+            let count = listing.all().await.unwrap().len();
+            client.make(format!("{top}/{theirs}")).replace(Replace::File).file("theirs").await.unwrap();
+            count == 5
+        });
+        mount.process().signal(Signal::CONT);
+        if is_queued {
+            return (top, queued);
+        }
+        let _ = sync(&mounted);
+    }
+    panic!("no queue has outlived its lease");
+}
+
+fn reports_one_failure(mount: &MountedDirectory) {
+    assert!(sync(mount.path()).is_err());
+    sync(mount.path()).unwrap();
+}
+
+#[test]
+fn a_late_rename_does_not_move_the_file_of_another() {
+    with_cluster(|up, folder| {
+        let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+        let rename = |top: &Path| fs::rename(top.join("0"), top.join("1")).unwrap();
+        let (top, ()) = outlive_the_lease(up, &mut mount, "0", rename);
+        reports_one_failure(&mount);
+        assert_eq!(up.ctl().ok(&format!("cat {top}/0 {top}/1")).text(), "theirswarm");
+    });
+}
+
+#[test]
+fn a_file_that_is_open_in_a_late_directory_is_saved() {
+    with_cluster(|up, folder| {
+        let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+        let (top, file) = outlive_the_lease(up, &mut mount, "other", |top| {
+            fs::create_dir(top.join("sub")).unwrap();
+            File::create(top.join("sub/open")).unwrap()
+        });
+        sync(mount.path()).unwrap();
+        file.write_all_at(&contents(3), 0).unwrap();
+        file.sync_all().unwrap();
+        drop(file);
+        assert!(up.ctl().ok(&format!("cat {top}/sub/open")).stdout == contents(3));
+        mount.stop();
+    });
+}
+
+#[test]
+fn a_file_that_cannot_be_stored_replaces_nothing() {
+    with_cluster(|up, folder| {
+        up.ctl().ok("policy set /d span=64K:mirror3,1M:10+4");
+        let mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+        let top = mount.path().join("d");
+        (0..5).for_each(|n| fs::write(top.join(n.to_string()), "warm").unwrap());
+        fs::write(top.join("new"), contents(3)).unwrap();
+        // It fails if the refusal has come already.
+        let _ = fs::rename(top.join("new"), top.join("0"));
+        reports_one_failure(&mount);
+        assert_eq!(up.ctl().ok("cat /d/0").text(), "warm");
+        assert_eq!(up.ctl().names("/d").len(), 5);
+    });
+}
+
 #[test]
 fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
     with_cluster(|up, folder| {
         let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let ctl = up.ctl();
-        // A busy machine may send the queue before the mount is stopped.
-        let round = (0..20).find(|round| {
-            let top = mount.path().join(format!("d/{round}"));
-            fs::create_dir(&top).unwrap();
-            (0..5).for_each(|n| fs::write(top.join(n.to_string()), "warm").unwrap());
-            sync(&top).unwrap();
+        let (top, ()) = outlive_the_lease(up, &mut mount, "contested", |top| {
             fs::create_dir(top.join("sub")).unwrap();
             fs::write(top.join("sub/large"), contents(3)).unwrap();
             fs::write(top.join("contested"), "ours").unwrap();
-            mount.process().signal(Signal::STOP);
-            let is_queued = !ctl.ok(&format!("ls /d/{round}")).text().contains("contested");
-            ctl.run_with(["put", "-", &format!("/d/{round}/contested")], b"theirs").ok();
-            mount.process().signal(Signal::CONT);
-            is_queued
         });
-        let top = format!("/d/{}", round.expect("no queue has outlived its lease"));
         assert_eq!(
             sync(mount.path()).unwrap_err().raw_os_error(),
             Some(rustix::io::Errno::IO.raw_os_error())
@@ -228,6 +303,14 @@ fn a_kept_listing_shows_every_change() {
         compare("7", "seven");
         fs::rename(top.join("8"), top.join("eight")).unwrap();
         compare("8", "eight");
+        // The last of these is in the queue of a holder, and the directory's row does not show it.
+        let holder = MountedDirectory::start(up.address(), &folder.join("holder"), &[FSYNC]);
+        let held = holder.path().join("d");
+        for (old, new) in [("1", "a"), ("a", "b"), ("b", "c"), ("c", "one")] {
+            fs::rename(held.join(old), held.join(new)).unwrap();
+        }
+        compare("1", "one");
+        holder.stop();
         assert!(fs::read_dir(&top).unwrap().all(|entry| entry.unwrap().metadata().unwrap().is_file()));
         mount.stop();
     });
