@@ -278,6 +278,26 @@ fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
 }
 
 #[test]
+fn the_past_has_every_version_of_a_queue() {
+    with_cluster(|up, folder| {
+        let mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+        let top = mount.path().join("d");
+        (0..30).for_each(|n| fs::write(top.join(n.to_string()), "warm").unwrap());
+        for (old, new) in [("a", "b"), ("c", "d")] {
+            fs::write(top.join("x"), old).unwrap();
+            fs::write(top.join("x"), new).unwrap();
+            fs::remove_file(top.join("x")).unwrap();
+        }
+        mount.stop();
+        let versions = up.ctl().ok("log --json /d/x").json();
+        let read = |version: &serde_json::Value| {
+            up.ctl().ok(&format!("cat --at {} /d/x", version["created_at"].as_str().unwrap())).text()
+        };
+        assert_eq!(versions.as_array().unwrap().iter().map(read).collect::<String>(), "dcba");
+    });
+}
+
+#[test]
 fn a_kept_listing_shows_every_change() {
     with_cluster(|up, folder| {
         let metrics = reserve_port();

@@ -19,7 +19,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if InodeId(edge.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }
-    if context.is_unseen(&edge) {
+    // Programs have seen what a queue makes and removes within one command.
+    if context.is_unseen(&edge) && context.queued.is_none() {
         // Its interval is empty, so no instant misses it when it is purged (SH-5).
         edge.created_at = context.time.0;
     }
