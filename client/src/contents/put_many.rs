@@ -382,7 +382,7 @@ impl Client {
                 replace,
             }
         };
-        let patience = Patience::new(NO_SPACE_PATIENCE);
+        let mut refused = None;
         loop {
             let (numbered, mut errors) = (files.iter().map(small).enumerate().collect(), Answers::new());
             let given = (&more[..], Some((token, queue.as_ref())));
@@ -390,6 +390,7 @@ impl Client {
             // Disks may be restarting. With the lease, the holder tries again by itself.
             let is_full =
                 matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
+            let patience = refused.get_or_insert_with(|| Patience::new(NO_SPACE_PATIENCE));
             if is_full && queue.is_none() && patience.sleep(PAUSE).await {
                 continue;
             }

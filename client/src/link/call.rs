@@ -44,7 +44,8 @@ pub(crate) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 type Ids = (SessionId, u64);
 pub(super) const READ: Ids = (SessionId(0), 0);
 
-/// Whether an operation that was refused may succeed later.
+/// Whether an operation that was refused may succeed later. `patience` counts from the first answer: a cluster that has just come back
+/// needs a moment for its disks, however long it was away.
 fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Patience) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
@@ -110,9 +111,10 @@ impl Shared {
         Box::pin(async move {
             let (patience, mut backoff) = (self.patience(), Backoff::default());
             let mut results = self.shard_write_once(shard, ops.clone(), patience).await?;
+            let answered = Patience::new(patience.left());
             loop {
                 let again: Vec<usize> =
-                    (0..ops.len()).filter(|&n| worth_again(&ops[n], &results[n], &patience)).collect();
+                    (0..ops.len()).filter(|&n| worth_again(&ops[n], &results[n], &answered)).collect();
                 if again.is_empty() || !patience.sleep(backoff.pause(entropy())).await {
                     return Ok(results);
                 }

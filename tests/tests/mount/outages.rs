@@ -4,8 +4,12 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use eggs_tests::{MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, can_mount, run, scratch, until};
+use eggs_client::Client;
+use eggs_tests::{
+    Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, can_mount, run, runtime, scratch, until,
+};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -41,11 +45,32 @@ fn a_read_times_out_and_the_next_one_works() {
     up.stop();
 }
 
+#[test]
+fn a_write_waits_for_the_disks_of_a_cluster_that_was_away_for_long() {
+    let folder = scratch();
+    let mut daemons = Daemons::start(folder.path());
+    let (runtime, contents) = (runtime(), bytes(12_000, 1));
+    let connecting = Client::builder().address(daemons.shuckle()).timeout(TOO_LONG).connect();
+    let client = runtime.block_on(connecting).unwrap();
+    let root = runtime.block_on(client.directory("/")).unwrap();
+    ["blockd-a", "blockd-b", "shard"].into_iter().for_each(|name| daemons.kill(name));
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| runtime.block_on(root.make("f").file(contents.clone())));
+        // Longer than a writer waits for room.
+        std::thread::sleep(Duration::from_secs(7));
+        daemons.launch("shard");
+        daemons.ctl().ok("ls /");
+        ["blockd-a", "blockd-b"].into_iter().for_each(|name| daemons.launch(name));
+        writer.join().unwrap().unwrap();
+    });
+    assert!(daemons.ctl().ok("cat /f").stdout == contents);
+}
+
 /// A file system on which every change waits, until this is dropped.
-struct Frozen<'a>(&'a Path);
+pub struct Frozen<'a>(&'a Path);
 
 impl Frozen<'_> {
-    fn new(disk: &Path) -> Frozen<'_> {
+    pub fn new(disk: &Path) -> Frozen<'_> {
         run(Command::new("fsfreeze").arg("--freeze").arg(disk), b"", TOO_LONG).ok();
         Frozen(disk)
     }
