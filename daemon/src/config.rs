@@ -10,10 +10,13 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStr, StyledStr};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
 /// Exit code for settings that cannot be used.
 pub const EXIT_USAGE: u8 = 2;
+
+const PREFIX: &str = "EGGS_";
 
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +66,7 @@ pub fn try_parse<A: CommandFactory + FromArgMatches>(
     if let Some(path) = file_path(&command, &args, environment) {
         from_file(&command, &path, &mut layers)?;
     }
-    from_environment(&command, environment, &mut layers)?;
+    from_environment(&command, PREFIX, environment, &mut layers)?;
 
     let mut command = A::command();
     let settings: Vec<String> = settings(&command).map(|arg| arg.get_id().to_string()).collect();
@@ -73,6 +76,36 @@ pub fn try_parse<A: CommandFactory + FromArgMatches>(
     }
     let matches = command.clone().try_get_matches_from(args).map_err(|error| from_clap(&error))?;
     A::from_arg_matches(&matches).map_err(|error| from_clap(&error))
+}
+
+/// For a subcommand, whose variables begin with `prefix`: the settings of environment and file that `given` lacks, as more arguments.
+///
+/// # Errors
+/// An error in one line.
+pub fn as_arguments(
+    command: &Command,
+    given: &ArgMatches,
+    prefix: &str,
+    environment: &dyn Fn(&str) -> Option<OsString>,
+) -> Result<Vec<OsString>, ConfigError> {
+    let mut layers = BTreeMap::new();
+    let named = || environment(&format!("{prefix}CONFIG")).filter(|name| !name.is_empty()).map(PathBuf::from);
+    if let Some(path) = given.try_get_one::<PathBuf>("config").ok().flatten().cloned().or_else(named) {
+        from_file(command, &path, &mut layers)?;
+    }
+    from_environment(command, prefix, environment, &mut layers)?;
+    let mut arguments = Vec::new();
+    for arg in settings(command).filter(|arg| !arg.is_hide_set()) {
+        let (id, long) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
+        let is_given = given.value_source(id).is_some_and(|source| source != ValueSource::DefaultValue);
+        for value in layers.remove(id).filter(|_| !is_given).unwrap_or_default() {
+            match is_switch(arg) {
+                true => arguments.extend((value == "true").then(|| format!("--{long}").into())),
+                false => arguments.push(OsString::from_iter([format!("--{long}=").into(), value])),
+            }
+        }
+    }
+    Ok(arguments)
 }
 
 /// The arguments that are settings: those with a long name.
@@ -93,14 +126,14 @@ fn is_switch(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue | ArgAction::SetFalse)
 }
 
-fn variable(arg: &Arg) -> String {
+fn variable(prefix: &str, arg: &Arg) -> String {
     let name = arg.get_long().unwrap_or_default();
-    format!("EGGS_{}", name.to_ascii_uppercase().replace('-', "_"))
+    format!("{prefix}{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
 /// The argument with the values of environment and file as its default, and with the name of its variable in the help.
 fn with_layer(arg: Arg, values: Option<Vec<OsString>>) -> Arg {
-    let note = format!("[env: {}]", variable(&arg));
+    let note = format!("[env: {}]", variable(PREFIX, &arg));
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     let long = arg.get_long_help().map(|long| format!("{long} {note}"));
     let mut arg = arg.help(format!("{help} {note}"));
@@ -125,16 +158,17 @@ fn file_path(
     lenient
         .as_ref()
         .and_then(given)
-        .or_else(|| environment(&variable(arg)).filter(|value| !value.is_empty()).map(PathBuf::from))
+        .or_else(|| environment(&variable(PREFIX, arg)).filter(|value| !value.is_empty()).map(PathBuf::from))
 }
 
 fn from_environment(
     command: &Command,
+    prefix: &str,
     environment: &dyn Fn(&str) -> Option<OsString>,
     layers: &mut BTreeMap<String, Vec<OsString>>,
 ) -> Result<(), ConfigError> {
     for arg in settings(command) {
-        let name = variable(arg);
+        let name = variable(prefix, arg);
         // An empty variable counts as unset, because shells hardly distinguish the two.
         let Some(value) = environment(&name).filter(|value| !value.is_empty()) else { continue };
         let values = match (is_switch(arg), value.to_str()) {
