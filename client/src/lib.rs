@@ -3,6 +3,7 @@
 // The manual lists the methods of `Client` in the order of these groups.
 mod batches;
 mod builder;
+mod cache;
 mod error;
 mod link;
 mod metrics;
@@ -37,6 +38,8 @@ pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use admin::space::Space;
 pub use builder::ClientBuilder;
+pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
+pub use contents::cached::Cached;
 pub use contents::explain::Explanation;
 pub use contents::new_entry::NewEntry;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;
@@ -56,7 +59,7 @@ pub use link::lease::Fence;
 pub use link::lease::Lease;
 pub use link::login::Login;
 pub use locks::{Guard, NewLock};
-pub use metrics::{Metrics, RequestMetrics};
+pub use metrics::{CacheMetrics, Metrics, RequestMetrics};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
 pub use names::publish::{DroppedPolicy, Publication, PublishError};
@@ -76,6 +79,7 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 /// | connect | [`builder`](Self::builder), [`close`](Self::close), [`metrics`](Self::metrics) |
 /// | create | [`make`](Self::make), [`mkdir_all`](Self::mkdir_all) |
 /// | read | [`open`](Self::open), [`read_paths`](Self::read_paths), [`read_link`](Self::read_link) |
+/// | cache | [`use_cache`](Self::use_cache), [`answer_offline`](Self::answer_offline) |
 /// | look up | [`stat`](Self::stat), [`list`](Self::list), [`directory`](Self::directory) |
 /// | move | [`rename`](Self::rename), [`exchange`](Self::exchange), [`publish`](Self::publish) |
 /// | change | [`set_attributes`](Self::set_attributes), [`set_policy`](Self::set_policy) |
@@ -135,13 +139,17 @@ impl Client {
 
     /// What this client and its clones have done since it connected: requests, their latencies, and bytes.
     pub fn metrics(&self) -> Metrics {
-        self.shared.counters.snapshot()
+        let cache = self.shared.shelf.get().map(|shelf| shelf.cache.metrics());
+        self.shared.counters.snapshot(cache.unwrap_or_default())
     }
 
-    /// Waits for background work: giving up the files of dropped writers, and reporting damaged blocks.
+    /// Waits for background work: giving up the files of dropped writers, reporting damaged blocks, and filling the cache.
     pub async fn close(&self) {
         self.shared.tasks.close();
         self.shared.tasks.wait().await;
         self.shared.tasks.reopen();
+        if let Some(shelf) = self.shared.shelf.get() {
+            shelf.flush().await;
+        }
     }
 }

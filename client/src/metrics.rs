@@ -52,6 +52,31 @@ pub struct Metrics {
     pub hedges: u64,
     /// Reads that computed data from parity, because a block was late, damaged or unreachable.
     pub reconstructions: u64,
+    pub cache: CacheMetrics,
+    /// Look-ups that were answered from memory because the cluster was away ([`Client::answer_offline`](crate::Client::answer_offline)).
+    pub offline_answers: u64,
+}
+
+/// What a client has had of its [`Cache`](crate::Cache). All is 0 without one.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct CacheMetrics {
+    /// Reads of a span that the cache has answered.
+    pub hits: u64,
+    pub hit_bytes: u64,
+    /// Reads of a span that the cache did not have, and that were fetched for it.
+    pub misses: u64,
+    /// Reads for which the cluster was asked, too, because the cache was slow.
+    pub late: u64,
+    pub written_bytes: u64,
+    /// Bytes that were not written because the cache's disk did not keep up.
+    pub dropped_bytes: u64,
+    pub evicted_bytes: u64,
+    /// Failures of the cache's disk.
+    pub errors: u64,
+    /// These two are of the whole directory when it was last used, and may shrink.
+    pub used_bytes: u64,
+    pub capacity_bytes: u64,
 }
 
 /// The finished requests of one kind. A request that is dropped before its end, as the loser of a hedge is, does not count.
@@ -85,7 +110,7 @@ impl Metrics {
         let by_kind = |value: fn(&RequestMetrics) -> u64| -> Vec<String> {
             self.requests.iter().map(|of| format!("{{kind=\"{}\"}} {}", of.kind, value(of))).collect()
         };
-        let one = |value: u64| vec![format!(" {value}")];
+        let (one, cache) = (|value: u64| vec![format!(" {value}")], &self.cache);
         for (name, help, samples) in [
             ("requests_total", "Finished requests.", by_kind(|of| of.count)),
             ("request_errors_total", "Requests that failed.", by_kind(|of| of.errors)),
@@ -94,9 +119,20 @@ impl Metrics {
             ("block_written_bytes_total", "Bytes written to disks.", one(self.block_bytes_written)),
             ("hedges_total", "Late fetches for which other blocks were fetched.", one(self.hedges)),
             ("reconstructions_total", "Reads that computed data from parity.", one(self.reconstructions)),
+            ("cache_hits_total", "Reads that the host's cache has answered.", one(cache.hits)),
+            ("cache_hit_bytes_total", "Bytes of those reads.", one(cache.hit_bytes)),
+            ("cache_misses_total", "Reads that were fetched for the cache.", one(cache.misses)),
+            ("cache_late_total", "Reads for which the cache was too slow.", one(cache.late)),
+            ("cache_written_bytes_total", "Bytes written to the cache.", one(cache.written_bytes)),
+            ("cache_dropped_bytes_total", "Bytes for which its disk had no time.", one(cache.dropped_bytes)),
+            ("cache_evicted_bytes_total", "Bytes pruned from the cache.", one(cache.evicted_bytes)),
+            ("cache_errors_total", "Failures of the cache's disk.", one(cache.errors)),
+            ("offline_answers_total", "Look-ups answered without the cluster.", one(self.offline_answers)),
         ] {
             family(name, "counter", help, samples);
         }
+        family("cache_used_bytes", "gauge", "Bytes in the host's cache.", one(cache.used_bytes));
+        family("cache_capacity_bytes", "gauge", "Bytes that it may have.", one(cache.capacity_bytes));
         let histograms = self.requests.iter().flat_map(RequestMetrics::histogram).collect();
         family("request_seconds", "histogram", "Latency of requests, with retries.", histograms);
         text
@@ -122,7 +158,7 @@ impl Counter {
         self.0.fetch_add(amount, Relaxed);
     }
 
-    fn get(&self) -> u64 {
+    pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
@@ -135,6 +171,10 @@ pub(crate) struct Counters {
     pub block_bytes_written: Counter,
     pub hedges: Counter,
     pub reconstructions: Counter,
+    pub cache_hits: Counter,
+    pub cache_hit_bytes: Counter,
+    pub cache_misses: Counter,
+    pub offline_answers: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -167,7 +207,8 @@ impl Counters {
         self.requests[kind as usize].retries.add(1);
     }
 
-    pub fn snapshot(&self) -> Metrics {
+    /// `cache`: what the cache counts itself.
+    pub fn snapshot(&self, cache: CacheMetrics) -> Metrics {
         let of_kind = |(counters, kind): (&RequestCounters, _)| {
             let (mut count, mut latencies) = (0, Vec::new());
             for (n, bucket) in counters.buckets.iter().enumerate() {
@@ -184,6 +225,13 @@ impl Counters {
             block_bytes_written: self.block_bytes_written.get(),
             hedges: self.hedges.get(),
             reconstructions: self.reconstructions.get(),
+            cache: CacheMetrics {
+                hits: self.cache_hits.get(),
+                hit_bytes: self.cache_hit_bytes.get(),
+                misses: self.cache_misses.get(),
+                ..cache
+            },
+            offline_answers: self.offline_answers.get(),
         }
     }
 }

@@ -123,6 +123,11 @@ impl Encoded {
         }
     }
 
+    /// The bytes of the span, without padding.
+    pub fn bytes(&self) -> Bytes {
+        self.data.slice(..self.size as usize)
+    }
+
     /// The bytes of one block in order, as slices of at most [`DATA_MESSAGE_BYTES`]; nothing is copied. Empty
     /// if there is no such block.
     pub fn slices(&self, block: usize) -> Vec<Bytes> {

@@ -79,6 +79,8 @@ enum Slot {
 #[derive(Debug)]
 pub struct WriteSpan {
     size: u32,
+    storage_class: u8,
+    first_block: BlockId,
     crcs: Vec<u32>,
     slots: Vec<(Slot, u32)>,
     /// The services that were avoided from the beginning, that have failed since, and that are silent now.
@@ -103,6 +105,8 @@ impl WriteSpan {
             .ok_or_else(|| PlacementError("blocks too large".to_owned()))?;
         let mut span = WriteSpan {
             size,
+            storage_class: blocks.storage_class as u8,
+            first_block: BlockId(0),
             crcs: blocks.blocks.iter().map(|block| block.crc).collect(),
             slots: blocks.blocks.iter().map(|_| (Slot::Unplaced, 0)).collect(),
             avoided: blocks.avoid.clone(),
@@ -117,6 +121,15 @@ impl WriteSpan {
         };
         span.place(placed)?;
         Ok(span)
+    }
+
+    pub fn storage_class(&self) -> u8 {
+        self.storage_class
+    }
+
+    /// The id with which the first block was last placed.
+    pub fn first_block(&self) -> BlockId {
+        self.first_block
     }
 
     /// The next thing to do, if there is one now.
@@ -210,6 +223,9 @@ impl WriteSpan {
             }
             if block.block_service == 0 || block.certificate.len() > MAC_BYTES_MAX {
                 return Err(wrong("no service or certificate"));
+            }
+            if block.index == 0 {
+                self.first_block = BlockId(block.block);
             }
         }
         if let Some(index) = asked.first() {

@@ -41,7 +41,7 @@ pub struct Explanation {
 /// # Explaining a read
 impl Client {
     /// Reads up to `length` bytes of a file from `offset`, and reports how that went. If the read fails, the
-    /// report covers the part before the failure.
+    /// report covers the part before the failure. The host's cache is left out.
     ///
     /// # Errors
     /// Only if the file or its spans cannot be looked up.
@@ -56,7 +56,7 @@ impl Client {
         let (found, mapped) = hops::heard(spans_and_steps(&resolver, offset.min(end)..end)).await;
         let (spans, steps) = found?;
         let listener = Arc::new(Listener::new());
-        resolver.reading.listener = Some(listener.clone());
+        (resolver.reading.listener, resolver.reading.uses_cache) = (Some(listener.clone()), false);
         let (began, mut sum, mut read) = (Instant::now(), Crc::default(), Ok(()));
         for step in steps {
             read = resolver.read_sum(step, &mut sum).await;

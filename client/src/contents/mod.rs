@@ -2,6 +2,7 @@
 
 pub(crate) mod blocks;
 pub(crate) mod blocks_many;
+pub(crate) mod cached;
 pub(crate) mod eden;
 pub(crate) mod explain;
 pub(crate) mod hard_link;

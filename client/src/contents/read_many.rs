@@ -121,7 +121,17 @@ impl Client {
 
     /// The contents of files of one window.
     async fn read_window(&self, files: Vec<Result<FileReader>>) -> Vec<Result<ReadFile>> {
-        let contents = self.fetch_together(&files).await;
+        let mut cached = Vec::with_capacity(files.len());
+        for file in &files {
+            cached.push(match file {
+                Ok(file) if file.size() <= SMALL_FILE_BYTES_MAX => self.small_from_cache(file).await,
+                _ => None,
+            });
+        }
+        let missing =
+            files.iter().zip(&cached).map(|(file, hit)| file.as_ref().ok().filter(|_| hit.is_none()));
+        let fetched = self.fetch_together(missing.collect()).await;
+        let contents = cached.into_iter().zip(fetched).map(|(cached, fetched)| cached.or(fetched));
         let reads = files.into_iter().zip(contents).map(|(file, contents)| async move {
             let file = file?;
             if contents.is_some() || file.size() > SMALL_FILE_BYTES_MAX {
@@ -134,15 +144,16 @@ impl Client {
     }
 
     /// Makes one round of fetches for all small files. Returns the contents of those that are whole and right after it.
-    async fn fetch_together(&self, files: &[Result<FileReader>]) -> Vec<Option<Bytes>> {
+    async fn fetch_together(&self, files: Vec<Option<&FileReader>>) -> Vec<Option<Bytes>> {
         // Each file that is read here has a range of `spans`.
         let (mut spans, mut fetches, mut ranges) = (Vec::new(), Vec::new(), Vec::new());
-        let begin = |file: &Result<FileReader>| {
-            let file = file.as_ref().ok().filter(|file| file.size() <= SMALL_FILE_BYTES_MAX)?;
+        let begin = |file: Option<&FileReader>| {
+            let file = file.filter(|file| file.size() <= SMALL_FILE_BYTES_MAX)?;
             let first = spans.len();
-            for SpanRange { file, span, range } in file.known_spans()? {
+            for part in file.known_spans()? {
+                let SpanRange { span, range, .. } = part.clone();
                 let machine = ReadSpan::new(span, range, self.shared.standing(), self.shared.turn());
-                let mut span = BatchedSpan { file, machine, bytes: None };
+                let mut span = BatchedSpan { part, machine, bytes: None };
                 while let Some(Fetch { id, service, block, offset, length, .. }) = span.poll(self) {
                     fetches.push((spans.len(), id));
                     ranges.push(pb::BlockRange {
@@ -157,7 +168,7 @@ impl Client {
             }
             Some((first..spans.len(), file.metadata().crc.unwrap_or_default()))
         };
-        let files: Vec<_> = files.iter().map(begin).collect();
+        let files: Vec<_> = files.into_iter().map(begin).collect();
         for ((n, id), fetched) in fetches.into_iter().zip(self.shared.fetch_many(ranges).await) {
             match fetched {
                 Ok(bytes) => spans[n].machine.fetched(id, vec![bytes]),
@@ -187,7 +198,7 @@ impl View {
 
 /// A span that is fetched together with others.
 struct BatchedSpan {
-    file: InodeId,
+    part: SpanRange,
     machine: ReadSpan,
     bytes: Option<Vec<Bytes>>,
 }
@@ -198,10 +209,13 @@ impl BatchedSpan {
         loop {
             match self.machine.poll()? {
                 ReadStep::Fetch(fetch) => return Some(fetch),
-                ReadStep::Done(bytes) => self.bytes = Some(bytes),
+                ReadStep::Done(bytes) => {
+                    client.add_to_cache(&self.part, &bytes);
+                    self.bytes = Some(bytes);
+                }
                 // The blocks may be elsewhere by now: the ordinary way finds out.
                 ReadStep::Report(bad) if bad.damage == Damage::Missing => {}
-                ReadStep::Report(bad) => client.shared.report(self.file, &bad),
+                ReadStep::Report(bad) => client.shared.report(self.part.file, &bad),
                 // The ordinary way finds out more.
                 ReadStep::Lost(_) => {}
             }

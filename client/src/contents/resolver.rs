@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result};
 
 /// How often a read begins again because its bytes have moved.
@@ -193,7 +193,7 @@ impl Resolver {
     async fn read_span(&self, bytes: &SpanRange) -> Attempt<Vec<Bytes>> {
         let is_lender = bytes.file != self.reading.file;
         let reading = SpanReader { file: bytes.file, is_lender, ..self.reading.clone() };
-        let read = reading.read(&bytes.span, Wanted::Bytes(bytes.range.clone())).await;
+        let read = reading.read_through_cache(&bytes.span, bytes.range.clone()).await;
         let moving = || reading.corrupt(format!("the blocks at {} keep moving", bytes.span.offset));
         read.map_err(Setback::Failed)?.ok_or_else(|| Setback::Stale(moving()))
     }

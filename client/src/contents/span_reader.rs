@@ -86,6 +86,8 @@ pub(crate) struct SpanReader {
     pub is_lender: bool,
     /// Whether the registry is told of bad blocks.
     pub reports: bool,
+    /// Whether the host's cache is asked and filled, if the client has one.
+    pub uses_cache: bool,
     /// The path, for messages.
     pub what: Arc<str>,
     pub listener: Option<Arc<Listener>>,
@@ -123,6 +125,7 @@ impl SpanReader {
             file,
             is_lender: false,
             reports: true,
+            uses_cache: true,
             what: what.into(),
             listener: None,
             moved: Arc::default(),

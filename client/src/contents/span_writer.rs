@@ -86,6 +86,9 @@ impl SpanWriter {
             }
         };
         drop(writing);
+        if let Some(shelf) = self.shared.shelf.get().filter(|shelf| shelf.may_have(machine.storage_class())) {
+            shelf.offer(machine.first_block(), machine.storage_class(), 0, encoded.bytes());
+        }
         let avoid = machine.avoid().map(|service| service.0).collect();
         Ok(Written { proofs, encoded, avoid })
     }

@@ -150,7 +150,7 @@ impl Client {
         if verified.lost {
             return Ok(None);
         }
-        resolver.reading.reports = report;
+        (resolver.reading.reports, resolver.reading.uses_cache) = (report, false);
         let mut sum = Crc::default();
         resolver.read_sum(0..size, &mut sum).await.map(|()| Some(sum.value))
     }

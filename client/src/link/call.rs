@@ -83,7 +83,7 @@ impl Shared {
         shard: ShardId,
         request: R,
     ) -> Result<Result<R::Reply, pb::Error>> {
-        match self.read_held(shard, request.op()).await? {
+        match self.read_or_recall(shard, request.op()).await? {
             Ok(result) => R::reply(result).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
         }
@@ -161,7 +161,9 @@ impl Shared {
         patience: Patience,
     ) -> Result<Vec<pb::WriteResult>> {
         let replaces: Vec<bool> = ops.iter().map(marks::replaces).collect();
+        let changing = self.changing(&ops);
         let results = self.send_write(shard, ops, patience).await?;
+        drop(changing);
         self.mark_links(shard, marks::of(&replaces, &results)).await;
         Ok(results)
     }
@@ -262,6 +264,7 @@ impl Shared {
     ) -> Result<Result<R::Reply, pb::Error>> {
         let op = request.op();
         self.make_way_for(&op).await?;
+        let _changing = self.transacting(&op);
         match self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await? {
             Ok(result) => R::reply(result).map(Ok),
             Err(refusal) => Ok(Err(refusal)),

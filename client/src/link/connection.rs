@@ -20,10 +20,12 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use crate::cache::Shelf;
 use crate::error::Result;
 use crate::link::holding::Holding;
 use crate::link::login::Login;
 use crate::link::map::Map;
+use crate::link::offline::Offline;
 use crate::link::passes::Passes;
 use crate::link::peer::{Peer, Runtimes, connect};
 use crate::link::placings::Placings;
@@ -82,6 +84,8 @@ pub(crate) struct Shared {
     pub runtimes: OnceLock<Runtimes>,
     /// Set if this client holds directories, with the task that keeps them.
     pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
+    pub shelf: OnceLock<Shelf>,
+    pub offline: OnceLock<Offline>,
 }
 
 pub(crate) fn wall() -> Time {
@@ -120,6 +124,8 @@ impl Shared {
             placings: Mutex::default(),
             runtimes: OnceLock::new(),
             holding: OnceLock::new(),
+            shelf: OnceLock::new(),
+            offline: OnceLock::new(),
         }
     }
 

@@ -218,6 +218,7 @@ impl Shared {
         let Some(holding) = self.holding().filter(|_| self.map_at_hand().has_level_placeholders) else {
             return Ok(None);
         };
+        let _changing = self.changing([op]);
         let change = |holds: &mut Holds| {
             let now = Now { steady: boot_time(), time: self.now() };
             Some(holds.change(shard, op, urgency.clone(), now))

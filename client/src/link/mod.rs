@@ -11,6 +11,7 @@ pub(crate) mod lease;
 pub(crate) mod login;
 pub(crate) mod map;
 pub(crate) mod marks;
+pub(crate) mod offline;
 pub(crate) mod passes;
 pub(crate) mod peer;
 pub(crate) mod placings;

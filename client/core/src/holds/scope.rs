@@ -67,6 +67,11 @@ pub(super) fn of(op: &Op) -> Scope {
     }
 }
 
+/// The names that a write may change; the empty name stands for the attributes of its inode. `None`: any.
+pub fn changed_by(op: &Op) -> Option<Vec<(InodeId, Bytes)>> {
+    Some(of(op)).filter(|scope| !matches!(scope, Scope::Unknown)).map(Scope::into_names)
+}
+
 /// The directories in which a hold would make such changes faster. Unless changes are deferred, it only saves the look-up of a new name.
 pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = InodeId> {
     let directories = match op {
@@ -82,7 +87,7 @@ pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = Inode
 }
 
 /// The directories that the steps of a transaction change. A hold that is missing here is recalled, which only takes longer.
-pub(super) fn of_transaction(op: &crossdir_request::Op) -> Vec<InodeId> {
+pub fn of_transaction(op: &crossdir_request::Op) -> Vec<InodeId> {
     let directories = match op {
         crossdir_request::Op::Mkdir(op) => vec![op.parent],
         crossdir_request::Op::MkdirPath(op) => vec![op.parent],

@@ -1,0 +1,174 @@
+//! The last answers of the shards, which a client gives again while they are away (ADR 0049).
+//!
+//! What others have changed since is missed. What this client changes is forgotten, so it never reads an older state than it has written.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use eggs_proto::pb::{shard_reply, shard_request};
+use eggs_proto::{InodeId, Message as _, pb};
+
+/// Requests and answers are kept in two generations of this many bytes. The older one goes when the newer one is full.
+const GENERATION_BYTES: usize = 32 << 20;
+/// What an entry takes beside its request and its answer.
+const ENTRY_BYTES: usize = 200;
+/// After the attributes of this many inodes have changed, all answers are forgotten.
+const CHANGED_MAX: usize = 200_000;
+/// No entry has this name, so it stands for all of them.
+const LISTING: Bytes = Bytes::from_static(b"/");
+
+/// A read that can be remembered: about one name of a directory, or about an inode.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Question {
+    inode: InodeId,
+    name: Bytes,
+    request: Vec<u8>,
+}
+
+impl Question {
+    pub fn of(op: &shard_request::Op) -> Option<Question> {
+        use shard_request::Op;
+        let (inode, name) = match op {
+            Op::Walk(walk) if walk.components.len() <= 1 && walk.second.is_none() => {
+                (walk.start, walk.components.first().cloned().unwrap_or_default())
+            }
+            Op::List(list) if list.ahead.is_none() => (list.directory, LISTING),
+            Op::Stat(stat) => (stat.inode, Bytes::new()),
+            // Contents never change.
+            Op::GetSpans(_) | Op::GetPieces(_) | Op::OpenMany(_) => (0, Bytes::new()),
+            _ => return None,
+        };
+        let mut request = Vec::new();
+        op.encode(&mut request);
+        Some(Question { inode: InodeId(inode), name, request })
+    }
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// An encoded [`pb::ShardReply`], which keeps no buffer of the network alive.
+    answer: Option<Vec<u8>>,
+    /// An answer to an earlier read may be older than a change.
+    since: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct Answers {
+    /// The newer generation comes first.
+    generations: [BTreeMap<Question, Entry>; 2],
+    bytes: usize,
+    reads: u64,
+    /// Inodes whose attributes or anchored contents have changed, with the last read before that. Answers about their names are void.
+    changed: BTreeMap<u64, u64>,
+}
+
+impl Answers {
+    /// Call this before a read is sent. Returns the number for [`Answers::answered`].
+    pub fn asked(&mut self, question: &Question) -> u64 {
+        self.reads += 1;
+        if !self.generations[0].contains_key(question) {
+            if self.bytes > GENERATION_BYTES {
+                self.generations.swap(0, 1);
+                (self.generations[0], self.bytes) = (BTreeMap::new(), 0);
+            }
+            let entry =
+                self.generations[1].remove(question).unwrap_or(Entry { answer: None, since: self.reads });
+            self.bytes += ENTRY_BYTES + question.request.len() + entry.answer.as_ref().map_or(0, Vec::len);
+            self.generations[0].insert(question.clone(), entry);
+        }
+        self.reads
+    }
+
+    pub fn answered(&mut self, question: &Question, read: u64, answer: shard_reply::Result) {
+        if let Some(entry) = self.generations[0].get_mut(question).filter(|entry| entry.since <= read) {
+            let answer = pb::ShardReply { header: None, result: Some(answer) }.encode_to_vec();
+            self.bytes = self.bytes + answer.len() - entry.answer.as_ref().map_or(0, Vec::len);
+            *entry = Entry { answer: Some(answer), since: read };
+        }
+    }
+
+    pub fn last(&self, question: &Question) -> Option<shard_reply::Result> {
+        let entry = self.generations.iter().find_map(|entries| entries.get(question))?;
+        let answer = entry.answer.as_ref()?;
+        // Inodes are `fixed64` in every kind of reply. A match by chance only loses an answer.
+        let mut mentioned = answer.windows(8).filter_map(|id| Some(u64::from_le_bytes(id.try_into().ok()?)));
+        if mentioned.any(|inode| self.changed.get(&inode).is_some_and(|&before| entry.since <= before)) {
+            return None;
+        }
+        pb::ShardReply::decode_slice(answer).ok()?.result
+    }
+
+    /// Forgets a name and the listings of its directory. The empty name stands for the attributes of its inode.
+    pub fn forget(&mut self, inode: InodeId, name: &Bytes) {
+        if self.changed.len() >= CHANGED_MAX {
+            self.forget_all();
+        }
+        if name.is_empty() || inode.is_anchor() {
+            self.changed.insert(inode.0, self.reads);
+        }
+        for name in [name, &LISTING] {
+            self.forget_from(inode, name.clone(), |question| question.name == *name);
+        }
+    }
+
+    /// Forgets all names of a directory.
+    pub fn forget_names(&mut self, directory: InodeId) {
+        self.forget_from(directory, Bytes::from_static(&[0]), |_| true);
+    }
+
+    fn forget_from(&mut self, inode: InodeId, name: Bytes, is_meant: impl Fn(&Question) -> bool) {
+        let first = Question { inode, name, request: Vec::new() };
+        for entries in &mut self.generations {
+            let from = entries.range(&first..).map(|(question, _)| question);
+            let meant: Vec<_> = from.take_while(|it| it.inode == inode && is_meant(it)).cloned().collect();
+            meant.iter().for_each(|question| drop(entries.remove(question)));
+        }
+    }
+
+    pub fn forget_all(&mut self) {
+        *self = Answers { reads: self.reads, ..Answers::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn look_up(name: &str) -> Question {
+        let walk = pb::Walk { start: 7, components: vec![name.to_owned().into()], ..pb::Walk::default() };
+        Question::of(&shard_request::Op::Walk(walk)).unwrap()
+    }
+
+    fn found(inode: u64) -> shard_reply::Result {
+        shard_reply::Result::Walk(pb::WalkReply { inode, ..pb::WalkReply::default() })
+    }
+
+    #[test]
+    fn an_answer_that_a_change_has_overtaken_is_not_kept() {
+        let (mut answers, [a, b]) = (Answers::default(), ["a", "b"].map(look_up));
+        let [early, other] = [&a, &b].map(|question| answers.asked(question));
+        answers.forget(InodeId(7), &Bytes::from("a"));
+        let late = answers.asked(&a);
+        answers.answered(&a, early, found(1));
+        answers.answered(&b, other, found(2));
+        assert_eq!((answers.last(&a), answers.last(&b)), (None, Some(found(2))));
+        answers.answered(&a, late, found(3));
+        assert_eq!(answers.last(&a), Some(found(3)));
+        answers.forget(InodeId(3), &Bytes::new());
+        assert_eq!((answers.last(&a), answers.last(&b)), (None, Some(found(2))), "after a chmod");
+        answers.forget_names(InodeId(7));
+        assert_eq!((answers.last(&a), answers.last(&b)), (None, None));
+    }
+
+    #[test]
+    fn what_is_asked_again_stays_and_the_rest_goes() {
+        let mut answers = Answers::default();
+        for n in 0..3 * GENERATION_BYTES / ENTRY_BYTES {
+            let question = look_up(&(if n % 10_000 == 0 { 0 } else { n }).to_string());
+            let read = answers.asked(&question);
+            answers.answered(&question, read, found(1));
+        }
+        assert!(answers.last(&look_up("0")).is_some() && answers.last(&look_up("1")).is_none());
+        assert!(answers.generations.iter().all(|entries| entries.len() <= GENERATION_BYTES / ENTRY_BYTES));
+    }
+}

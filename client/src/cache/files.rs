@@ -1,0 +1,194 @@
+//! The directory of a cache: `spans/CLUSTER/USER/xx/BLOCK` is a sparse file with the bytes of one span, and `spans/ledger` counts them.
+//!
+//! Nothing is synced, and the files of spans need no locks, because every read is checked (CA-1). A file's mtime is its last use.
+
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use eggs_client_core::cache::Cells;
+use eggs_proto::BlockId;
+use parking_lot::Mutex;
+use rustix::buffer::spare_capacity;
+use rustix::io::retry_on_intr;
+
+use super::CacheUsage;
+use super::ledger::{self, Ledger};
+
+/// The most that a program writes before it looks at the ledger again (CA-3).
+pub(super) const STEP_BYTES: usize = 4 << 20;
+/// The least room that a file takes.
+pub(super) const PAGE_BYTES: u32 = 4096;
+/// A use within this time of the last one is not recorded.
+const TOUCH_EVERY: Duration = Duration::from_secs(60);
+/// Directories between `spans` and a file.
+const DEPTH: usize = 3;
+
+#[derive(Debug)]
+pub(super) struct Files {
+    root: PathBuf,
+    /// Whether a cache that is missing is created.
+    creates: bool,
+    /// The ledger as it was last read. One that is damaged or removed gets these settings again.
+    last: Mutex<Ledger>,
+}
+
+impl Files {
+    pub fn new(directory: PathBuf, creates: bool) -> Files {
+        let mut root = std::path::absolute(&directory).unwrap_or(directory);
+        root.push("spans");
+        Files { root, creates, last: Mutex::default() }
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub fn folder(&self, cluster: &str, user: &str) -> PathBuf {
+        self.root.join(cluster).join(user)
+    }
+
+    /// Opens a file beside the spans, and locks it until it is closed.
+    pub fn lock(&self, name: &str) -> io::Result<File> {
+        let root = match fs::metadata(&self.root) {
+            Err(error) if error.kind() == ErrorKind::NotFound && self.creates => {
+                make_folders(&self.root)?;
+                fs::metadata(&self.root)?
+            }
+            found => found?,
+        };
+        // A CRC finds accidents, not forgery. So only this user may have written the files.
+        if root.uid() != rustix::process::geteuid().as_raw() || root.mode() & 0o022 != 0 {
+            return Err(io::Error::new(ErrorKind::PermissionDenied, "other users can write to it"));
+        }
+        let file = for_writing().read(true).open(self.root.join(name))?;
+        file.lock()?;
+        Ok(file)
+    }
+
+    pub fn ledger(&self) -> io::Result<Ledger> {
+        self.change_ledger(|_| ())
+    }
+
+    /// Returns the ledger as it is afterwards.
+    pub fn change_ledger(&self, change: impl FnOnce(&mut Ledger)) -> io::Result<Ledger> {
+        let (file, mut bytes) = (self.lock("ledger")?, Vec::with_capacity(ledger::BYTES));
+        (&file).take(ledger::BYTES as u64).read_to_end(&mut bytes)?;
+        let found = Ledger::decode(&bytes);
+        let new = || self.creates.then(|| self.last.lock().uncounted());
+        let mut ledger = found.or_else(new).ok_or(ErrorKind::NotFound)?;
+        change(&mut ledger);
+        *self.last.lock() = ledger;
+        if found != Some(ledger) {
+            file.write_all_at(&ledger.encode(), 0)?;
+        }
+        Ok(ledger)
+    }
+
+    pub fn usage(&self, &Ledger { size, ttl, flash, used, .. }: &Ledger) -> io::Result<CacheUsage> {
+        let disk = rustix::fs::statvfs(&self.root)?;
+        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let room = used.saturating_add(free).saturating_sub(all / 10);
+        Ok(CacheUsage { size, ttl, flash, used, capacity: if size == 0 { room } else { room.min(size) } })
+    }
+
+    /// Writes part of a span, and counts the room that it takes.
+    pub fn write(&self, path: &Path, offset: u32, bytes: &[u8]) -> io::Result<()> {
+        let file = match for_writing().open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                path.parent().map_or(Ok(()), make_folders)?;
+                for_writing().open(path)?
+            }
+            opened => opened?,
+        };
+        let before = room(&file.metadata()?);
+        let written = file.write_all_at(bytes, offset.into());
+        let added = room(&file.metadata()?).saturating_sub(before);
+        self.change_ledger(|ledger| ledger.used = ledger.used.saturating_add(added))?;
+        written
+    }
+
+    /// Returns the bytes that were freed.
+    pub fn remove(&self, path: &Path) -> io::Result<u64> {
+        let Some(found) = if_there(fs::symlink_metadata(path))? else { return Ok(0) };
+        let freed = if_there(fs::remove_file(path))?.map_or(0, |()| room(&found));
+        self.change_ledger(|ledger| ledger.used = ledger.used.saturating_sub(freed))?;
+        Ok(freed)
+    }
+
+    /// Visits the file of every span. Links and other names are left alone, since they are not ours.
+    pub fn walk(&self, visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
+        walk(&self.root, DEPTH, visit)
+    }
+}
+
+fn walk(
+    folder: &Path,
+    depth: usize,
+    visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>,
+) -> io::Result<()> {
+    for entry in if_there(fs::read_dir(folder))?.into_iter().flatten() {
+        let entry = entry?;
+        let Some(found) = if_there(entry.metadata())? else { continue };
+        let name = entry.file_name().into_encoded_bytes();
+        if depth > 0 && found.is_dir() {
+            walk(&entry.path(), depth - 1, visit)?;
+        } else if depth == 0 && found.is_file() && name.len() == 16 && name.iter().all(u8::is_ascii_hexdigit)
+        {
+            visit(&entry.path(), &found)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn path(folder: &Path, block: BlockId) -> PathBuf {
+    folder.join(format!("{:02x}/{:016x}", crc32fast::hash(&block.0.to_le_bytes()) >> 24, block.0))
+}
+
+/// `None`: the file does not have these cells. A hit is recorded as a use at `now`.
+pub(super) fn read(path: &Path, cells: &Cells, now: SystemTime) -> io::Result<Option<Bytes>> {
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_NOATIME).open(path)?;
+    let mut bytes = Vec::with_capacity(cells.range.len());
+    while bytes.len() < cells.range.len() {
+        let at = u64::from(cells.range.start) + bytes.len() as u64;
+        if retry_on_intr(|| rustix::io::pread(&file, spare_capacity(&mut bytes), at))? == 0 {
+            return Ok(None);
+        }
+    }
+    // An allocator may have given more room than was asked for.
+    bytes.truncate(cells.range.len());
+    if !cells.are(&bytes) {
+        return Ok(None);
+    }
+    if now.duration_since(file.metadata()?.modified()?).is_ok_and(|age| age > TOUCH_EVERY) {
+        // On a disk that is read-only by now, it is still a hit.
+        let _ = file.set_modified(now);
+    }
+    Ok(Some(bytes.into()))
+}
+
+/// The bytes that a file takes on its disk.
+pub(super) fn room(file: &Metadata) -> u64 {
+    file.blocks() * 512
+}
+
+/// Other programs remove files, too.
+pub(super) fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn make_folders(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+fn for_writing() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    options
+}

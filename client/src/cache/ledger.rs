@@ -1,0 +1,94 @@
+//! The one record that the programs of a cache share: its settings, and how many bytes it has (`docs/formats.md`).
+//!
+//! It is never synced. If it is damaged, there is no cache until a program that may create one writes it again, and counts the files.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::{Buf as _, BufMut as _};
+use eggs_client_core::cache::SCAN_WITHIN;
+
+use super::CacheSettings;
+
+const MAGIC: [u8; 8] = *b"eggscac1";
+pub(super) const BYTES: usize = MAGIC.len() + 6 * 8 + 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Ledger {
+    pub size: u64,
+    pub ttl: Duration,
+    pub flash: bool,
+    pub used: u64,
+    /// When the files were counted. The epoch: never.
+    pub pruned_at: SystemTime,
+    /// The last use of the youngest file that had to make room.
+    pub evicted_to: SystemTime,
+}
+
+impl Default for Ledger {
+    fn default() -> Ledger {
+        let (size, ttl) = (10 << 30, Duration::from_secs(7 * 24 * 3600));
+        Ledger { size, ttl, flash: false, used: 0, pruned_at: UNIX_EPOCH, evicted_to: UNIX_EPOCH }
+    }
+}
+
+impl Ledger {
+    pub fn set(&mut self, CacheSettings { size, ttl, flash }: CacheSettings) {
+        self.size = size.unwrap_or(self.size);
+        self.ttl = ttl.unwrap_or(self.ttl);
+        self.flash = flash.unwrap_or(self.flash);
+    }
+
+    /// The same settings, for files that were not counted yet.
+    pub fn uncounted(&self) -> Ledger {
+        Ledger { size: self.size, ttl: self.ttl, flash: self.flash, ..Ledger::default() }
+    }
+
+    pub fn is_counted(&self) -> bool {
+        self.pruned_at != UNIX_EPOCH
+    }
+
+    /// Whether the cache is about full, and has had to remove what was used a short while ago.
+    pub fn is_scanned(&self, capacity: u64) -> bool {
+        self.used > capacity / 2 && self.evicted_to.elapsed().is_ok_and(|age| age < SCAN_WITHIN)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let time = |time: SystemTime| millis(time.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let Ledger { size, ttl, flash, used, pruned_at, evicted_to } = *self;
+        let mut bytes = MAGIC.to_vec();
+        for field in [size, millis(ttl), flash.into(), used, time(pruned_at), time(evicted_to)] {
+            bytes.put_u64_le(field);
+        }
+        bytes.put_u32_le(crc32fast::hash(&bytes));
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Ledger> {
+        let (record, crc) = <&[u8; BYTES]>::try_from(bytes).ok()?.split_last_chunk()?;
+        let mut fields =
+            record.strip_prefix(&MAGIC).filter(|_| crc32fast::hash(record).to_le_bytes() == *crc)?;
+        let [size, ttl, flash, used, pruned_at, evicted_to] = [(); 6].map(|()| fields.get_u64_le());
+        let time = |millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis));
+        let (ttl, pruned_at, evicted_to) = (Duration::from_millis(ttl), time(pruned_at)?, time(evicted_to)?);
+        Some(Ledger { size, ttl, flash: flash != 0, used, pruned_at, evicted_to })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_ledger_is_not_believed() {
+        let pruned_at = UNIX_EPOCH + Duration::from_secs(9);
+        let ledger = Ledger { flash: true, used: 77, pruned_at, ..Ledger::default() };
+        assert_eq!(Ledger::decode(&ledger.encode()), Some(ledger));
+        for at in 0..BYTES {
+            let mut bytes = ledger.encode();
+            assert_eq!(Ledger::decode(&bytes[..at]), None);
+            bytes[at] ^= 1;
+            assert_eq!(Ledger::decode(&bytes), None, "{at}");
+        }
+    }
+}

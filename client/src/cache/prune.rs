@@ -1,0 +1,77 @@
+//! Counts a cache and makes room in it, in two walks and with constant memory. One program does so at a time, while the others go on.
+
+use std::fs::{self, Metadata};
+use std::io;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use eggs_client_core::cache::Ages;
+
+use super::files::{Files, if_there, room};
+use super::ledger::Ledger;
+
+/// What pruning has removed from a [`Cache`](super::Cache), and what is left.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pruned {
+    pub removed_spans: u64,
+    pub removed_bytes: u64,
+    pub left_bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    Tidy,
+    /// Nothing is done if there is room for this many bytes by now.
+    RoomFor(u64),
+    Empty,
+}
+
+impl Pruned {
+    fn remove(&mut self, path: &Path, file: &Metadata) -> io::Result<()> {
+        if if_there(fs::remove_file(path))?.is_some() {
+            self.removed_spans += 1;
+            self.removed_bytes += room(file);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
+    let _alone = files.lock("pruning")?;
+    let (before, now) = (files.ledger()?, SystemTime::now());
+    let wanted = if let Goal::RoomFor(bytes) = goal { bytes } else { 0 };
+    if wanted > 0 && before.is_counted() && before.used + wanted <= files.usage(&before)?.capacity {
+        return Ok(Pruned { left_bytes: before.used, ..Pruned::default() });
+    }
+    let age =
+        |file: &Metadata| file.modified().ok().and_then(|at| now.duration_since(at).ok()).unwrap_or_default();
+    let (mut pruned, mut ages) = (Pruned::default(), Ages::default());
+    files.walk(&mut |path, file| {
+        if goal == Goal::Empty || age(file) > before.ttl {
+            return pruned.remove(path, file);
+        }
+        ages.add(age(file), room(file));
+        Ok(())
+    })?;
+
+    let (expired, mut youngest) = (pruned.removed_bytes, Duration::MAX);
+    let capacity = files.usage(&Ledger { used: ages.total(), ..before })?.capacity;
+    if let Some(mut eviction) = ages.eviction(capacity.saturating_sub(wanted)) {
+        files.walk(&mut |path, file| {
+            if eviction.takes(age(file), room(file)) {
+                youngest = youngest.min(age(file));
+                pruned.remove(path, file)?;
+            }
+            Ok(())
+        })?;
+    }
+    let left = ages.total().saturating_sub(pruned.removed_bytes - expired);
+    let after = files.change_ledger(|ledger| {
+        // What others have added meanwhile may count twice, which is on the safe side.
+        ledger.used = left + ledger.used.saturating_sub(before.used);
+        ledger.pruned_at = now;
+        ledger.evicted_to = now.checked_sub(youngest).unwrap_or(ledger.evicted_to);
+    })?;
+    Ok(Pruned { left_bytes: after.used, ..pruned })
+}

@@ -1,0 +1,215 @@
+//! Reads go through the host's cache if the client has one, and writers add to it.
+
+use std::io;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::cache::Cells;
+use eggs_client_core::pieces::{Extent, SpanRange};
+use eggs_client_core::span::StoredSpan;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::Notify;
+
+use crate::cache::{Cache, Looked, Shelf};
+use crate::contents::reader::join;
+use crate::contents::resolver::EXTENTS_MAX;
+use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::error::{ClientError, Result};
+use crate::{Client, FileReader};
+
+/// Bytes of a span that are warmed or looked for as one, and how many such steps run at a time.
+const STEP_BYTES: u32 = 4 << 20;
+const STEPS_IN_FLIGHT: usize = 4;
+/// How long a read that has failed in the cluster still waits for the cache.
+const LAST_CHANCE: Duration = Duration::from_secs(5);
+
+/// How much of a file is in the host's cache.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cached {
+    /// The bytes that the cache would take. Holes, tiny files and, as a rule, contents on flash are not among them.
+    pub cacheable: u64,
+    /// Those of them that it has.
+    pub cached: u64,
+}
+
+/// # The cache of this host
+impl Client {
+    /// From now on, this client and its clones read from `cache` what it has, and add what they read and write. Only clients with the
+    /// same login share contents. Later calls have no effect.
+    pub fn use_cache(&self, cache: &Cache) {
+        let user = self.shared.passes.as_ref().map_or_else(
+            || "no-login".to_owned(),
+            |passes| {
+                let digest = blake3::derive_key("EggsFS 2026-12-28 folder of a cache", &passes.login.secret);
+                data_encoding::HEXLOWER.encode(&digest[..8])
+            },
+        );
+        self.shared.shelf.get_or_init(|| cache.shelf(&self.cluster_id().to_string(), &user));
+    }
+
+    /// The bytes of a small file, if the cache has all of them and is not late.
+    pub(crate) async fn small_from_cache(&self, file: &FileReader) -> Option<Bytes> {
+        let (shelf, is_late, mut pieces) = (self.shared.shelf.get()?, Notify::new(), Vec::new());
+        for SpanRange { span, range, .. } in file.known_spans()? {
+            let cells = Cells::of(&span, range.clone()).filter(|_| shelf.may_have(span.storage_class))?;
+            let within = cells.within(&range);
+            tokio::select! {
+                biased;
+                looked = shelf.look(cells, span.storage_class, || is_late.notify_one()) => {
+                    let Looked::Hit(bytes) = looked else { return None };
+                    pieces.push(bytes.slice(within));
+                }
+                () = is_late.notified() => return None,
+            }
+        }
+        self.shared.counters.cache_hits.add(pieces.len() as u64);
+        self.shared.counters.cache_hit_bytes.add(file.size());
+        Some(join(pieces))
+    }
+
+    /// Offers the cache what was fetched past it, if that is whole cells.
+    pub(crate) fn add_to_cache(&self, SpanRange { span, range, .. }: &SpanRange, pieces: &[Bytes]) {
+        if let Some(shelf) = self.shared.shelf.get().filter(|shelf| shelf.may_have(span.storage_class))
+            && let Some(cells) = Cells::of(span, range.clone()).filter(|cells| cells.range == *range)
+        {
+            self.shared.counters.cache_misses.add(1);
+            // A copy, since a piece may keep a whole reply alive.
+            shelf.offer(cells.block, span.storage_class, range.start, pieces.concat().into());
+        }
+    }
+
+    fn shelf(&self) -> Result<&Shelf> {
+        self.shared.shelf.get().ok_or_else(|| ClientError::Invalid("this client has no cache".to_owned()))
+    }
+}
+
+impl SpanReader {
+    /// As [`SpanReader::read`], but the cache is asked first. If it is late, the first answer counts (CA-2).
+    pub async fn read_through_cache(
+        &self,
+        span: &Arc<StoredSpan>,
+        range: Range<u32>,
+    ) -> Result<Option<Vec<Bytes>>> {
+        let (class, counters) = (span.storage_class, &self.client.shared.counters);
+        let shelf = self.client.shared.shelf.get().filter(|shelf| self.uses_cache && shelf.may_have(class));
+        let Some((shelf, cells)) = shelf.and_then(|shelf| Some((shelf, Cells::of(span, range.clone())?)))
+        else {
+            return self.read(span, Wanted::Bytes(range)).await;
+        };
+        let (whole, is_late) = (cells.range.clone(), Notify::new());
+        let (block, within) = (cells.block, cells.within(&range));
+        let mut looking = pin!(shelf.look(cells, class, || is_late.notify_one()));
+        let uncached = async {
+            is_late.notified().await;
+            self.read(span, Wanted::Bytes(range.clone())).await
+        };
+        let looked = tokio::select! {
+            biased;
+            looked = &mut looking => looked,
+            read = uncached => match read {
+                Ok(read) => return Ok(read),
+                // The cluster may be away, and the cache only busy.
+                Err(error) => match tokio::time::timeout(LAST_CHANCE, looking).await {
+                    Ok(hit @ Looked::Hit(_)) => hit,
+                    _ => return Err(error),
+                },
+            },
+        };
+        let bytes = match looked {
+            Looked::Hit(bytes) => {
+                counters.cache_hits.add(1);
+                counters.cache_hit_bytes.add(within.len() as u64);
+                bytes
+            }
+            Looked::Miss => {
+                counters.cache_misses.add(1);
+                let Some(pieces) = self.read(span, Wanted::Bytes(whole.clone())).await? else {
+                    return Ok(None);
+                };
+                let bytes = join(pieces);
+                shelf.offer(block, class, whole.start, bytes.clone());
+                bytes
+            }
+            Looked::Unwanted => return self.read(span, Wanted::Bytes(range.clone())).await,
+        };
+        Ok(Some(vec![bytes.slice(within)]))
+    }
+}
+
+/// # The cache of this host
+impl FileReader {
+    /// Finds out how much of a range the cache has, by reading and checking that. The range is cut at the end of the file.
+    pub fn cached(&self, range: Range<u64>) -> BoxFuture<'_, Result<Cached>> {
+        Box::pin(self.visit_cache(range, false))
+    }
+
+    /// Reads into the cache what it does not have of a range. One that is larger than the cache pushes its own beginning out.
+    pub fn warm_cache(&self, range: Range<u64>) -> BoxFuture<'_, Result<Cached>> {
+        Box::pin(self.visit_cache(range, true))
+    }
+
+    /// Removes this file from the cache, also where other versions share its contents. Returns the bytes that this has freed.
+    pub fn drop_from_cache(&self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let (shelf, mut freed) = (self.resolver().reading.client.shelf()?, 0);
+            for (_, span) in self.resolver().spans(0..self.size()).await? {
+                if let Some(cells) = Cells::of(&span, 0..1) {
+                    freed += shelf.remove(cells.block).await.map_err(of_cache)?;
+                }
+            }
+            Ok(freed)
+        })
+    }
+
+    async fn visit_cache(&self, range: Range<u64>, fills: bool) -> Result<Cached> {
+        let shelf = self.resolver().reading.client.shelf()?;
+        let (usage, mut sum) = (shelf.usage().await.map_err(of_cache)?, Cached::default());
+        let (mut at, end) = (range.start, range.end.min(self.size()));
+        while at < end {
+            let extents = self.resolver().extents(at..end, EXTENTS_MAX).await?;
+            at += extents.iter().map(Extent::length).sum::<u64>();
+            let stored = extents.iter().filter_map(Extent::stored);
+            let steps: Vec<_> =
+                stored.filter(|it| usage.takes(it.span.storage_class)).flat_map(steps).collect();
+            let visits = stream::iter(steps).map(|(part, cells)| async move {
+                let is_there = shelf.has(cells.clone()).await.map_err(of_cache)?;
+                if fills && !is_there {
+                    let reading = SpanReader { file: part.file, ..self.resolver().reading.clone() };
+                    // If the blocks have just moved, the span has another name in the cache.
+                    let Some(bytes) = reading.read(&part.span, Wanted::Bytes(cells.range.clone())).await?
+                    else {
+                        return Ok((part.range.len() as u64, false));
+                    };
+                    shelf.store(cells.block, cells.range.start, join(bytes)).await.map_err(of_cache)?;
+                }
+                Ok::<_, ClientError>((part.range.len() as u64, fills || is_there))
+            });
+            let mut visits = visits.buffer_unordered(STEPS_IN_FLIGHT);
+            while let Some((bytes, is_there)) = visits.try_next().await? {
+                sum.cacheable += bytes;
+                sum.cached += if is_there { bytes } else { 0 };
+            }
+        }
+        Ok(sum)
+    }
+}
+
+/// Cuts a range into steps that share no cell. A span without blocks has none.
+fn steps(SpanRange { file, span, range }: &SpanRange) -> Vec<(SpanRange, Cells)> {
+    let (mut steps, mut at) = (Vec::new(), range.start);
+    while let Some(cells) = Cells::of(span, at..range.end.min(at + STEP_BYTES)) {
+        let range = at..cells.range.end.min(range.end);
+        at = range.end;
+        steps.push((SpanRange { file: *file, span: Arc::clone(span), range }, cells));
+    }
+    steps
+}
+
+fn of_cache(error: io::Error) -> ClientError {
+    ClientError::Local { what: "the cache".to_owned(), error: Arc::new(error) }
+}

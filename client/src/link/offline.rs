@@ -1,0 +1,136 @@
+//! The shell of [`Answers`]: a shard that does not answer is stood in for by what it has said before.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::holds::{changed_by, changed_by_transaction};
+use eggs_client_core::offline::{Answers, Question};
+use eggs_proto::pb::{crossdir_request, shard_reply, shard_request, write_op};
+use eggs_proto::{InodeId, ShardId, pb};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::Client;
+use crate::error::Result;
+use crate::link::connection::Shared;
+
+/// Longer than an election, so that one lost host makes no answer stale.
+const AWAY_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(crate) struct Offline {
+    answers: Mutex<Answers>,
+    /// Each has a task that repeats one read until the shard is back.
+    away: Mutex<BTreeSet<ShardId>>,
+}
+
+/// Forgets what a change concerns when it has ended, in whatever way.
+pub(crate) struct Changing<'a>(&'a Offline, Changed);
+
+enum Changed {
+    Names(Vec<(InodeId, Bytes)>),
+    Directories(Vec<InodeId>),
+    Anything,
+}
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        let mut answers = self.0.answers.lock();
+        match &self.1 {
+            Changed::Names(names) => names.iter().for_each(|(inode, name)| answers.forget(*inode, name)),
+            Changed::Directories(all) => all.iter().for_each(|&directory| answers.forget_names(directory)),
+            Changed::Anything => answers.forget_all(),
+        }
+    }
+}
+
+/// # Without the cluster
+impl Client {
+    /// From now on, this client remembers some 64 MiB of listings, attributes and look-ups of single names. If a shard has not answered for
+    /// 3 s, it gives those answers again until the shard is back, although they may be out of date. With a [`Cache`](crate::Cache), files
+    /// that were read lately stay readable.
+    pub fn answer_offline(&self) {
+        self.shared.offline.get_or_init(Offline::default);
+    }
+}
+
+type Reply = Result<Result<shard_reply::Result, pb::Error>>;
+
+impl Shared {
+    pub(super) fn read_or_recall(
+        self: &Arc<Self>,
+        shard: ShardId,
+        op: shard_request::Op,
+    ) -> BoxFuture<'_, Reply> {
+        let Some((offline, question)) = self.offline.get().and_then(|it| Some((it, Question::of(&op)?)))
+        else {
+            return self.read_held(shard, op);
+        };
+        Box::pin(async move {
+            let read = offline.answers.lock().asked(&question);
+            let recall = async {
+                if !offline.away.lock().contains(&shard) {
+                    tokio::time::sleep(AWAY_AFTER).await;
+                }
+                offline.answers.lock().last(&question)
+            };
+            tokio::select! {
+                biased;
+                Some(last) = recall => {
+                    self.counters.offline_answers.add(1);
+                    if offline.away.lock().insert(shard) {
+                        tokio::spawn(await_return(Arc::downgrade(self), shard, question.clone(), op));
+                    }
+                    Ok(match last {
+                        shard_reply::Result::Error(refusal) => Err(refusal),
+                        answer => Ok(answer),
+                    })
+                }
+                reply = self.read_held(shard, op.clone()) => {
+                    let answer = reply.clone()?.unwrap_or_else(shard_reply::Result::Error);
+                    offline.answers.lock().answered(&question, read, answer);
+                    reply
+                }
+            }
+        })
+    }
+
+    pub(super) fn changing<'a>(
+        &self,
+        ops: impl IntoIterator<Item = &'a write_op::Op>,
+    ) -> Option<Changing<'_>> {
+        let offline = self.offline.get()?;
+        let names: Option<Vec<_>> = ops.into_iter().map(changed_by).collect();
+        Some(Changing(offline, names.map_or(Changed::Anything, |names| Changed::Names(names.concat()))))
+    }
+
+    pub(super) fn transacting(&self, op: &crossdir_request::Op) -> Option<Changing<'_>> {
+        let (offline, directories) = (self.offline.get()?, changed_by_transaction(op));
+        Some(Changing(
+            offline,
+            if directories.is_empty() { Changed::Anything } else { Changed::Directories(directories) },
+        ))
+    }
+}
+
+async fn await_return(shared: Weak<Shared>, shard: ShardId, question: Question, op: shard_request::Op) {
+    tracing::warn!(%shard, "a shard does not answer; its earlier answers are used");
+    while let Some(shared) = shared.upgrade() {
+        let Some(offline) = shared.offline.get() else { return };
+        let read = offline.answers.lock().asked(&question);
+        match shared.read_held(shard, op.clone()).await {
+            Err(error) if error.is_unreachable() => continue,
+            Err(_) => {}
+            Ok(reply) => offline.answers.lock().answered(
+                &question,
+                read,
+                reply.unwrap_or_else(shard_reply::Result::Error),
+            ),
+        }
+        tracing::info!(%shard, "the shard answers again");
+        offline.away.lock().remove(&shard);
+        return;
+    }
+}
