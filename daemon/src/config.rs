@@ -94,11 +94,18 @@ pub fn as_arguments(
         from_file(command, &path, &mut layers)?;
     }
     from_environment(command, prefix, environment, &mut layers)?;
+    let is_given = |arg: &Arg| {
+        given.value_source(arg.get_id().as_str()).is_some_and(|source| source != ValueSource::DefaultValue)
+    };
+    let rules_out =
+        |one: &Arg, other: &Arg| one == other || command.get_arg_conflicts_with(one).contains(&other);
     let mut arguments = Vec::new();
     for arg in settings(command).filter(|arg| !arg.is_hide_set()) {
         let (id, long) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
-        let is_given = given.value_source(id).is_some_and(|source| source != ValueSource::DefaultValue);
-        for value in layers.remove(id).filter(|_| !is_given).unwrap_or_default() {
+        let mut flags = settings(command);
+        let is_overridden =
+            flags.any(|flag| is_given(flag) && (rules_out(flag, arg) || rules_out(arg, flag)));
+        for value in layers.remove(id).filter(|_| !is_overridden).unwrap_or_default() {
             match is_switch(arg) {
                 true => arguments.extend((value == "true").then(|| format!("--{long}").into())),
                 false => arguments.push(OsString::from_iter([format!("--{long}=").into(), value])),

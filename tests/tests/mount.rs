@@ -1,5 +1,6 @@
 //! Mounts: what programs see in them, what they may change, and how mounts begin and end.
 
+mod cache;
 mod costs;
 mod crowd;
 mod ends;

@@ -1,6 +1,9 @@
 //! The whole command line: the list of all commands. Only `main` imports it.
 
-use clap::{Parser, Subcommand};
+use std::ffi::OsString;
+
+use clap::{CommandFactory as _, Parser, Subcommand};
+use eggs_daemon::config::{self, ConfigError};
 use futures_util::future::LocalBoxFuture;
 
 use crate::commands;
@@ -30,6 +33,24 @@ pub struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// Parses the arguments, and exits after help or wrong usage. A mount also takes settings from a file and from variables.
+pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
+    let cli = Cli::parse_from(&arguments);
+    if !matches!(&cli.command, Command::Mount(mount) if mount.is_typed()) {
+        return Ok(cli);
+    }
+    let mut all = Cli::command();
+    let given = all.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| error.exit());
+    let at = arguments.iter().skip(1).position(|argument| argument == "mount");
+    if let (Some(mount), Some(given), Some(at)) =
+        (all.find_subcommand("mount"), given.subcommand_matches("mount"), at)
+    {
+        let more = config::as_arguments(mount, given, "EGGS_MOUNT_", &|name| std::env::var_os(name))?;
+        arguments.splice(at + 2..at + 2, more);
+    }
+    Ok(Cli::parse_from(arguments))
 }
 
 macro_rules! commands {
@@ -77,6 +98,7 @@ commands! {
     Mount(mount) = "mount";
     Umount(umount) = "umount";
     Mounts(mounts) = "mounts";
+    Cache(cache) = "cache";
     Chaos(chaos) = "chaos";
     Ls(ls) = "ls";
     Tree(tree) = "tree";
@@ -126,7 +148,6 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_sound() {
@@ -203,6 +224,9 @@ mod tests {
             &["mount", "/m", "relative"],
             &["mount", "/m", "--uid", "me"],
             &["umount"],
+            &["cache", "warm"],
+            &["cache", "drop"],
+            &["cache", "drop", "--all", "/a"],
         ] {
             assert_eq!(code(arguments), 2, "{arguments:?}");
         }
@@ -325,6 +349,9 @@ mod tests {
             &["umount", "--lazy", "/m", "n"],
             &["mounts", "--json"],
             &["mounts", "--here"],
+            &["mount", "/m", "--cache-size", "500G", "--cache", "all", "--prune-every", "never", "--offline"],
+            &["cache", "ls"],
+            &["cache", "drop", "--all"],
         ] {
             assert_eq!(code(arguments), 0, "{arguments:?}");
         }

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use eggs_client::{
-    Client, ClientBuilder, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options, Refusal,
-    Replace,
+    Cache, Client, ClientBuilder, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options,
+    Refusal, Replace,
 };
 use eggs_report::view::is_closed;
 use eggs_trees::{Event, Trees, own_attributes};
@@ -31,6 +31,7 @@ pub struct Context {
     /// Builds the description of all commands, for those that complete or document them.
     pub command_line: fn() -> clap::Command,
     client: OnceLock<Client>,
+    cache: OnceLock<Cache>,
     /// Where a command that changes the cluster has looked for the cluster's secret, without finding it.
     no_secret: OnceLock<PathBuf>,
 }
@@ -38,7 +39,13 @@ pub struct Context {
 impl Context {
     pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> Context {
         let out = Arc::new(Out::new(command, global.color));
-        Context { out, global, command_line, client: OnceLock::new(), no_secret: OnceLock::new() }
+        let (client, cache, no_secret) = Default::default();
+        Context { out, global, command_line, client, cache, no_secret }
+    }
+
+    /// Names another cache than the usual one. Call this before [`Context::client`].
+    pub fn use_cache(&self, cache: Cache) {
+        let _ = self.cache.set(cache);
     }
 
     /// Connects at the first call.
@@ -47,6 +54,7 @@ impl Context {
             return Ok(client);
         }
         let client = self.connect_as_user().await?;
+        client.use_cache(self.cache.get_or_init(|| Cache::existing(crate::cache::usual_directory())));
         Ok(self.client.get_or_init(|| client))
     }
 

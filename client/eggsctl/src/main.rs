@@ -5,6 +5,7 @@
 //! and `stderr`, `interrupt` (Ctrl-C), `job` (a program under a lock).
 //! `mount_helper` is the program under the names that mount(8) and umount(8) call.
 
+mod cache;
 mod cli;
 mod cluster;
 mod command_line;
@@ -30,7 +31,7 @@ mod stderr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 
 use crate::command_line::{Cli, Command};
 use crate::context::Context;
@@ -50,7 +51,10 @@ fn main() -> ExitCode {
         Ok(None) => return ExitCode::SUCCESS,
         Err(failure) => return report(&failure, "mount").into(),
     };
-    let Cli { global, command } = Cli::parse_from(arguments);
+    let Cli { global, command } = match command_line::parse(arguments) {
+        Ok(cli) => cli,
+        Err(error) => return report(&Failure::Usage(error.to_string()), "mount").into(),
+    };
     let name = command.name();
     match logs::check() {
         Err(why) if matches!(command, Command::Up(_)) => return report(&Failure::Usage(why), name).into(),

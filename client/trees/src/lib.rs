@@ -35,6 +35,7 @@
 //! # }
 //! ```
 
+mod cache;
 mod checksum;
 mod copy;
 mod copy_options;
@@ -83,6 +84,7 @@ use std::sync::Arc;
 use eggs_client::Client;
 use futures_util::future::BoxFuture;
 
+pub use cache::{CacheAction, CacheTotals};
 pub use checksum::{Algorithm, Checksum, ChecksumOptions};
 pub use copy_options::{Copied, CopyOptions, NotKept};
 pub use directory_paths::DirectoryPaths;

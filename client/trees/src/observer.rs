@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use eggs_client::{Entry, Metadata, Verified};
+use eggs_client::{Cached, Entry, Metadata, Verified};
 use eggs_proto::{InodeId, Time};
 
 use crate::{Error, ListedEntry, Totals, TreePath};
@@ -29,6 +29,8 @@ pub enum Event<'a> {
     Verified { path: &'a TreePath, verified: &'a Verified },
     /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose subject may be above it.
     NotVerified { path: &'a TreePath, error: &'a Error },
+    /// [`Trees::cache`](crate::Trees::cache) has looked at a file, or has warmed it.
+    Cached { path: &'a TreePath, cached: Cached },
     /// An entry has its path again, or a copy of it has.
     Undeleted { path: &'a TreePath, inode: InodeId },
     /// What has this path is deleted, so that `inode` can be undeleted there.

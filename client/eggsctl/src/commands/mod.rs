@@ -1,5 +1,6 @@
 //! One file per command: what it takes (clap) and what it does.
 
+pub mod cache;
 pub mod cat;
 pub mod chaos;
 pub mod checksum;

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use eggs_client::{Client, ClientError, Durable};
+use eggs_client::{Cache, Client, ClientError, Durable};
 use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
 use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
@@ -24,11 +24,13 @@ use eggs_trees::times::{Typed, typed_duration};
 use eggs_trees::{About, ClusterPath, posix_words, sizes};
 use tokio::io::AsyncReadExt as _;
 
+use crate::cache::{CacheArgs, CacheDir};
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::logs::leave_terminal;
 
+const CACHE_PATIENCE: Duration = Duration::from_secs(2);
 const INTERRUPTED: &str = "interrupted before it was mounted";
 
 /// Mount a directory of the cluster
@@ -68,11 +70,20 @@ pub struct Mount {
     /// How long a program waits for a cluster that does not answer before it gets an error
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = typed_duration)]
     grace: Duration,
-    /// Where written data waits until it is stored in the cluster. It must not be in a mount of a cluster [default: /var/cache/eggsfs; of
-    /// users other than root: $XDG_CACHE_HOME/eggsfs]
-    #[arg(long, value_name = "DIR")]
-    cache_dir: Option<PathBuf>,
-    /// How much data may wait there. A program that writes more out of order before it closes its file gets "no space left on device"
+    #[command(flatten)]
+    cache_dir: CacheDir,
+    #[command(flatten)]
+    cache: CacheArgs,
+    /// Neither read nor fill the cache
+    #[arg(long, conflicts_with_all = ["cache_size", "cache_ttl", "cache", "offline"])]
+    no_cache: bool,
+    /// How often the cache is pruned of what has outlived its TTL, or `never`
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = period)]
+    prune_every: Duration,
+    /// While the cluster does not answer, show names as they were last seen, and read files from the cache
+    #[arg(long)]
+    offline: bool,
+    /// How much written data may wait in the cache directory. A program that writes more out of order before it closes its file gets "no space left on device"
     #[arg(long, value_name = "SIZE", default_value = "16G", value_parser = sizes::typed)]
     staging_size: u64,
     /// Discard a new file if its writer is killed, instead of keeping the part that was written. Not for databases
@@ -103,6 +114,10 @@ pub struct Mount {
     /// Serve Prometheus metrics at /metrics on this address, such as 127.0.0.1:9500. They need no login
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
+    /// A TOML file with more options, such as `cache-size = "500G"`. Variables such as EGGS_MOUNT_CACHE_SIZE override it, and the command
+    /// line overrides both
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
 
     /// Which of the processes in the background this is
     #[arg(long, hide = true, value_enum, conflicts_with = "foreground")]
@@ -145,6 +160,11 @@ fn duration_or_none(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// [`Duration::ZERO`] stands for `never`.
+fn period(text: &str) -> Result<Duration, String> {
+    if text == "never" { Ok(Duration::ZERO) } else { duration_or_none(text) }
+}
+
 /// A time in a path of `.eggs/at`.
 fn read_time(text: &str, now: Time) -> Option<Time> {
     Typed::parse(text).ok()?.past(now).ok()
@@ -159,6 +179,11 @@ fn ended(code: Option<i32>) -> Outcome {
 }
 
 impl Mount {
+    /// False in the processes that a mount starts, which get all their settings as arguments.
+    pub fn is_typed(&self) -> bool {
+        self.process.is_none()
+    }
+
     pub async fn run(self, context: &Context) -> Outcome {
         let stop = eggs_daemon::signal::shutdown().about("signals")?;
         match self.process {
@@ -240,6 +265,7 @@ impl Mount {
         command.arg("--locks").arg(if self.locks == Locks::Host { "host" } else { "cluster" });
         command.arg("--lock-ttl").arg(milliseconds(self.lock_ttl));
         command.arg("--staging-size").arg(self.staging_size.to_string());
+        command.arg("--prune-every").arg(milliseconds(self.prune_every)).args(self.cache.arguments());
         command.arg("--process").arg(if process == Process::Parent { "parent" } else { "child" });
         let flags = [
             (self.read_only, "--read-only"),
@@ -247,11 +273,13 @@ impl Mount {
             (self.no_exec, "--no-exec"),
             (self.whole_files, "--whole-files"),
             (self.no_holds, "--no-holds"),
+            (self.no_cache, "--no-cache"),
+            (self.offline, "--offline"),
             (self.durable == When::Fsync, "--durable=fsync"),
         ];
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;
-        let cache_dir = self.cache_dir.as_deref().map(std::path::absolute).transpose()?;
+        let cache_dir = self.cache_dir.typed.as_deref().map(std::path::absolute).transpose()?;
         let values: [(&str, Option<OsString>); 7] = [
             ("--timeout", global.typed_timeout.map(|timeout| milliseconds(timeout).into())),
             ("--at", at.map(Into::into)),
@@ -318,6 +346,22 @@ impl Mount {
         })
     }
 
+    /// Gives the client its cache as soon as that is open. A mount works without it, and waits only briefly for a disk that hangs.
+    async fn open_cache(&self, client: &Client, mountpoint: &Path) {
+        let (client, mountpoint, directory) = (client.clone(), mountpoint.to_owned(), self.cache_dir.path());
+        let (settings, period) = (self.cache.settings(), self.prune_every);
+        let open = move || {
+            eggs_mount::outside_mounts(&directory, &mountpoint)?;
+            let cache = Cache::open(directory, settings)?;
+            client.use_cache(&cache);
+            if period.is_zero() { Ok(()) } else { cache.prune_every(period) }
+        };
+        let opened = tokio::time::timeout(CACHE_PATIENCE, tokio::task::spawn_blocking(open)).await;
+        if let Ok(Ok(Err(error))) = opened {
+            tracing::warn!(directory = %self.cache_dir.path().display(), %error, "this mount has no cache");
+        }
+    }
+
     async fn serve_metrics(&self, client: Client, stop: CancellationToken) -> Result<(), BindError> {
         let Some(address) = self.metrics else { return Ok(()) };
         let listener = server::bind(address).await?;
@@ -336,7 +380,7 @@ impl Mount {
         let pending =
             PendingMount::new(&self.mountpoint, manager, stop).map_err(|error| self.unfit(error))?;
         let mountpoint = pending.mountpoint().to_owned();
-        let cache_dir = self.cache_dir.clone().unwrap_or_else(eggs_mount::default_cache);
+        let cache_dir = self.cache_dir.path();
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
             client = self.connect(context, &shuckle) => client?,
@@ -350,6 +394,12 @@ impl Mount {
             // Programs wait for this process, and need no metrics.
             Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
             served => served.map_err(|error| Failure::refused("--metrics", error))?,
+        }
+        if self.offline {
+            client.answer_offline();
+        }
+        if !self.no_cache {
+            self.open_cache(&client, &mountpoint).await;
         }
         let (only_user, only_group) = eggs_mount::only_owner();
         let options = Options {

@@ -68,8 +68,18 @@ impl Why {
         if failed.is_some() {
             out.fail();
         }
+        let range = self.offset..self.offset.saturating_add(length);
+        let cached = async { client.open_inode(told.metadata.inode).await?.cached(range).await };
+        // A cache that is missing, or much slower than the cluster, has nothing.
+        let cached = tokio::time::timeout(Duration::from_secs(2) + 2 * told.read_took, cached);
+        let cached = if failed.is_some() {
+            0
+        } else {
+            cached.await.ok().and_then(Result::ok).map_or(0, |found| found.cached)
+        };
         if self.json.json {
             let mut document = self.document(path, &told, &pieces, &disks);
+            document["read"]["cached_bytes"] = cached.into();
             document["error"] = json!(failed.as_ref().map(Failure::reason));
             match is_pattern {
                 true => out.json_row(&document)?,
@@ -79,6 +89,11 @@ impl Why {
             out.named_line("", path.as_bytes(), None, b"")?;
             for line in self.lines(&told, &pieces, failed.is_some(), &disks) {
                 out.line(line)?;
+            }
+            if cached > 0 {
+                out.line(format_args!(
+                    "other reads get {cached} of these bytes from the cache of this host"
+                ))?;
             }
         }
         failed.map_or(Ok(()), Err)

@@ -1,0 +1,70 @@
+//! The options that say where the host's cache is, and what it keeps.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use eggs_client::CacheSettings;
+use eggs_trees::sizes;
+use eggs_trees::times::typed_duration;
+
+const VARIABLE: &str = "EGGS_CACHE_DIR";
+
+#[derive(Debug, Clone, Args)]
+pub struct CacheDir {
+    /// The directory of this host's cache. Written data of mounts waits there, too, until it is stored. It must not be in a mount of a
+    /// cluster [default: /var/cache/eggsfs; of users other than root: $XDG_CACHE_HOME/eggsfs]
+    #[arg(long = "cache-dir", env = VARIABLE, value_name = "DIR")]
+    pub typed: Option<PathBuf>,
+}
+
+impl CacheDir {
+    pub fn path(&self) -> PathBuf {
+        self.typed.clone().unwrap_or_else(usual_directory)
+    }
+}
+
+/// The directory of commands that have no `--cache-dir`.
+pub fn usual_directory() -> PathBuf {
+    std::env::var_os(VARIABLE)
+        .filter(|named| !named.is_empty())
+        .map_or_else(eggs_mount::default_cache, PathBuf::from)
+}
+
+/// Settings that the directory remembers, for all programs.
+#[derive(Debug, Clone, Args)]
+pub struct CacheArgs {
+    /// How much the cache keeps; 0 is no limit. A tenth of its disk stays free [default: as before; at first 10G]
+    #[arg(long, value_name = "SIZE", value_parser = sizes::typed)]
+    cache_size: Option<u64>,
+    /// How long it keeps what is not read [default: as before; at first 7d]
+    #[arg(long, value_name = "TIME", value_parser = typed_duration)]
+    cache_ttl: Option<Duration>,
+    /// Which contents it keeps [default: as before; at first slow]
+    #[arg(long, value_name = "WHICH", value_enum)]
+    cache: Option<Which>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Which {
+    /// Those that are not on flash
+    Slow,
+    All,
+}
+
+impl CacheArgs {
+    pub fn settings(&self) -> CacheSettings {
+        let mut settings = CacheSettings::default();
+        (settings.size, settings.ttl) = (self.cache_size, self.cache_ttl);
+        settings.flash = self.cache.map(|which| which == Which::All);
+        settings
+    }
+
+    /// The same options for another process.
+    pub fn arguments(&self) -> impl Iterator<Item = String> {
+        let size = self.cache_size.map(|size| format!("--cache-size={size}"));
+        let ttl = self.cache_ttl.map(|ttl| format!("--cache-ttl={}ns", ttl.as_nanos().min(u64::MAX.into())));
+        let which = self.cache.map(|which| if which == Which::All { "--cache=all" } else { "--cache=slow" });
+        [size, ttl, which.map(str::to_owned)].into_iter().flatten()
+    }
+}

@@ -1,0 +1,197 @@
+//! `cache`: the cache of contents on this host's disk.
+
+use std::io;
+
+use clap::{Args, Subcommand};
+use eggs_client::{CacheSettings, CacheUsage, Pruned};
+use eggs_trees::{CacheAction, CacheTotals, ClusterPath, Event, glob};
+use serde_json::json;
+
+use crate::cache::{CacheArgs, CacheDir};
+use crate::cli::{self, AtArg, JsonFlag};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::{count, percent, size, with_path};
+
+/// Show, fill and empty the cache on this host's disk
+///
+/// A mount creates the cache, and so do `cache set` and `cache warm`. From then on, all commands of this user read from it and add to it.
+/// They find it by EGGS_CACHE_DIR. It survives restarts, and may be deleted at any time.
+#[derive(Debug, Args)]
+pub struct Cache {
+    #[command(subcommand)]
+    command: CacheCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum CacheCommand {
+    /// Print how full the cache is; with paths, how much it has of each file
+    Ls(Files),
+    /// Create the cache, or change its settings
+    Set {
+        #[command(flatten)]
+        settings: CacheArgs,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Read files and directories into the cache
+    #[command(mut_arg("paths", |paths| paths.required(true)))]
+    Warm(Files),
+    /// Remove files and directories from the cache, not from the cluster
+    Drop {
+        /// Everything, of all clusters
+        #[arg(long, required_unless_present = "paths", conflicts_with = "paths")]
+        all: bool,
+        #[command(flatten)]
+        files: Files,
+    },
+    /// Remove what was not read for long, and what is over the size
+    Prune(Place),
+}
+
+#[derive(Debug, Args)]
+struct Place {
+    #[command(flatten)]
+    directory: CacheDir,
+    #[command(flatten)]
+    json: JsonFlag,
+}
+
+#[derive(Debug, Args)]
+struct Files {
+    #[command(flatten)]
+    at: AtArg,
+    #[command(flatten)]
+    place: Place,
+    /// Files and directories of the cluster
+    #[arg(value_name = "PATH", value_parser = cli::path())]
+    paths: Vec<ClusterPath>,
+}
+
+impl Cache {
+    pub async fn run(self, context: &Context) -> Outcome {
+        match self.command {
+            CacheCommand::Ls(files) if files.paths.is_empty() => files.place.show(context),
+            CacheCommand::Ls(files) => files.visit(context, CacheAction::Look).await,
+            CacheCommand::Set { settings, place } => {
+                place.checked(place.open(settings.settings())?.prune())?;
+                place.show(context)
+            }
+            CacheCommand::Warm(files) => {
+                files.place.open(CacheSettings::default())?;
+                files.visit(context, CacheAction::Warm).await
+            }
+            CacheCommand::Drop { all: true, files } => {
+                files.place.removed(context, files.place.cache().clear())
+            }
+            CacheCommand::Drop { files, .. } => files.visit(context, CacheAction::Drop).await,
+            CacheCommand::Prune(place) => place.removed(context, place.cache().prune()),
+        }
+    }
+}
+
+impl Place {
+    fn cache(&self) -> eggs_client::Cache {
+        eggs_client::Cache::existing(self.directory.path())
+    }
+
+    fn open(&self, settings: CacheSettings) -> Outcome<eggs_client::Cache> {
+        self.checked(eggs_client::Cache::open(self.directory.path(), settings))
+    }
+
+    fn checked<T>(&self, result: io::Result<T>) -> Outcome<T> {
+        let directory = self.directory.path();
+        result.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                Failure::refused(directory.display(), "there is no cache; `eggsctl cache set` creates one")
+            }
+            _ => Failure::io(directory.display(), &error),
+        })
+    }
+
+    fn show(&self, context: &Context) -> Outcome {
+        let (directory, usage) = (self.directory.path(), self.checked(self.cache().usage())?);
+        let CacheUsage { size: limit, ttl, flash, used, capacity, .. } = usage;
+        if self.json.json {
+            return context.out.json(&json!({
+                "directory": directory.to_string_lossy(),
+                "used_bytes": used,
+                "capacity_bytes": capacity,
+                "size_bytes": limit,
+                "ttl_seconds": ttl.as_secs(),
+                "cache": if flash { "all" } else { "slow" },
+            }));
+        }
+        let why = if capacity == limit { "" } else { ", which leaves a tenth of its disk free" };
+        let which = if flash { "all contents" } else { "contents that are not on flash" };
+        context.out.line(format_args!(
+            "{}: {} of {}{why}",
+            directory.display(),
+            size(used),
+            size(capacity)
+        ))?;
+        context
+            .out
+            .line(format_args!("keeps {which}, for {} after their last use", humantime::format_duration(ttl)))
+    }
+
+    fn removed(&self, context: &Context, pruned: io::Result<Pruned>) -> Outcome {
+        let Pruned { removed_bytes, left_bytes, .. } = self.checked(pruned)?;
+        match self.json.json {
+            true => context.out.json(&json!({ "freed_bytes": removed_bytes, "used_bytes": left_bytes })),
+            false => {
+                context.out.line(format_args!("{} freed, {} left", size(removed_bytes), size(left_bytes)))
+            }
+        }
+    }
+}
+
+impl Files {
+    async fn visit(&self, context: &Context, action: CacheAction) -> Outcome {
+        let (cache, json) = (self.place.cache(), self.place.json.json);
+        let usage = self.place.checked(cache.usage())?;
+        context.use_cache(cache);
+        let view = self.at.view(context, &self.paths).await?;
+        let paths = glob::expand(&view, &self.paths).await?;
+        let trees = context.printing(view.client(), move |out, event| match event {
+            Event::Cached { path, cached } if action == CacheAction::Look && json => {
+                let fields = json!({ "cacheable_bytes": cached.cacheable, "cached_bytes": cached.cached });
+                out.json_row(&with_path(&path.to_bytes(), fields))
+            }
+            Event::Cached { path, cached } if action == CacheAction::Look => {
+                let (share, bytes) = (percent(cached.cached, cached.cacheable), size(cached.cached));
+                out.named_line(&format!("{share:>5} {bytes:>10}  "), &path.to_bytes(), None, b"")
+            }
+            _ => Ok(()),
+        });
+        let (progress, shown) = crate::progress::start();
+        let sum = context.out.summary(trees.progress(&progress).cache(&view, &paths, action).await)?;
+        drop(shown);
+        if action == CacheAction::Warm && sum.cacheable_bytes > usage.capacity {
+            context
+                .out
+                .refuse(&Failure::refused("", format!("only {} fit into the cache", size(usage.capacity))));
+        } else if action == CacheAction::Warm && sum.cacheable_bytes == 0 && sum.bytes > 0 && !usage.flash {
+            context.out.remark("contents on flash are cached only after `eggsctl cache set --cache all`");
+        }
+        match action {
+            CacheAction::Look if json => context.out.json_end(),
+            _ if json => context.out.json(&json!({
+                "files": sum.files,
+                "bytes": sum.bytes,
+                "cacheable_bytes": sum.cacheable_bytes,
+                "cached_bytes": sum.cached_bytes,
+                "freed_bytes": sum.freed_bytes,
+            })),
+            _ => context.out.line(last_line(&sum, action)),
+        }
+    }
+}
+
+fn last_line(sum: &CacheTotals, action: CacheAction) -> String {
+    let files = count(sum.files, "file", "files");
+    match action {
+        CacheAction::Drop => format!("{files}, {} freed", size(sum.freed_bytes)),
+        _ => format!("{files}, {} of {} cached", size(sum.cached_bytes), size(sum.bytes)),
+    }
+}

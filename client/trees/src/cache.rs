@@ -1,0 +1,140 @@
+//! Looks for trees in the host's cache, reads them into it, and drops them from it.
+
+use std::sync::Arc;
+
+use eggs_client::{Cached, View};
+use eggs_proto::InodeId;
+use parking_lot::Mutex;
+
+use crate::path::stat_behind_links;
+use crate::run::Run;
+use crate::transfer::Budget;
+use crate::walk::{self, Entered, Visitor, with_attributes};
+use crate::{About as _, ClusterPath, Event, Operation, Result, TreePath, Trees};
+
+/// The most memory for one file.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+
+/// What [`Trees::cache`] does with each file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CacheAction {
+    Look,
+    Warm,
+    Drop,
+}
+
+/// The result of [`Trees::cache`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CacheTotals {
+    pub files: u64,
+    pub bytes: u64,
+    /// As in [`Cached`]. Both are 0 after [`CacheAction::Drop`].
+    pub cacheable_bytes: u64,
+    pub cached_bytes: u64,
+    pub freed_bytes: u64,
+}
+
+impl Trees {
+    /// Does `action` with a file, or with all files below a directory, in the [cache of the client](eggs_client::Client::use_cache). Reports
+    /// [`Event::Cached`] for each file that it has looked at or warmed. Links at the end of `paths` are followed.
+    pub fn cache<'a>(
+        &'a self,
+        view: &'a View,
+        paths: &'a [ClusterPath],
+        action: CacheAction,
+    ) -> Operation<'a, CacheTotals> {
+        Box::pin(async move {
+            let (run, view, budget) = (Run::new(self), view.clone(), Budget::new());
+            let tree = Arc::new(CacheTree { run, view, action, budget, sum: Mutex::default() });
+            let result = tree.paths(paths).await;
+            tree.run.finish(result, *tree.sum.lock())
+        })
+    }
+}
+
+struct CacheTree {
+    run: Run,
+    view: View,
+    action: CacheAction,
+    budget: Budget,
+    sum: Mutex<CacheTotals>,
+}
+
+struct Node {
+    path: TreePath,
+    inode: InodeId,
+}
+
+impl CacheTree {
+    async fn paths(self: &Arc<Self>, paths: &[ClusterPath]) -> Result {
+        let mut nodes = Vec::new();
+        for path in paths {
+            match stat_behind_links(&self.view, path).await {
+                Ok(found) => nodes.push(Node { path: path.into(), inode: found.inode }),
+                Err(error) => self.run.tolerate(error)?,
+            }
+        }
+        let (trees, files): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.inode.is_directory());
+        self.run.each(files, |file| self.file(file)).await?;
+        walk::visit(self.clone(), trees, &self.run).await
+    }
+
+    async fn file(&self, Node { path, inode }: Node) -> Result {
+        let file = match self.view.open_inode(inode).await {
+            // It was removed after it was listed.
+            Err(error) if error.is_not_found() => return Ok(()),
+            opened => opened.about(&path)?,
+        };
+        self.run.progress().expect_bytes(file.size());
+        let _room = self.budget.room(file.size().min(FILE_BYTES_MAX)).await;
+        let (cached, freed) = match self.action {
+            CacheAction::Look => (file.cached(0..file.size()).await.about(&path)?, 0),
+            CacheAction::Warm => (file.warm_cache(0..file.size()).await.about(&path)?, 0),
+            CacheAction::Drop => (Cached::default(), file.drop_from_cache().await.about(&path)?),
+        };
+        self.run.progress().counter(0, 1.0)(file.size());
+        self.run.progress().files(1);
+        self.sum.lock().add(file.size(), cached, freed);
+        match self.action {
+            CacheAction::Drop => Ok(()),
+            _ => self.run.report(Event::Cached { path: &path, cached }),
+        }
+    }
+}
+
+impl CacheTotals {
+    fn add(&mut self, size: u64, cached: Cached, freed: u64) {
+        self.files += 1;
+        self.bytes += size;
+        self.cacheable_bytes += cached.cacheable;
+        self.cached_bytes += cached.cached;
+        self.freed_bytes += freed;
+    }
+}
+
+impl Visitor for CacheTree {
+    type Node = Node;
+
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        let mut listing = self.view.list_inode(node.inode, with_attributes());
+        while let Some(page) = self.run.next_page(&mut listing, &node.path, &mut entered.broken).await? {
+            let mut files = Vec::new();
+            for entry in page {
+                let path = node.path.join(&entry.name);
+                match entry.metadata {
+                    _ if entry.target.is_directory() => {
+                        entered.children.push(Node { path, inode: entry.target });
+                    }
+                    Some(found) if found.is_file() && found.special_file().is_none() => {
+                        files.push(Node { path, inode: entry.target });
+                    }
+                    _ => {}
+                }
+            }
+            entered.broken |= self.run.each(files, |file| self.file(file)).await?;
+        }
+        Ok(())
+    }
+}
