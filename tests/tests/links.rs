@@ -136,10 +136,7 @@ fn policies_and_snapshots_of_any_name_keep_old_versions() {
     until("a later round has ended", TOO_LONG, || ctl.ok("ls --dead /one").stdout.is_empty().then_some(()));
     assert_eq!((size(snapshot), size(then)), (Some(1), Some(2)));
     ctl.ok("policy set /other keep=0s --now");
-    // `stat` takes several requests. If the version goes between them, it is not found.
-    until("the second version is collected", TOO_LONG, || {
-        ctl.run(["stat", "/other/b", "--at", &format!("{then}")]).stderr.contains("not kept").then_some(())
-    });
+    until("the second version is collected", TOO_LONG, || size(then).is_none().then_some(()));
     assert_eq!(ctl.ok(&format!("cat /other/b --at {snapshot}")).text(), "1");
     assert_eq!(ctl.ok("cat /other/b").text(), "333");
     ctl.assert_clean();

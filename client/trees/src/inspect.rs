@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use eggs_client::{DirectoryPolicies, Explanation, FetchEnd, Metadata, Piece, Span, View};
+use eggs_client::{ClientError, DirectoryPolicies, Explanation, FetchEnd, Metadata, Piece, Span, View};
 use eggs_proto::{InodeType, policy};
 use futures_util::future::BoxFuture;
 
@@ -46,8 +46,14 @@ impl Trees {
                     effective: policy::inherit(resolved.policies, &policy::defaults()),
                 })),
                 InodeType::File => {
-                    pieces = client.pieces(resolved.inode).await.about(path)?;
-                    let spans = client.spans(resolved.inode).await.about(path)?;
+                    let stored =
+                        tokio::try_join!(client.pieces(resolved.inode), client.spans(resolved.inode));
+                    if stored.as_ref().is_err_and(ClientError::is_not_found) {
+                        // It was collected after the look-up, and another one says so.
+                        view.lookup(path.as_bytes()).await.about(path)?;
+                    }
+                    let spans;
+                    (pieces, spans) = stored.about(path)?;
                     let disks = match spans.iter().any(|span| span.blocks.is_some()) {
                         true => Disks::of(client.cluster_map().await.about(path)?),
                         false => Disks::default(),
