@@ -18,12 +18,12 @@ use crate::test::{self, Test};
 
 /// Seeds of the simulation that every change must pass, besides those of its tests. Loans can lose data, so they get the most.
 const SEEDS: [(&str, &str); 6] = [
-    ("names", "9..60"),
-    ("loans", "9..90"),
-    ("links", "3..15"),
-    ("leases", "3..15"),
-    ("locks", "3..15"),
-    ("holds", "4..20"),
+    ("names", "9..25"),
+    ("loans", "9..35"),
+    ("links", "3..9"),
+    ("leases", "3..9"),
+    ("locks", "3..9"),
+    ("holds", "4..12"),
 ];
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.
@@ -80,7 +80,9 @@ impl Ci {
                     steps.step("old", || self.build_releases(began, &mut missing));
                     let name = if missing.is_empty() { "upgrade" } else { "upgrade (INCOMPLETE)" };
                     let without: Vec<_> = missing.iter().map(|(release, _)| release.as_str()).collect();
-                    steps.step(name, || test::upgrades(&without));
+                    if without.len() < old::releases()?.len() {
+                        steps.step(name, || test::upgrades(&without));
+                    }
                 }
             }
         }

@@ -88,10 +88,7 @@ fn changes(since: Option<&str>) -> Result<()> {
 /// Runs the rolling upgrades, except those from the releases in `without`. Their tests have the release in their names.
 pub fn upgrades(without: &[&str]) -> Result<()> {
     let without: String = without.iter().flat_map(|release| [" - test(", release, ")"]).collect();
-    let mut tests = nextest(&format!("({UPGRADES}){}", without.replace('.', "_")))?;
-    if !without.is_empty() {
-        tests.arg("--no-tests=warn");
-    }
+    let tests = nextest(&format!("({UPGRADES}){}", without.replace('.', "_")))?;
     build()?;
     let mut summary = String::new();
     let outcome = execute(tests, &mut summary);
