@@ -5,9 +5,10 @@ use std::str::FromStr;
 
 use clap::{Args, Parser};
 use eggs_blockd_core::identity::failure_domain;
+use eggs_cloud::Address;
 use eggs_daemon::args::{ClusterArgs, CommonArgs, HostArgs, folder};
 use eggs_proto::BlockServiceId;
-use eggs_proto::limits::{CLASS_FLASH, CLASS_HDD, CLASS_INLINE};
+use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, CLASS_INLINE};
 
 use crate::disk::{DiskConfig, Vacant};
 
@@ -43,7 +44,7 @@ pub struct InspectArgs {
 pub struct DisksArgs {
     /// A disk: its folder and its storage class (HDD, FLASH or a number from 2), as in /disks/0:HDD. Can be repeated.
     /// An empty or missing folder becomes a new disk, unless the cluster remembers a disk there. That one is then lost
-    /// until it is back, for example mounted
+    /// until it is back, for example mounted. A bucket is a disk, too: s3://bucket/prefix:CLOUD
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     pub disk: Vec<DiskSpec>,
 
@@ -61,6 +62,9 @@ pub struct DisksArgs {
     /// Never format a folder: a missing disk, such as one that is not mounted, is reported as lost
     #[arg(long)]
     pub no_format: bool,
+
+    #[command(flatten)]
+    pub cloud: eggs_cloud::Settings,
 }
 
 /// One `--disk`.
@@ -73,12 +77,47 @@ pub struct DiskSpec {
 impl FromStr for DiskSpec {
     type Err = String;
     fn from_str(text: &str) -> Result<DiskSpec, String> {
+        if text.contains("://") {
+            return Ok(DiskSpec { path: bucket(text)?.to_string().into(), storage_class: CLASS_CLOUD });
+        }
         let (path, class) = text
             .rsplit_once(':')
             .filter(|(path, _)| !path.is_empty())
             .ok_or("PATH:CLASS is expected, as in /disks/0:HDD")?;
         Ok(DiskSpec { path: folder(path.into())?, storage_class: storage_class(class)? })
     }
+}
+
+impl DiskSpec {
+    fn address(&self) -> Option<Address> {
+        self.path.to_str()?.parse().ok()
+    }
+}
+
+/// Parses `s3://bucket/prefix:CLOUD`.
+///
+/// # Errors
+/// For people: what is expected.
+pub fn bucket(text: &str) -> Result<Address, String> {
+    let found = text.rsplit_once(':').filter(|(_, class)| class.eq_ignore_ascii_case("CLOUD"));
+    found.ok_or("a bucket has the class CLOUD, as in s3://bucket/prefix:CLOUD")?.0.parse()
+}
+
+/// Takes the credentials for these buckets from the environment.
+///
+/// # Errors
+/// For people: which ones are missing.
+pub fn open_buckets(
+    addresses: &[Address],
+    settings: &eggs_cloud::Settings,
+) -> Result<Vec<eggs_cloud::Bucket>, String> {
+    let open = |(index, address): (usize, &Address)| match addresses[..index].contains(address) {
+        true => Err(format!("{address}: it is given twice")),
+        false => {
+            eggs_cloud::Bucket::open(address.clone(), settings).map_err(|error| format!("{address}: {error}"))
+        }
+    };
+    addresses.iter().enumerate().map(open).collect()
 }
 
 /// A storage class by name or number.
@@ -89,6 +128,7 @@ pub fn storage_class(text: &str) -> Result<u8, String> {
     match text.to_ascii_uppercase().as_str() {
         "HDD" => return Ok(CLASS_HDD),
         "FLASH" => return Ok(CLASS_FLASH),
+        "CLOUD" => return Err("only a bucket has the class CLOUD, as in s3://bucket/prefix:CLOUD".to_owned()),
         _ => {}
     }
     match text.parse() {
@@ -124,7 +164,15 @@ impl DisksArgs {
             vacant: vacant.clone(),
             options: Default::default(),
         };
-        Ok(self.disk.iter().map(config).collect())
+        Ok(self.disk.iter().filter(|spec| spec.address().is_none()).map(config).collect())
+    }
+
+    /// The buckets among the disks.
+    ///
+    /// # Errors
+    /// As [`open_buckets`].
+    pub fn buckets(&self) -> Result<Vec<eggs_cloud::Bucket>, String> {
+        open_buckets(&Vec::from_iter(self.disk.iter().filter_map(DiskSpec::address)), &self.cloud)
     }
 }
 

@@ -11,11 +11,15 @@ use eggs_blockd_core::admission::{admit_erase, check_range};
 use eggs_blockd_core::record::PAGE_BYTES;
 use eggs_proto::limits::BLOCK_BYTES_MAX;
 use eggs_proto::{BlockError, BlockId, mac, pb};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{StreamExt as _, TryFutureExt as _, stream};
 use tokio::time::timeout;
 
+use crate::bucket::Bucket;
 use crate::disk::{Disk, Refusal};
-use crate::limits::{BATCH_BLOCKS_MAX, BATCH_BYTES_MAX, CHECK_REQUEST_MAX, TRANSFER_MAX, WAIT_MAX};
+use crate::limits::{
+    BATCH_BLOCKS_MAX, BATCH_BYTES_MAX, BUCKET_BATCH_MAX, CHECK_REQUEST_MAX, TRANSFER_MAX, WAIT_MAX,
+};
 use crate::service::{Service, reply_header};
 use crate::store::{Store, StoreError, Wanted};
 use crate::telemetry;
@@ -25,6 +29,8 @@ use crate::transfer::outcome;
 type Answer<T> = Result<T, Refusal>;
 /// From the disk's thread. `None` if there was no time for the block.
 type Answers<T> = Vec<Option<Result<T, StoreError>>>;
+/// The same work for one block of a bucket.
+type InBucket<I, T> = for<'a> fn(&'a Bucket, I) -> BoxFuture<'a, Answer<T>>;
 
 /// The kind of work on a disk. Each kind has its own places.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +52,10 @@ impl Service {
                 let _held = &memory;
                 write_blocks(store, blocks)
             };
-            Ok(all(self.by_disk(request.blocks, |block| block.block_service, Work::Write, work).await))
+            let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.write_whole(block));
+            Ok(all(self
+                .by_disk(request.blocks, |block| block.block_service, Work::Write, work, in_bucket)
+                .await))
         };
         let (error, results) = measured("write_many", answers, proven).await;
         pb::WriteBlocksReply { header: Some(reply_header()), error, results }
@@ -68,7 +77,11 @@ impl Service {
                 let _held = &memory;
                 read_ranges(store, ranges)
             };
-            Ok(all(self.by_disk(request.ranges, |range| range.block_service, Work::Read, work).await))
+            let in_bucket: InBucket<_, _> =
+                |bucket, range| Box::pin(bucket.fetch_range(range).map_ok(|data| (data, None)));
+            Ok(all(self
+                .by_disk(request.ranges, |range| range.block_service, Work::Read, work, in_bucket)
+                .await))
         };
         let (error, results) = measured("fetch_many", answers, fetched).await;
         pb::FetchBlocksReply { header: Some(reply_header()), error, results }
@@ -78,8 +91,9 @@ impl Service {
     pub async fn erase(&self, request: pb::EraseBlocksRequest) -> pb::EraseBlocksReply {
         let answers = async {
             self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
+            let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.erase(block));
             Ok(all(self
-                .by_disk(request.blocks, |block| block.block_service, Work::Write, erase_blocks)
+                .by_disk(request.blocks, |block| block.block_service, Work::Write, erase_blocks, in_bucket)
                 .await))
         };
         let (error, results) = measured("erase", answers, proven).await;
@@ -93,7 +107,9 @@ impl Service {
         let answers = async {
             self.check_batch(request.header.as_ref(), request.blocks.len(), 0)?;
             let work = move |store: &Arc<Store>, blocks| check_blocks(store, blocks, deadline);
-            let answers = self.by_disk(request.blocks, |block| block.block_service, Work::Check, work).await;
+            let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.check(block));
+            let answers =
+                self.by_disk(request.blocks, |block| block.block_service, Work::Check, work, in_bucket).await;
             Ok(answers.into_iter().map_while(|answer| answer).collect())
         };
         let checked = |answer: Answer<()>| pb::CheckedBlock { error: answer.err().map(Into::into) };
@@ -124,6 +140,7 @@ impl Service {
         disk_of: fn(&I) -> u64,
         kind: Work,
         work: impl Fn(&Arc<Store>, Vec<I>) -> Answers<T> + Clone + Send + 'static,
+        in_bucket: InBucket<I, T>,
     ) -> Vec<Option<Answer<T>>> {
         let count = items.len();
         let mut groups: BTreeMap<u64, (Vec<usize>, Vec<I>)> = BTreeMap::new();
@@ -135,6 +152,11 @@ impl Service {
         let disks = groups.into_iter().map(|(service, (numbers, items))| {
             let work = work.clone();
             async move {
+                if let Some(bucket) = self.bucket(service) {
+                    let requests = Vec::from_iter(items.into_iter().map(|item| in_bucket(bucket, item)));
+                    let answers: Vec<_> = stream::iter(requests).buffered(BUCKET_BATCH_MAX).collect().await;
+                    return (numbers, answers.into_iter().map(Some).collect());
+                }
                 let answers = match self.on_disk(service, items, kind, work).await {
                     Ok(answers) => answers,
                     Err(refusal) => numbers.iter().map(|_| Some(Err(refusal.clone()))).collect(),

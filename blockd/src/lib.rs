@@ -3,11 +3,12 @@
 //! Reading order: `eggs_blockd_core` (layouts, decisions and the invariants BL-1 …), [`store`] (the segments of one
 //! disk), [`disk`] (a disk with its limits and its state: present, lost or not made yet), `opening` (all disks at a
 //! start), [`service`] (the requests, as plain functions of messages), `transfer` (a block between network and disk),
-//! `batch` (several blocks in one request), `rpc` (gRPC around them), [`inspect`] (a disk without its daemon),
+//! `bucket` (a bucket in the place of a disk), `batch` (several blocks in one request), `rpc` (gRPC around them), [`inspect`] (a disk without its daemon),
 //! `registration` (the reports to shuckle), [`args`] and `main.rs`.
 
 pub mod args;
 mod batch;
+mod bucket;
 pub mod disk;
 pub mod inspect;
 pub mod limits;

@@ -9,6 +9,7 @@
 //!   stream that a connection has not sent yet;
 //! - requests about several blocks: [`BATCHES_BYTES_MAX`] of contents, twice while they are arranged as records, and
 //!   [`BATCHES_RECEIVED_MAX`] incomplete messages of 8 MiB (4 MiB from our clients);
+//! - a bucket: [`BUCKET_UPLOADS_BYTES_MAX`], and about a megabyte for each of [`BUCKET_REQUESTS_MAX`];
 //! - compaction: [`COMPACTION_BATCH_BYTES`] for each disk, twice;
 //! - the index: at most 56 bytes for each block and 16 M blocks for each disk (`eggs_blockd_core::index`), and the same
 //!   again while a journal is rewritten.
@@ -97,6 +98,12 @@ pub const BATCHES_RECEIVED_MAX: usize = 32;
 pub const CHECKS_PER_DISK_MAX: usize = 2;
 /// A request for checks is answered after this time, with the results so far.
 pub const CHECK_REQUEST_MAX: Duration = Duration::from_secs(5);
+
+/// Bytes of blocks that wait for one bucket: a dozen spans of the usual size.
+pub const BUCKET_UPLOADS_BYTES_MAX: usize = 512 << 20;
+/// Requests to one bucket at a time, and those of them that are for one request about several blocks.
+pub const BUCKET_REQUESTS_MAX: usize = 256;
+pub const BUCKET_BATCH_MAX: usize = 64;
 
 const _: () = {
     assert!(WRITES_MAX + READS_MAX < 512 - 64);

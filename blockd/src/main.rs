@@ -24,6 +24,7 @@ fn main() -> ExitCode {
 
 async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
+    let buckets = args.disks.buckets().map_err(anyhow::Error::msg)?;
     let secret = Secret::load(&args.cluster.secret_file)?;
     let shuckle = &args.cluster.shuckle;
     let listener = server::bind(args.common.listen).await?;
@@ -44,7 +45,8 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
         }
     };
     let configured = disks.clone();
-    let service = tokio::task::spawn_blocking(move || Service::open(Config { cluster, disks })).await??;
+    let service =
+        tokio::task::spawn_blocking(move || Service::open_with(Config { cluster, disks }, buckets)).await??;
 
     let health = service.health();
     let router = service.router().merge(metrics::router(health));
@@ -60,7 +62,10 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
         };
         // With --failure-domain, the host needs no name.
         let host = args.host.name().unwrap_or_default();
-        Ok(service.run_registration(&registry, host, advertised, stop.clone()).await?)
+        tokio::select! {
+            ended = service.run_registration(&registry, host, advertised, stop.clone()) => Ok(ended?),
+            why = service.run_buckets(&registry, &secret) => Err(anyhow::Error::msg(why)),
+        }
     };
     let result: anyhow::Result<()> = result.await;
     stop.cancel();

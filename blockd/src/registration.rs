@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_daemon::registry::{Registry, RegistryCallError};
-use eggs_daemon::{BoxFuture, CancellationToken};
+use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::limits::LEVEL;
 use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 
 use crate::disk::{Asker, Disk};
@@ -57,6 +57,16 @@ impl Service {
             tokio::select! {
                 ended = &mut heartbeat => ended,
                 () = registry.until_upgraded() => heartbeat.await,
+            }
+        })
+    }
+
+    /// Serves the buckets until this is dropped. It ends only if one that is new to the cluster cannot be used, and then says why.
+    pub fn run_buckets<'a>(&'a self, registry: &'a Registry, secret: &'a Secret) -> BoxFuture<'a, String> {
+        Box::pin(async move {
+            match try_join_all(self.buckets().iter().map(|bucket| bucket.watch(registry, secret))).await {
+                Err(why) => why,
+                Ok(_) => std::future::pending().await,
             }
         })
     }
@@ -135,7 +145,7 @@ impl Service {
                 opening: report.opening,
             })
         });
-        told.collect()
+        told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()
     }
 
     /// Asks the cluster about places without a disk: the ids of disks that were gone before this process started, and

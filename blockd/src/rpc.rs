@@ -163,6 +163,13 @@ impl BlockService for Rpc {
         Ok(Response::new(self.0.check(request.into_inner()).await))
     }
 
+    async fn list(
+        &self,
+        request: Request<pb::ListObjectsRequest>,
+    ) -> Result<Response<pb::ListObjectsReply>, Status> {
+        Ok(Response::new(self.0.list(request.into_inner()).await))
+    }
+
     async fn stats(
         &self,
         request: Request<pb::BlockStatsRequest>,

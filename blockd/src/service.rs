@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 
+use crate::bucket::Bucket;
 use crate::disk::{Disk, DiskConfig, Refusal};
 use crate::limits::{
     BATCHES_BYTES_MAX, CHECK_INTERVAL, DRAIN_MAX, MAINTENANCE_INTERVAL, MAINTENANCE_PAUSE, PIECES_QUEUED,
@@ -36,7 +37,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(2);
 pub struct Config {
     /// Empty folders are formatted for it; disks of another one are refused.
     pub cluster: ClusterId,
-    /// At least one.
+    /// At least one, unless there are buckets.
     pub disks: Vec<DiskConfig>,
 }
 
@@ -52,6 +53,7 @@ struct Inner {
     /// Random, to distinguish this process from one that has, or had, copies of its disks.
     boot: u64,
     disks: Vec<Arc<Disk>>,
+    buckets: Vec<Arc<Bucket>>,
     writes: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     waiting_writes: Semaphore,
@@ -79,6 +81,14 @@ impl Service {
     /// If no disk can be served, and one of them needs people: it is in use, of another cluster, newer, damaged, or not
     /// ours. If other disks can be served, such a disk is lost, and searched for.
     pub fn open(config: Config) -> Result<Service, OpenError> {
+        Service::open_with(config, Vec::new())
+    }
+
+    /// The same with buckets beside the disks. They are served while [`Service::run_buckets`] runs.
+    ///
+    /// # Errors
+    /// As [`Service::open`].
+    pub fn open_with(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
         let Config { cluster, disks } = config;
         let disks = open_all(disks, cluster)?;
         let (closing, mut monitors) = (CancellationToken::new(), JoinSet::new());
@@ -94,6 +104,7 @@ impl Service {
                 // Without entropy it is 0, which means unknown.
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
+                buckets: buckets.into_iter().map(Bucket::new).collect(),
                 writes: Arc::new(Semaphore::new(WRITES_MAX)),
                 reads: Arc::new(Semaphore::new(READS_MAX)),
                 waiting_writes: Semaphore::new(WAITING_MAX),
@@ -131,12 +142,22 @@ impl Service {
         &self.inner.disks
     }
 
+    pub(crate) fn buckets(&self) -> &[Arc<Bucket>] {
+        &self.inner.buckets
+    }
+
+    pub(crate) fn bucket(&self, service: u64) -> Option<&Arc<Bucket>> {
+        self.inner.buckets.iter().find(|bucket| bucket.id() == Some(BlockServiceId(service)))
+    }
+
     /// For `/healthz`: an error if every disk is lost or refused.
     pub fn health(&self) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
         let inner = Arc::downgrade(&self.inner);
         move || {
             let Some(inner) = inner.upgrade() else { return Err("stopping".to_owned()) };
-            if inner.disks.iter().all(|disk| disk.store().is_err() && !disk.is_opening()) {
+            if inner.buckets.is_empty()
+                && inner.disks.iter().all(|disk| disk.store().is_err() && !disk.is_opening())
+            {
                 return Err("all disks are lost".to_owned());
             }
             Ok(())
@@ -194,7 +215,11 @@ impl Service {
                 "a write must begin with the description of the block",
             ));
         };
-        let disk = self.admit(start.header.as_ref(), start.block_service)?;
+        self.check_request(start.header.as_ref())?;
+        if let Some(bucket) = self.bucket(start.block_service) {
+            return Box::pin(bucket.write(&start, &mut messages, deadline)).await;
+        }
+        let disk = self.disk(start.block_service)?;
         let store = disk.store()?;
         let what = || format!("block {} on {}", BlockId(start.block), disk.path().display());
         let admission =
@@ -247,7 +272,11 @@ impl Service {
         request: &pb::FetchBlockRequest,
         pieces: &mpsc::Sender<pb::FetchBlockReply>,
     ) -> Result<u32, Refusal> {
-        let disk = self.admit(request.header.as_ref(), request.block_service)?;
+        self.check_request(request.header.as_ref())?;
+        if let Some(bucket) = self.bucket(request.block_service) {
+            return Box::pin(bucket.fetch(request, pieces)).await;
+        }
+        let disk = self.disk(request.block_service)?;
         let store = disk.store()?;
         let place = self.read_place(&disk).await?;
         let deadline = Instant::now() + TRANSFER_MAX;
@@ -287,10 +316,16 @@ impl Service {
         }
     }
 
-    /// The disk for a request, after checking that the request is for this service.
-    fn admit(&self, header: Option<&pb::RequestHeader>, service: u64) -> Result<Arc<Disk>, Refusal> {
-        self.check_request(header)?;
-        self.disk(service)
+    /// A page of the objects in a bucket.
+    pub async fn list(&self, request: pb::ListObjectsRequest) -> pb::ListObjectsReply {
+        let listed = async {
+            self.check_request(request.header.as_ref())?;
+            let unknown = || Refusal::new(BlockError::UnknownBlockService, "no such bucket");
+            self.bucket(request.block_service).ok_or_else(unknown)?.list(request.page).await
+        };
+        let refused =
+            |refusal: Refusal| pb::ListObjectsReply { error: Some(refusal.into()), ..Default::default() };
+        pb::ListObjectsReply { header: Some(reply_header()), ..listed.await.unwrap_or_else(refused) }
     }
 
     /// The disk with this id.

@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use link::connection::Shared;
 use upkeep::Keepers;
 
+pub use admin::exports::Export;
 pub use admin::fsck::loans::FsckLoans;
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
@@ -41,6 +42,9 @@ pub use builder::ClientBuilder;
 pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
 pub use contents::cached::Cached;
 pub use contents::explain::Explanation;
+pub use contents::from_peers::{AtPeer, Peer};
+#[doc(hidden)]
+pub use contents::home::Home;
 pub use contents::new_entry::NewEntry;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;
 pub use contents::read_many::{ManyReader, ReadFile};
@@ -52,6 +56,7 @@ pub use contents::writer::FileWriter;
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
+pub use link::caches::PeerSettings;
 pub use link::holding::{Durable, LateFailure};
 pub use link::hops::Hop;
 pub use link::lease::Fence;
@@ -79,7 +84,7 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 /// | connect | [`builder`](Self::builder), [`close`](Self::close), [`metrics`](Self::metrics) |
 /// | create | [`make`](Self::make), [`mkdir_all`](Self::mkdir_all) |
 /// | read | [`open`](Self::open), [`read_paths`](Self::read_paths), [`read_link`](Self::read_link) |
-/// | cache | [`use_cache`](Self::use_cache), [`answer_offline`](Self::answer_offline) |
+/// | cache | [`use_cache`](Self::use_cache), [`use_peers`](Self::use_peers), [`answer_offline`](Self::answer_offline) |
 /// | look up | [`stat`](Self::stat), [`list`](Self::list), [`directory`](Self::directory) |
 /// | move | [`rename`](Self::rename), [`exchange`](Self::exchange), [`publish`](Self::publish) |
 /// | change | [`set_attributes`](Self::set_attributes), [`set_policy`](Self::set_policy) |

@@ -74,6 +74,13 @@ pub struct CacheMetrics {
     pub evicted_bytes: u64,
     /// Failures of the cache's disk.
     pub errors: u64,
+    /// Pieces that [peers](crate::Client::use_peers) had, and those that they have fetched.
+    pub peer_hits: u64,
+    pub peer_misses: u64,
+    /// The bytes of both.
+    pub peer_bytes: u64,
+    /// Pieces for which a peer was late, or has failed.
+    pub peer_failures: u64,
     /// These two are of the whole directory when it was last used, and may shrink.
     pub used_bytes: u64,
     pub capacity_bytes: u64,
@@ -127,6 +134,14 @@ impl Metrics {
             ("cache_dropped_bytes_total", "Bytes for which its disk had no time.", one(cache.dropped_bytes)),
             ("cache_evicted_bytes_total", "Bytes pruned from the cache.", one(cache.evicted_bytes)),
             ("cache_errors_total", "Failures of the cache's disk.", one(cache.errors)),
+            ("peer_hits_total", "Pieces that peers had.", one(cache.peer_hits)),
+            ("peer_misses_total", "Pieces that peers have fetched.", one(cache.peer_misses)),
+            ("peer_bytes_total", "Bytes read from peers.", one(cache.peer_bytes)),
+            (
+                "peer_failures_total",
+                "Pieces for which a peer was late, or has failed.",
+                one(cache.peer_failures),
+            ),
             ("offline_answers_total", "Look-ups answered without the cluster.", one(self.offline_answers)),
         ] {
             family(name, "counter", help, samples);
@@ -174,6 +189,10 @@ pub(crate) struct Counters {
     pub cache_hits: Counter,
     pub cache_hit_bytes: Counter,
     pub cache_misses: Counter,
+    pub peer_hits: Counter,
+    pub peer_misses: Counter,
+    pub peer_bytes: Counter,
+    pub peer_failures: Counter,
     pub offline_answers: Counter,
 }
 
@@ -229,6 +248,10 @@ impl Counters {
                 hits: self.cache_hits.get(),
                 hit_bytes: self.cache_hit_bytes.get(),
                 misses: self.cache_misses.get(),
+                peer_hits: self.peer_hits.get(),
+                peer_misses: self.peer_misses.get(),
+                peer_bytes: self.peer_bytes.get(),
+                peer_failures: self.peer_failures.get(),
                 ..cache
             },
             offline_answers: self.offline_answers.get(),

@@ -82,6 +82,25 @@ pub struct Settings {
     /// Do not balance how full disks are
     #[arg(long)]
     pub no_rebalance: bool,
+
+    /// The pause between walks of the trees with the policies cloud and local. It is longer after a long walk that has found nothing to do
+    #[arg(long, value_name = "TIME", default_value = "1min", value_parser = duration)]
+    pub tier_interval: Duration,
+
+    /// The most that these policies send to buckets in a day (UTC), in GB; 0: no limit
+    #[arg(long, value_name = "GB", default_value_t = 0)]
+    pub cloud_daily_gb: u64,
+
+    /// The same in requests
+    #[arg(long, value_name = "N", default_value_t = 1_000_000)]
+    pub cloud_daily_requests: u64,
+
+    /// The pause between two rounds of an export
+    #[arg(long, value_name = "TIME", default_value = "1min", value_parser = duration)]
+    pub export_interval: Duration,
+
+    #[command(flatten)]
+    pub cloud: eggs_cloud::Settings,
 }
 
 /// Parses the settings alone. An empty command line gives the defaults.
@@ -120,6 +139,11 @@ impl Settings {
         flag("garbage-interval", time(self.garbage_interval));
         flag("collect-interval", time(self.collect_interval));
         flag("spread-interval", time(self.spread_interval));
+        flag("tier-interval", time(self.tier_interval));
+        flag("cloud-daily-gb", self.cloud_daily_gb.to_string());
+        flag("cloud-daily-requests", self.cloud_daily_requests.to_string());
+        flag("export-interval", time(self.export_interval));
+        flags.extend(self.cloud.to_flags());
         if self.no_rebalance {
             flags.push("--no-rebalance".to_owned());
         }

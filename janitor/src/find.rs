@@ -191,7 +191,7 @@ pub(crate) fn present(spans: Result<Vec<Span>, ClientError>) -> Result<Vec<Span>
 }
 
 pub(crate) fn has_block_on(span: &Span, service: BlockServiceId) -> bool {
-    span.blocks.iter().flat_map(|blocks| &blocks.blocks).any(|block| block.block_service == service.0)
+    span.all_blocks().any(|block| block.block_service == service.0)
 }
 
 /// Reported blocks after a check.
@@ -268,13 +268,12 @@ fn to_look_at(
 }
 
 fn block_of<'a>(span: &'a Span, report: &pb::BadBlock) -> Option<&'a pb::Block> {
-    let mut blocks = span.blocks.iter().flat_map(|blocks| &blocks.blocks);
-    blocks.find(|block| block.block_service == report.block_service && block.block == report.block)
+    span.all_blocks().find(|block| block.block_service == report.block_service && block.block == report.block)
 }
 
 /// What should be found at the place of a block.
 pub(crate) fn expected(span: &Span, block: &pb::Block) -> pb::ExpectedBlock {
-    let size = span.blocks.as_ref().map_or(0, |blocks| blocks.stripes.saturating_mul(blocks.cell_size));
+    let size = span.sized_blocks().find(|(known, _)| known.block == block.block).map_or(0, |(_, size)| size);
     pb::ExpectedBlock { block_service: block.block_service, block: block.block, size, crc: block.crc }
 }
 

@@ -104,6 +104,12 @@ async fn replace(
         };
         let Wanted { need, only } = wanted(&span);
         let lost = need.lost();
+        if let Some(changed) = change_copy(context, key.file, &span, &need, cannot_be_read).await? {
+            context.garbage.notify_one();
+            replaced.extend(changed);
+            cannot_be_read = false;
+            continue;
+        }
         // Even a span that has lost too much is tried, because a disk that should not be read may still return its
         // blocks. Blocks that can be read are moved even if the others cannot be rebuilt.
         let steps = need.steps(cannot_be_read);
@@ -160,6 +166,29 @@ async fn replace(
         }
     }
     Ok(Fixed::default())
+}
+
+/// A span that its disks have lost goes on with its copy in a bucket, and a bad copy is dropped. Returns the blocks that the span has lost so.
+async fn change_copy(
+    context: &Context,
+    file: InodeId,
+    span: &Span,
+    need: &Need,
+    cannot_be_read: bool,
+) -> Result<Option<Vec<(BlockServiceId, BlockId)>>, ClientError> {
+    let Some(object) = span.copy_block() else { return Ok(None) };
+    let id = |block: &pb::Block| (BlockServiceId(block.block_service), BlockId(block.block));
+    if cannot_be_read {
+        let _memory = context.repair.memory(span.size.into()).await;
+        context.upkeep.fall_back_on_copy(file, span).await?;
+        return Ok(Some(span.all_blocks().filter(|block| *block != object).map(id).collect()));
+    }
+    // Even a doubtful copy stays while the disks do not have the span.
+    if need.drops_copy && !need.lost() {
+        context.upkeep.drop_copy(file, span).await?;
+        return Ok(Some(vec![id(object)]));
+    }
+    Ok(None)
 }
 
 enum Failed {

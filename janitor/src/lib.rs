@@ -16,6 +16,7 @@ mod board;
 mod budget;
 mod collect;
 mod context;
+mod exports;
 mod find;
 mod fix;
 mod garbage;
@@ -32,6 +33,7 @@ mod scrub;
 pub mod service;
 mod snapshots;
 mod spread;
+mod tiers;
 
 pub use args::Settings;
 pub use service::{Config, Service};

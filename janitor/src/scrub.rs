@@ -162,7 +162,7 @@ impl Batch {
     fn add(&mut self, file: InodeId, spans: &[Span], disks: &Disks) {
         let mut open = 0;
         for span in spans {
-            for block in span.blocks.iter().flat_map(|blocks| &blocks.blocks) {
+            for block in span.all_blocks() {
                 open += 1;
                 if disks.presence(BlockServiceId(block.block_service)) == Presence::Here {
                     let expected = expected(span, block);

@@ -13,7 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    collect, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub, snapshots, spread,
+    collect, exports, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub, snapshots,
+    spread, tiers,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -86,7 +87,7 @@ impl Service {
                 || tracing::info!("registered"),
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 14] = [
+            let kinds: [BoxFuture<'_, ()>; 16] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
@@ -101,6 +102,8 @@ impl Service {
                 Box::pin(collect::run(&context)),
                 Box::pin(collect::count::run(&context)),
                 Box::pin(snapshots::run(&context)),
+                Box::pin(tiers::run(&context)),
+                Box::pin(exports::run(&context)),
             ];
             // All get their turn. `join_all` always polls them in this order, and tokio limits how much a task does in one
             // poll: while there is much to repair, nothing might be left for the last ones.

@@ -49,6 +49,7 @@ sent! {
     FetchBlocksRequest FetchBlocksReply
     CheckBlocksRequest CheckBlocksReply
     BlockStatsRequest BlockStatsReply
+    ListObjectsRequest ListObjectsReply
 }
 
 /// Encodes messages `E` and decodes messages `D`. Those are requests and replies in a client, and replies and requests in a server.

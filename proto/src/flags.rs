@@ -10,6 +10,8 @@ pub const DECOMMISSIONED: u32 = 4;
 pub const STALE: u32 = 8;
 /// Its host says the disk is gone or failing (derived).
 pub const LOST: u32 = 16;
+/// It is a bucket (derived). A bucket has no capacity, and is never LOST.
+pub const BUCKET: u32 = 32;
 
 /// What people may set and clear.
 pub const SETTABLE: u32 = NO_READ | NO_WRITE | DECOMMISSIONED;
@@ -24,6 +26,10 @@ pub fn readable(flags: u32) -> bool {
     flags & (NO_READ | STALE | LOST) == 0
 }
 
+pub fn is_bucket(flags: u32) -> bool {
+    flags & BUCKET != 0
+}
+
 /// Names of the flags set, as people read and type them.
 pub fn names(flags: u32) -> Vec<&'static str> {
     [
@@ -32,6 +38,7 @@ pub fn names(flags: u32) -> Vec<&'static str> {
         (DECOMMISSIONED, "DECOMMISSIONED"),
         (STALE, "STALE"),
         (LOST, "LOST"),
+        (BUCKET, "BUCKET"),
     ]
     .into_iter()
     .filter_map(|(bit, name)| (flags & bit != 0).then_some(name))

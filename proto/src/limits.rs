@@ -21,6 +21,8 @@ pub const LEVEL_PAST: u32 = 2;
 pub const LEVEL_PLACEHOLDERS: u32 = 3;
 /// Files have pieces and loans.
 pub const LEVEL_LOANS: u32 = LEVEL_PLACEHOLDERS;
+/// Spans are in buckets, and directories are exported.
+pub const LEVEL_TIERS: u32 = LEVEL_PLACEHOLDERS;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
@@ -120,6 +122,7 @@ pub const CLASS_EMPTY: u8 = 0;
 pub const CLASS_INLINE: u8 = 1;
 pub const CLASS_HDD: u8 = 2;
 pub const CLASS_FLASH: u8 = 3;
+pub const CLASS_CLOUD: u8 = 255;
 
 /// The part of a disk that is kept free, as long as others have room, is one of so many: room for what is on other disks when
 /// one is lost, and for compaction.

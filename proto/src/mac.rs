@@ -53,6 +53,21 @@ fn statement(key: &Key, kind: u8, service: BlockServiceId, block: BlockId, size:
     mac
 }
 
+/// The id of a new bucket. Every host comes to the same one.
+pub fn bucket_id(cluster: crate::ClusterId, address: &str) -> BlockServiceId {
+    let [a, b, c, d, e, f, g, h, ..] =
+        blake3::derive_key("EggsFS 2026-12-28 id of a bucket", &[&cluster.0, address.as_bytes()].concat());
+    BlockServiceId(u64::from_le_bytes([a, b, c, d, e, f, g, h]).max(1))
+}
+
+/// The key of a new bucket, in the same way.
+pub fn bucket_key(cluster_secret: &[u8; 32], bucket: BlockServiceId) -> Key {
+    blake3::derive_key(
+        "EggsFS 2026-12-28 key of a bucket",
+        &[&cluster_secret[..], &bucket.0.to_le_bytes()].concat(),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

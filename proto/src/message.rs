@@ -68,7 +68,7 @@ messages! {
     DiskDomains SpanCountRow
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
-    BlockServiceRow GroupRow InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
+    BlockServiceRow Export GroupRow InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
 
     // What people paste.
     Invitation Login

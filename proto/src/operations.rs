@@ -82,6 +82,7 @@ macro_rules! shard_writes {
                 Undelete       WRITER       CHANGE_DIRECTORIES  refused  undelete::apply(&op);
                 Purge          ADMIN        PURGE               works    purge::apply(&op);
                 SetSharing     ADMIN        SHARE               works    set_sharing::apply(&op);
+                SetTiers       WRITER       WRITE               refused  set_tiers::apply(&op);
                 Lend           WRITER       WRITE               refused  lend::apply(&op);
                 ReturnLoans    ADMIN        PURGE               works    return_loans::apply(&op);
                 TrustLoans     ADMIN        PURGE               works    return_loans::trust(&op);
@@ -108,6 +109,7 @@ macro_rules! shard_writes {
                 PlaceReplacements   place_replacements::apply(&op, choices);
                 SwapBlocks          swap_blocks::apply(&op, choices);
                 SwapContents        swap_contents::apply(&op, choices);
+                SwapSpan            swap_span::apply(&op, choices);
                 RecordScrub         record_scrub::apply(&op);
                 ForgetGarbage       forget_garbage::apply(&op);
                 Unmark              unmark::apply(&op);

@@ -40,7 +40,8 @@ impl registry_request::Op {
                 Needs::READER
             }
             Self::Map(map) if map.with_keys => Needs::DAEMON,
-            Self::Map(_) => Needs::READER,
+            Self::ListCaches(list) if list.all => Needs::DAEMON,
+            Self::Map(_) | Self::ListCaches(_) | Self::ListExports(_) => Needs::READER,
             // A snapshot keeps more of the past, and its end less.
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,
@@ -49,6 +50,7 @@ impl registry_request::Op {
                 Needs::WRITER
             }
             Self::PutJob(_)
+            | Self::ChangeExport(_)
             | Self::SetFlags(_)
             | Self::SetReplicas(_)
             | Self::DrainHost(_)
@@ -86,7 +88,7 @@ impl registry_request::Op {
 /// `None`: the call has no line here. It is answered to nobody, so a new one cannot be forgotten.
 pub fn of_block_call(name: &str) -> Option<(Needs, &'static str)> {
     match name {
-        "Fetch" | "FetchMany" | "Open" | "Check" | "Stats" => Some((Needs::READER, purpose::READ)),
+        "Fetch" | "FetchMany" | "Open" | "Check" | "Stats" | "List" => Some((Needs::READER, purpose::READ)),
         "Write" | "WriteMany" | "Erase" => Some((Needs::WRITER, purpose::WRITE)),
         _ => None,
     }

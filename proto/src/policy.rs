@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use crate::InodeId;
 use crate::limits::{
-    BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_EMPTY, CLASS_FLASH, CLASS_HDD, CLASS_INLINE,
-    DATA_BLOCKS_MAX, INLINE_BYTES_MAX, PARITY_BLOCKS_MAX, SPAN_BYTES_MAX,
+    BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, CLASS_EMPTY, CLASS_FLASH, CLASS_HDD,
+    CLASS_INLINE, DATA_BLOCKS_MAX, INLINE_BYTES_MAX, PARITY_BLOCKS_MAX, SPAN_BYTES_MAX,
 };
 use crate::pb::{
     BlockPolicy, BlockRule, Policies, Retention, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
@@ -56,6 +56,7 @@ pub fn class_name(class: u32) -> String {
         Ok(CLASS_INLINE) => "INLINE".to_owned(),
         Ok(CLASS_HDD) => "HDD".to_owned(),
         Ok(CLASS_FLASH) => "FLASH".to_owned(),
+        Ok(CLASS_CLOUD) => "CLOUD".to_owned(),
         _ => format!("CLASS{class}"),
     }
 }

@@ -73,11 +73,9 @@ pub fn keeps_all(own: &Policies) -> bool {
 /// What a directory says itself.
 pub fn own(own: &Policies) -> Option<Retention> {
     match keeps_all(own) {
-        true => Some(Retention {
-            kept: Some(of_snapshot(SnapshotPolicy::default())),
-            before: Vec::new(),
-            share: None,
-        }),
+        true => {
+            Some(Retention { kept: Some(of_snapshot(SnapshotPolicy::default())), ..Retention::default() })
+        }
         false => own.retention.clone(),
     }
 }
@@ -97,7 +95,8 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     let Some(far) = far else { return near };
     let near = near.unwrap_or_default();
     let kept = near.kept.map(|near| over(&near, &far.kept.unwrap_or_default())).or(far.kept);
-    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share) })
+    let tiers = near.tiers.unwrap_or_default().over(far.tiers.unwrap_or_default()).if_set();
+    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers })
 }
 
 /// What is wrong with it, for people.
@@ -126,7 +125,7 @@ pub fn changed(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
-    let Retention { kept, mut before, share } = retention.unwrap_or_default();
+    let Retention { kept, mut before, share, tiers } = retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
         let mut kept = over(set, &kept);
@@ -158,7 +157,7 @@ pub fn changed(
         before.push(FormerKept { kept: Some(former), until: now.saturating_add(POLICY_DELAY).0 });
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
-    let retention = Retention { kept: (!says_nothing).then_some(kept), before, share };
+    let retention = Retention { kept: (!says_nothing).then_some(kept), before, share, tiers };
     Ok((retention != Retention::default()).then_some(retention))
 }
 
@@ -192,12 +191,12 @@ mod tests {
 
     #[test]
     fn each_word_is_inherited_by_itself() {
-        let above =
-            Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), before: Vec::new(), share: None };
+        let above = Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), ..Retention::default() };
         let own = Retention {
             kept: Some(Kept { versions: Some(9), ..Kept::default() }),
             before: Vec::new(),
             share: None,
+            tiers: None,
         };
         let kept = inherit(Some(own), Some(&above)).unwrap().kept.unwrap();
         assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), weekly: None });
@@ -241,7 +240,7 @@ mod tests {
     #[test]
     fn a_policy_from_before_keeps_everything() {
         let old = Policies { snapshot: Some(SnapshotPolicy::default()), ..Policies::default() };
-        let above = Retention { kept: Some(keep(DAY)), before: Vec::new(), share: None };
+        let above = Retention { kept: Some(keep(DAY)), ..Retention::default() };
         let kept = inherit(own(&old), Some(&above)).unwrap().kept.unwrap();
         assert_eq!((kept.keep_ns, kept.versions), (Some(ALL_TIME), Some(ALL_VERSIONS)));
         let again = Policies { retention: Some(above.clone()), ..old };

@@ -64,10 +64,10 @@ impl FromIterator<(u64, u64)> for pb::DiskDomains {
     }
 }
 
-/// The shape of a span, and the failure domains that expose it. `None`: it has no blocks. A disk whose domain is not known shares
+/// The shape of a span, and the failure domains that expose it. `None`: it has no blocks on disks. A disk whose domain is not known shares
 /// it with no other.
 pub fn shape<D: Ord>(span: &pb::Span, domain_of: impl Fn(u64) -> Option<D>) -> Option<(pb::Shape, Vec<D>)> {
-    let blocks = span.blocks.as_ref()?;
+    let blocks = span.blocks.as_ref().filter(|_| !span.is_object())?;
     let (mut in_domain, mut on_disk) = (BTreeMap::<Result<D, u64>, u32>::new(), BTreeMap::<u64, u32>::new());
     for disk in blocks.blocks.iter().map(|block| block.block_service) {
         *in_domain.entry(domain_of(disk).ok_or(disk)).or_default() += 1;

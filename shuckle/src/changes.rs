@@ -2,6 +2,7 @@
 
 use eggs_daemon::audit;
 use eggs_proto::access::Role;
+use eggs_proto::pb::change_export::Change;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, GroupId, InodeId};
 use eggs_shuckle_core::repairs::task_kind;
@@ -30,7 +31,14 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::PutJob(op) if op.cancel => Some(format!("job {}, cancelled", op.id)),
         Op::PutJob(op) => Some(format!("{} of {}", task_kind(op.kind()), op.path)),
         Op::DeletePin(op) => Some(format!("snapshot {} of {}", op.name, InodeId(op.directory))),
+        Op::ChangeExport(op) => match op.change.as_ref()? {
+            Change::Add(export) => Some(format!("export of {} to {}", export.path, export.bucket)),
+            Change::Remove(id) => Some(format!("export {id}, removed")),
+            Change::Report(_) => None,
+        },
         Op::Hello(_)
+        | Op::ListCaches(_)
+        | Op::ListExports(_)
         | Op::Map(_)
         | Op::ReportBlocks(_)
         | Op::RegisterStore(_)

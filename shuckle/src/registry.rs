@@ -354,6 +354,10 @@ impl Registry {
                 let key_hash = Bytes::copy_from_slice(&secret.trust().authority());
                 Answer::Authority(pb::Authority { key_hash })
             }
+            Answer::Caches(caches) => {
+                let secret = eggs_shuckle_core::group_secret(&secret.to_array(), caches.group);
+                Answer::Caches(pb::Caches { secret: Bytes::copy_from_slice(&secret), ..caches })
+            }
             Answer::Join(_) => Answer::Join(pb::JoinReply { secret: secret.to_bytes() }),
             answer => answer,
         }
@@ -463,18 +467,28 @@ impl Registry {
     /// The mounts that the leader has heard of, here or on another host. The list is empty if the leader does not answer or
     /// runs an earlier version.
     async fn mounts(&self) -> Vec<pb::MountInfo> {
-        let op = Op::ListMounts(pb::ListMounts {});
-        let answer = if self.leads() {
+        match self.ask_leader(Op::ListMounts(pb::ListMounts {})).await {
+            Some(Answer::ListMounts(list)) => list.mounts,
+            _ => Vec::new(),
+        }
+    }
+
+    /// The same of the caches of all logins.
+    pub(crate) async fn caches(&self) -> Vec<pb::PeerCache> {
+        match self.ask_leader(Op::ListCaches(pb::ListCaches { all: true, ..Default::default() })).await {
+            Some(Answer::Caches(list)) => list.caches,
+            _ => Vec::new(),
+        }
+    }
+
+    async fn ask_leader(&self, op: Op) -> Option<Answer> {
+        if self.leads() {
             self.run(op, WriteId::NONE).await.ok()
         } else if let Some(joined) = self.inner.joined.get() {
             let asked = tokio::time::timeout(ASK_MAX, joined.registry.call(op)).await;
             asked.ok().and_then(Result::ok)
         } else {
             None
-        };
-        match answer {
-            Some(Answer::ListMounts(list)) => list.mounts,
-            _ => Vec::new(),
         }
     }
 

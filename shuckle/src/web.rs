@@ -1,10 +1,12 @@
 //! The dashboard and the JSON behind it. The binary contains everything; nothing comes from files or other hosts.
 
 use axum::extract::State;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use eggs_proto::pb;
+use eggs_shuckle_core::summary;
 use serde::Serialize;
 use serde_json::json;
 
@@ -36,6 +38,8 @@ const SCRIPTS: &[(&str, &str)] = &[
 /// Only our own files may run or load, whatever text gets into the page.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+const NO_STORE: [(HeaderName, &str); 1] = [(header::CACHE_CONTROL, "no-store")];
 
 /// The page and the API; to be merged with the other routes of the port.
 pub fn router(registry: Registry) -> Router {
@@ -73,12 +77,28 @@ fn api() -> Router<Registry> {
         )
         .route("/janitor", get(|registry| answer(registry, |known| Maintenance::of(&known.map))))
         .route("/mounts", get(|registry| answer(registry, |known| json!({ "mounts": known.mounts() }))))
+        .route("/peers", get(peers))
+        .route("/stats", get(|registry| answer(registry, Known::summary)))
+        .route("/health", get(health))
         .route("/version", get(|| async { Json(json!({ "version": eggs_daemon::VERSION, "api": 1 })) }))
 }
 
+async fn peers(State(registry): State<Registry>) -> Response {
+    let peer = |pb::PeerCache { host, address, capacity_bytes, used_bytes }| json!({ "id": address, "host": host, "capacity_bytes": capacity_bytes, "used_bytes": used_bytes });
+    let peers = Vec::from_iter(registry.caches().await.into_iter().map(peer));
+    (NO_STORE, Json(json!({ "peers": peers }))).into_response()
+}
+
+/// The status is 503 while the cluster is unavailable.
+async fn health(State(registry): State<Registry>) -> Response {
+    let known = registry.known().await.ok().filter(|known| known.trouble.is_none());
+    let state = known.map_or(summary::State::Unavailable, |known| summary::summarize(&known.map).state);
+    let status =
+        if state == summary::State::Unavailable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    (status, NO_STORE, Json(json!({ "state": state.as_str() }))).into_response()
+}
+
 async fn answer<T: Serialize>(State(registry): State<Registry>, of: fn(&Known) -> T) -> Response {
-    const NO_STORE: [(HeaderName, HeaderValue); 1] =
-        [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     match registry.known().await {
         Ok(known) => (NO_STORE, Json(of(&known))).into_response(),
         Err(error) => {

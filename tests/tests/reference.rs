@@ -124,7 +124,8 @@ fn metrics_are_as_the_page_says() {
 
 /// The names of metrics in the sources of all services.
 fn exported() -> BTreeSet<String> {
-    const CRATES: [&str; 9] = [
+    const CRATES: [&str; 10] = [
+        "cache",
         "daemon",
         "consensus",
         "consensus/service",

@@ -22,6 +22,7 @@ use crate::channel::Channel;
 
 pub const WRITE: &str = "/eggs.v1.BlockService/Write";
 pub const FETCH: &str = "/eggs.v1.BlockService/Fetch";
+pub const READ_PIECE: &str = "/eggs.v1.CacheService/Read";
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// Before each message: whether it is compressed, and its length.
@@ -42,6 +43,7 @@ pub trait Part: prost::Message + Default + 'static {
 }
 
 impl Part for pb::FetchBlockRequest {}
+impl Part for pb::ReadPiece {}
 impl Part for pb::WriteBlockReply {}
 
 impl Part for pb::WriteBlockRequest {

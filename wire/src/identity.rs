@@ -127,6 +127,15 @@ impl Identity {
     }
 }
 
+/// The certificate that signs those of all ports with this secret, as DER.
+///
+/// # Errors
+/// If the system has no entropy.
+pub fn authority_certificate(secret: &[u8; 32]) -> io::Result<Vec<u8>> {
+    let (mut chain, _) = signed(secret, None, "localhost:0").map_err(io::Error::other)?;
+    Ok(chain.swap_remove(1).to_vec())
+}
+
 fn server(
     secret: &[u8; 32],
     cluster: Option<ClusterId>,
@@ -135,7 +144,7 @@ fn server(
 ) -> Result<ServerConfig, Box<dyn Error + Send + Sync>> {
     let (chain, key) = signed(secret, cluster, advertised)?;
     let mut tls = ServerConfig::builder_with_provider(Arc::new(provider()))
-        .with_safe_default_protocol_versions()?
+        .with_protocol_versions(&[&tokio_rustls::rustls::version::TLS13])?
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
     tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();

@@ -44,5 +44,5 @@ pub use asker::{Asker, entropy, has_other_secret, reason};
 pub use calls::Calls;
 pub use channel::Channel;
 pub use connection::{AddressError, Purpose, connect};
-pub use identity::Identity;
+pub use identity::{Identity, authority_certificate};
 pub use trust::{Socket, Trust, is_local, open};

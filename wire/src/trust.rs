@@ -184,7 +184,7 @@ impl Trust {
         let algorithms = provider.signature_verification_algorithms;
         let verifier = SignedBy { authority: self.authority, algorithms };
         let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
-            .with_safe_default_protocol_versions()?
+            .with_protocol_versions(&[&tokio_rustls::rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();

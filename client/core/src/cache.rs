@@ -133,7 +133,8 @@ mod tests {
         let new = encode(BytesMut::from(bytes), layout, &mut Vec::new()).unwrap().new_blocks(2, Vec::new());
         let block = |new: pb::NewBlock| pb::Block { cell_crcs: new.cell_crcs, ..pb::Block::default() };
         let blocks = new.blocks.into_iter().map(block).collect();
-        let blocks = Some(pb::Blocks { data, parity: 2, stripes: new.stripes, cell_size: 4096, blocks });
+        let blocks =
+            Some(pb::Blocks { data, parity: 2, stripes: new.stripes, cell_size: 4096, blocks, copy: None });
         StoredSpan::from_wire(pb::Span { size, storage_class: 2, blocks, ..pb::Span::default() }).unwrap()
     }
 

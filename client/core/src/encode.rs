@@ -120,6 +120,7 @@ impl Encoded {
             cell_size: self.layout.cell_size() as u32,
             blocks: self.blocks.clone(),
             avoid,
+            spills: false,
         }
     }
 

@@ -1,8 +1,8 @@
 //! How a span is cut: by which rule of the policies, into how many stripes, and into how long cells.
 
 use eggs_proto::limits::{
-    BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, DATA_BLOCKS_MAX, INLINE_BYTES_MAX, PARITY_BLOCKS_MAX,
-    SPAN_BYTES_MAX, STRIPES_MAX,
+    BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, DATA_BLOCKS_MAX, INLINE_BYTES_MAX,
+    PARITY_BLOCKS_MAX, SPAN_BYTES_MAX, STRIPES_MAX,
 };
 use eggs_proto::pb::{BlockRule, Policies, SpanRule};
 use eggs_proto::policy;
@@ -131,12 +131,23 @@ pub enum Storage {
     Blocks { layout: Layout, storage_class: u8 },
 }
 
+impl Storage {
+    /// How a span that was cut for disks is stored in a bucket.
+    pub fn object(size: u32) -> Result<Storage, LayoutError> {
+        Ok(Storage::Blocks {
+            layout: Layout::choose(size, 1, 0, policy::DEFAULT_CELL_BYTES)?,
+            storage_class: CLASS_CLOUD,
+        })
+    }
+}
+
 /// Policies that are complete and valid, and so can say how files are stored.
 #[derive(Debug, Clone)]
 pub struct Rules {
     span: Vec<SpanRule>,
     block: Vec<BlockRule>,
     cell_target: u32,
+    cloud_is_disks: bool,
 }
 
 impl Rules {
@@ -149,7 +160,14 @@ impl Rules {
             span: complete.span.ok_or_else(unset)?.rules,
             block: complete.block.ok_or_else(unset)?.rules,
             cell_target: complete.stripe.ok_or_else(unset)?.cell_size,
+            cloud_is_disks: false,
         })
+    }
+
+    /// For a cluster that has disks of the class of buckets, as earlier releases allowed. Spans need their parity there.
+    #[must_use]
+    pub fn with_cloud_on_disks(self, cloud_is_disks: bool) -> Rules {
+        Rules { cloud_is_disks, ..self }
     }
 
     /// The size of the spans that longer files are cut into.
@@ -196,7 +214,11 @@ impl Rules {
         let class = rule.and_then(|rule| u8::try_from(rule.storage_class).ok());
         let none =
             || LayoutError::Policies(format!("no storage class for blocks of {}", layout.block_size()));
-        Ok(Storage::Blocks { layout, storage_class: class.ok_or_else(none)? })
+        let storage_class = class.ok_or_else(none)?;
+        // The cloud keeps its own copies.
+        let is_object = storage_class == CLASS_CLOUD && !self.cloud_is_disks;
+        let layout = if is_object { Layout::choose(size, 1, 0, self.cell_target)? } else { layout };
+        Ok(Storage::Blocks { layout, storage_class })
     }
 }
 
@@ -230,6 +252,15 @@ mod tests {
             assert_eq!(layout_of(&rules, size), expected, "{size}");
         }
         assert!(rules.storage((64 << 20) + 1).is_err());
+    }
+
+    #[test]
+    fn a_span_in_a_bucket_is_one_block_but_disks_of_that_class_keep_their_parity() {
+        let rules = vec![BlockRule { max_size: BLOCK_BYTES_MAX, storage_class: CLASS_CLOUD.into() }];
+        let block = Some(eggs_proto::pb::BlockPolicy { rules });
+        let rules = Rules::new(&Policies { block, ..Policies::default() }).unwrap();
+        assert_eq!(layout_of(&rules, 64 << 20), (1, 0, 256, 256 << 10));
+        assert_eq!(layout_of(&rules.with_cloud_on_disks(true), 64 << 20), (4, 2, 64, 256 << 10));
     }
 
     #[test]

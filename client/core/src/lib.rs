@@ -69,6 +69,7 @@ pub mod latency;
 pub mod layout;
 pub mod lease;
 pub mod offline;
+pub mod peers;
 pub mod pieces;
 pub mod read;
 pub mod retention;

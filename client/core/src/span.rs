@@ -1,5 +1,7 @@
 //! Spans as the metadata describes them, checked before anything is done with them (CL-6, CL-7).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, INLINE_BYTES_MAX, SPAN_BYTES_MAX};
 use eggs_proto::{BlockId, BlockServiceId, pb};
@@ -31,6 +33,8 @@ pub struct StoredSpan {
     pub crc: u32,
     pub storage_class: u8,
     pub body: Body,
+    /// The same bytes in a bucket.
+    pub copy: Option<Arc<StoredSpan>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +55,7 @@ pub struct StoredBlock {
 impl StoredSpan {
     /// Checks one span from the wire.
     pub fn from_wire(span: pb::Span) -> Result<StoredSpan, SpanError> {
+        let copy = span.copy().map(StoredSpan::from_wire).transpose()?.map(Arc::new);
         let pb::Span { offset, size, crc, storage_class: class, inline, blocks } = span;
         let fits = offset.checked_add(u64::from(size)).is_some();
         if size == 0 || size > SPAN_BYTES_MAX || !fits {
@@ -67,11 +72,11 @@ impl StoredSpan {
             (_, Some(blocks)) if inline.is_empty() => body_of(offset, size, blocks)?,
             _ => return Err(wrong),
         };
-        Ok(StoredSpan { offset, size, crc, storage_class, body })
+        Ok(StoredSpan { offset, size, crc, storage_class, body, copy })
     }
 
     pub fn to_wire(&self) -> pb::Span {
-        let StoredSpan { offset, size, crc, storage_class, ref body } = *self;
+        let StoredSpan { offset, size, crc, storage_class, ref body, ref copy } = *self;
         let span = pb::Span { offset, size, crc, storage_class: storage_class.into(), ..pb::Span::default() };
         let (layout, blocks) = match body {
             Body::Zeros => return span,
@@ -86,8 +91,9 @@ impl StoredSpan {
         });
         let [data, parity, stripes, cell_size] =
             [layout.data(), layout.parity(), layout.stripes(), layout.cell_size()].map(|n| n as u32);
+        let copy = copy.as_ref().and_then(|copy| copy.to_wire().blocks).map(Box::new);
         pb::Span {
-            blocks: Some(pb::Blocks { data, parity, stripes, cell_size, blocks: blocks.collect() }),
+            blocks: Some(pb::Blocks { data, parity, stripes, cell_size, blocks: blocks.collect(), copy }),
             ..span
         }
     }
@@ -164,7 +170,14 @@ mod tests {
 
     fn in_blocks() -> pb::Span {
         let block = pb::Block { block_service: 1, block: 2, crc: 3, cell_crcs: vec![4, 5] };
-        let blocks = pb::Blocks { data: 2, parity: 1, stripes: 2, cell_size: 4096, blocks: vec![block; 3] };
+        let blocks = pb::Blocks {
+            data: 2,
+            parity: 1,
+            stripes: 2,
+            cell_size: 4096,
+            blocks: vec![block; 3],
+            copy: None,
+        };
         pb::Span { size: 10_000, storage_class: 3, blocks: Some(blocks), ..pb::Span::default() }
     }
 
@@ -226,7 +239,7 @@ mod tests {
             count in 0..40usize, crcs in 0..300usize,
         ) {
             let block = pb::Block { cell_crcs: vec![0; crcs], ..pb::Block::default() };
-            let blocks = pb::Blocks { data, parity, stripes, cell_size, blocks: vec![block; count] };
+            let blocks = pb::Blocks { data, parity, stripes, cell_size, blocks: vec![block; count], copy: None };
             let span = pb::Span { offset, size, storage_class: class, blocks: Some(blocks), ..pb::Span::default() };
             let _ = check_page(vec![span], 0, true, size.into(), true);
         }

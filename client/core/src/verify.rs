@@ -190,7 +190,7 @@ mod tests {
         let stripe =
             |n: usize| blocks.iter().map(|block| Some(block.slice(n * cell..(n + 1) * cell))).collect();
         let cells = (0..layout.stripes()).map(stripe).collect();
-        (StoredSpan { offset: 0, size, crc: encoded.crc, storage_class: 3, body }, cells)
+        (StoredSpan { offset: 0, size, crc: encoded.crc, storage_class: 3, body, copy: None }, cells)
     }
 
     fn verify(span: &StoredSpan, stripes: &[Vec<Option<Bytes>>]) -> Vec<Wrong> {

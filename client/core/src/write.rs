@@ -80,6 +80,7 @@ enum Slot {
 pub struct WriteSpan {
     size: u32,
     storage_class: u8,
+    spills: bool,
     first_block: BlockId,
     crcs: Vec<u32>,
     slots: Vec<(Slot, u32)>,
@@ -106,6 +107,7 @@ impl WriteSpan {
         let mut span = WriteSpan {
             size,
             storage_class: blocks.storage_class as u8,
+            spills: blocks.spills,
             first_block: BlockId(0),
             crcs: blocks.blocks.iter().map(|block| block.crc).collect(),
             slots: blocks.blocks.iter().map(|_| (Slot::Unplaced, 0)).collect(),
@@ -119,8 +121,26 @@ impl WriteSpan {
             steps: VecDeque::new(),
             over: false,
         };
-        span.place(placed)?;
+        if blocks.spills && placed.is_empty() {
+            span.over = true;
+            span.steps.push_back(WriteStep::Failed("the disks have no room".to_owned()));
+        } else {
+            span.place(placed)?;
+        }
         Ok(span)
+    }
+
+    /// Whether the span goes to a bucket if this fails.
+    pub fn spills(&self) -> bool {
+        self.spills
+    }
+
+    /// Takes the blocks that should be written now, and leaves other steps.
+    pub fn writes(&mut self) -> impl Iterator<Item = WriteBlock> {
+        std::iter::from_fn(|| match self.steps.pop_front_if(|step| matches!(step, WriteStep::Write(_)))? {
+            WriteStep::Write(block) => Some(block),
+            _ => None,
+        })
     }
 
     pub fn storage_class(&self) -> u8 {

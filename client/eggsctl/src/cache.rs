@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use eggs_client::CacheSettings;
+use eggs_client::{CacheSettings, PeerSettings};
 use eggs_trees::sizes;
 use eggs_trees::times::typed_duration;
 
@@ -67,4 +67,51 @@ impl CacheArgs {
         let which = self.cache.map(|which| if which == Which::All { "--cache=all" } else { "--cache=slow" });
         [size, ttl, which.map(str::to_owned)].into_iter().flatten()
     }
+}
+
+/// How a mount or a server reads from the caches of other hosts.
+#[derive(Debug, Clone, Args)]
+pub struct PeerArgs {
+    /// How long a peer may take to fetch a piece before this host fetches it, too; `never` asks no peers
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = period)]
+    peer_timeout: Duration,
+    /// The bytes per second that peers are assumed to deliver, until that is measured
+    #[arg(long, value_name = "RATE", default_value = "200M", value_parser = sizes::typed)]
+    peer_rate: u64,
+    /// Whether long reads use the disks or the bucket beside slow peers. `off` saves the fees of a cloud
+    #[arg(long, value_name = "on|off", default_value = "on", value_parser = ["on", "off"], hide_possible_values = true)]
+    hybrid: String,
+}
+
+impl PeerArgs {
+    /// `None`: no peers are asked.
+    pub fn settings(&self) -> Option<PeerSettings> {
+        let mut settings = PeerSettings::default();
+        (settings.timeout, settings.rate, settings.hybrid) =
+            (self.peer_timeout, self.peer_rate, self.hybrid == "on");
+        (!self.peer_timeout.is_zero()).then_some(settings)
+    }
+
+    /// The same options for another process.
+    pub fn arguments(&self) -> [String; 3] {
+        let PeerArgs { peer_timeout, peer_rate, hybrid } = self;
+        [
+            format!("--peer-timeout={}ms", peer_timeout.as_millis()),
+            format!("--peer-rate={peer_rate}"),
+            format!("--hybrid={hybrid}"),
+        ]
+    }
+}
+
+/// As [`typed_duration`], but it may be 0.
+pub fn duration_or_none(text: &str) -> Result<Duration, String> {
+    match text.trim_end_matches(char::is_alphabetic) {
+        "0" => Ok(Duration::ZERO),
+        _ => typed_duration(text),
+    }
+}
+
+/// [`Duration::ZERO`] stands for `never`.
+pub fn period(text: &str) -> Result<Duration, String> {
+    if text == "never" { Ok(Duration::ZERO) } else { duration_or_none(text) }
 }

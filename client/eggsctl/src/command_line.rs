@@ -99,6 +99,7 @@ commands! {
     Umount(umount) = "umount";
     Mounts(mounts) = "mounts";
     Cache(cache) = "cache";
+    Export(export) = "export";
     Chaos(chaos) = "chaos";
     Ls(ls) = "ls";
     Tree(tree) = "tree";
@@ -142,6 +143,7 @@ impl Command {
     /// These drain on a signal by themselves, and say where their logs go. Every other command is simply dropped.
     pub fn is_service(&self) -> bool {
         matches!(self, Command::Up(_) | Command::Mount(_) | Command::Chaos(_))
+            || matches!(self, Command::Cache(cache) if cache.serves())
     }
 }
 

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{
     Cache, Client, ClientBuilder, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options,
-    Refusal, Replace,
+    PeerSettings, Refusal, Replace,
 };
 use eggs_report::view::is_closed;
 use eggs_trees::{Event, Trees, own_attributes};
 
+use crate::cache::PeerArgs;
 use crate::failure::{Failure, Outcome, was_denied};
 use crate::global::{Global, SecretArgs, data_directory};
 use crate::output::Out;
@@ -32,6 +33,7 @@ pub struct Context {
     pub command_line: fn() -> clap::Command,
     client: OnceLock<Client>,
     cache: OnceLock<Cache>,
+    peers: OnceLock<Option<PeerSettings>>,
     /// Where a command that changes the cluster has looked for the cluster's secret, without finding it.
     no_secret: OnceLock<PathBuf>,
 }
@@ -39,13 +41,18 @@ pub struct Context {
 impl Context {
     pub fn new(command: &'static str, global: Global, command_line: fn() -> clap::Command) -> Context {
         let out = Arc::new(Out::new(command, global.color));
-        let (client, cache, no_secret) = Default::default();
-        Context { out, global, command_line, client, cache, no_secret }
+        let (client, cache, peers, no_secret) = Default::default();
+        Context { out, global, command_line, client, cache, peers, no_secret }
     }
 
     /// Names another cache than the usual one. Call this before [`Context::client`].
     pub fn use_cache(&self, cache: Cache) {
         let _ = self.cache.set(cache);
+    }
+
+    /// The same for the settings about peers.
+    pub fn use_peers(&self, peers: &PeerArgs) {
+        let _ = self.peers.set(peers.settings());
     }
 
     /// Connects at the first call.
@@ -55,6 +62,10 @@ impl Context {
         }
         let client = self.connect_as_user().await?;
         client.use_cache(self.cache.get_or_init(|| Cache::existing(crate::cache::usual_directory())));
+        self.peers
+            .get_or_init(|| Some(PeerSettings::default()))
+            .iter()
+            .for_each(|&settings| client.use_peers(settings));
         Ok(self.client.get_or_init(|| client))
     }
 

@@ -79,6 +79,7 @@ pub fn json_span(span: &Span, disks: &Disks) -> Value {
             document
         };
         document["blocks"] = blocks.blocks.iter().map(block).collect();
+        document["copy"] = span.copy_block().map(block).into();
     }
     document
 }

@@ -1,6 +1,7 @@
 //! The cluster itself: its hosts, disks, users and mounts, and fsck.
 
 pub(crate) mod cluster;
+pub(crate) mod exports;
 pub(crate) mod fsck;
 pub(crate) mod invitation;
 pub(crate) mod members;

@@ -5,7 +5,7 @@ use eggs_proto::{flags, pb};
 use crate::Client;
 use crate::error::Result;
 
-/// Bytes of all disks together, parity and copies included.
+/// Bytes of all disks together, parity and copies included. Buckets do not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Space {
     pub capacity: u64,
@@ -25,7 +25,7 @@ impl Client {
 
 impl Space {
     fn of(disks: &[pb::BlockServiceInfo]) -> Space {
-        disks.iter().fold(Space::default(), |sum, disk| Space {
+        disks.iter().filter(|disk| !flags::is_bucket(disk.flags)).fold(Space::default(), |sum, disk| Space {
             capacity: sum.capacity.saturating_add(disk.capacity_bytes),
             used: sum.used.saturating_add(disk.used_bytes),
             available: match flags::writable(disk.flags) {

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use crate::cache::{Cache, Looked, Shelf};
 use crate::contents::reader::join;
 use crate::contents::resolver::EXTENTS_MAX;
-use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result};
 use crate::{Client, FileReader};
 
@@ -42,6 +42,10 @@ impl Client {
     /// From now on, this client and its clones read from `cache` what it has, and add what they read and write. Only clients with the
     /// same login share contents. Later calls have no effect.
     pub fn use_cache(&self, cache: &Cache) {
+        self.shared.shelf.get_or_init(|| self.shelf_in(cache));
+    }
+
+    pub(crate) fn shelf_in(&self, cache: &Cache) -> Shelf {
         let user = self.shared.passes.as_ref().map_or_else(
             || "no-login".to_owned(),
             |passes| {
@@ -49,7 +53,7 @@ impl Client {
                 data_encoding::HEXLOWER.encode(&digest[..8])
             },
         );
-        self.shared.shelf.get_or_init(|| cache.shelf(&self.cluster_id().to_string(), &user));
+        cache.shelf(&self.cluster_id().to_string(), &user)
     }
 
     /// The bytes of a small file, if the cache has all of them and is not late.
@@ -99,14 +103,14 @@ impl SpanReader {
         let shelf = self.client.shared.shelf.get().filter(|shelf| self.uses_cache && shelf.may_have(class));
         let Some((shelf, cells)) = shelf.and_then(|shelf| Some((shelf, Cells::of(span, range.clone())?)))
         else {
-            return self.read(span, Wanted::Bytes(range)).await;
+            return self.read_through_peers(span, range).await;
         };
         let (whole, is_late) = (cells.range.clone(), Notify::new());
         let (block, within) = (cells.block, cells.within(&range));
         let mut looking = pin!(shelf.look(cells, class, || is_late.notify_one()));
         let uncached = async {
             is_late.notified().await;
-            self.read(span, Wanted::Bytes(range.clone())).await
+            self.read_through_peers(span, range.clone()).await
         };
         let looked = tokio::select! {
             biased;
@@ -128,14 +132,14 @@ impl SpanReader {
             }
             Looked::Miss => {
                 counters.cache_misses.add(1);
-                let Some(pieces) = self.read(span, Wanted::Bytes(whole.clone())).await? else {
+                let Some(pieces) = self.read_through_peers(span, whole.clone()).await? else {
                     return Ok(None);
                 };
                 let bytes = join(pieces);
                 shelf.offer(block, class, whole.start, bytes.clone());
                 bytes
             }
-            Looked::Unwanted => return self.read(span, Wanted::Bytes(range.clone())).await,
+            Looked::Unwanted => return self.read_through_peers(span, range.clone()).await,
         };
         Ok(Some(vec![bytes.slice(within)]))
     }
@@ -181,7 +185,7 @@ impl FileReader {
                 if fills && !is_there {
                     let reading = SpanReader { file: part.file, ..self.resolver().reading.clone() };
                     // If the blocks have just moved, the span has another name in the cache.
-                    let Some(bytes) = reading.read(&part.span, Wanted::Bytes(cells.range.clone())).await?
+                    let Some(bytes) = reading.read_through_peers(&part.span, cells.range.clone()).await?
                     else {
                         return Ok((part.range.len() as u64, false));
                     };

@@ -12,7 +12,8 @@ use eggs_client_core::encode::{Encoded, encode, is_zero};
 use eggs_client_core::layout::{Rules, Storage};
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_client_core::write::WriteSpan;
-use eggs_proto::pb::{new_span, write_op};
+use eggs_proto::limits::CLASS_CLOUD;
+use eggs_proto::pb::{new_span, swap_span, write_op};
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -94,6 +95,7 @@ impl Prepared {
         offset: u64,
         shared: &Shared,
         failed: &BTreeSet<u64>,
+        spills: bool,
     ) -> (pb::NewSpan, Option<pb::NewBlocks>) {
         let (body, blocks) = match &self.body {
             Form::Zeros => (new_span::Body::Zeros(pb::Done {}), None),
@@ -101,6 +103,7 @@ impl Prepared {
             Form::Blocks { encoded, storage_class } => {
                 let mut blocks = encoded.new_blocks(*storage_class, Vec::new());
                 blocks.avoid = shared.avoided(*storage_class, blocks.blocks.len(), failed);
+                blocks.spills = spills && *storage_class != CLASS_CLOUD && shared.map_at_hand().has_bucket;
                 (new_span::Body::Blocks(blocks.clone()), Some(blocks))
             }
         };
@@ -136,6 +139,7 @@ pub(crate) struct EdenFile {
     /// Size and CRC of the spans placed.
     sum: Crc,
     avoid: BTreeSet<u64>,
+    spills: bool,
     /// Before `begun`: what is being written ends before the file is given up.
     in_flight: Option<InFlight>,
     /// Of the last span, whose blocks are written, while no request with it was accepted.
@@ -173,6 +177,7 @@ impl EdenFile {
             appends: false,
             sum: Crc::default(),
             avoid: BTreeSet::new(),
+            spills: directory.spills(),
             in_flight: None,
             certify: None,
             may_be_linked: false,
@@ -216,7 +221,7 @@ impl EdenFile {
     /// request certifies the span before and places this one.
     pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
         let certify = self.settle(spare).await?.or_else(|| self.certify.take());
-        let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid);
+        let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
         let reply = match &self.begun {
             None => self.begin(Some(new), Vec::new()).await?,
             Some(_) => self.extend(pb::ExtendEden { certify, span: Some(new), ..Default::default() }).await?,
@@ -232,7 +237,7 @@ impl EdenFile {
         let writing = match (span.into_encoded(), machine, &self.begun) {
             (Some(encoded), Some(machine), &Some((file, cookie, _))) => {
                 let (shared, what) = (self.client.shared.clone(), self.what.clone());
-                let writer = SpanWriter { shared, file, cookie, what };
+                let writer = SpanWriter { shared, file, cookie, what, offset };
                 Some(AbortOnDropHandle::new(tokio::spawn(async move {
                     let written = writer.run(machine, encoded, Vec::new()).await?;
                     let certify = pb::CertifySpan { offset, proofs: written.proofs.clone() };
@@ -319,7 +324,7 @@ impl EdenFile {
         if span.sum() != in_progress.sum {
             return Err(changed(&self.what));
         }
-        let (_, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid);
+        let (_, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
         // Every block must have the CRC it was placed with, too.
         let machine = new_blocks.map(|new_blocks| WriteSpan::new(&new_blocks, &in_progress.blocks));
         let machine = machine.transpose().map_err(|_| changed(&self.what))?;
@@ -457,12 +462,33 @@ impl EdenFile {
         Ok(self.sum.length)
     }
 
+    /// Certifies the only span, which is in a bucket, and makes it the copy of a published file's span at `offset`.
+    pub async fn add_as_copy(mut self, published: InodeId, offset: u64) -> Result<()> {
+        let certify = self.settle(&mut Spare::default()).await?;
+        let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
+        let change = Some(swap_span::Change::Add(pb::AddCopy { eden: eden.0, cookie, certify }));
+        let swap = write_op::Op::SwapSpan(pb::SwapSpan { file: published.0, offset, change });
+        by_path::done(
+            self.client.shared.write_one(self.directory, swap).await?,
+            &format_args!("inode {published}"),
+        )?;
+        begun.published(eden);
+        Ok(())
+    }
+
     /// Gives the file up. Dropping it does so too, in the background.
     pub async fn abandon(self) {
         drop(self.in_flight);
         if let Some((.., begun)) = self.begun {
             begun.give_up().await;
         }
+    }
+}
+
+impl Directory {
+    /// The policy `spill`.
+    pub(crate) fn spills(&self) -> bool {
+        pb::Tiers::of(&self.policies).spill()
     }
 }
 

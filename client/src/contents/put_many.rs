@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client_core::crc::Crc;
 use eggs_client_core::encode::Encoded;
-use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
+use eggs_client_core::write::{WriteBlock, WriteSpan};
 use eggs_proto::limits::{BATCH_OPS_MAX, INLINE_BYTES_MAX};
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Message, pb};
@@ -229,7 +229,7 @@ impl Directory {
             let what: Arc<str> = self.what(&file.name).into();
             match check_name(&file.name, &what).and(prepared) {
                 Ok(prepared) => {
-                    let (span, blocks) = prepared.describe(0, shared, &avoid);
+                    let (span, blocks) = prepared.describe(0, shared, &avoid, self.spills());
                     ops.push(write_op::Op::StartEden(pb::StartEden {
                         directory: self.inode.0,
                         attributes: Some(file_attributes(&options_of(&file))),
@@ -274,7 +274,7 @@ impl Directory {
                 let machine = blocks.map(|blocks| WriteSpan::new(&blocks, &reply.blocks));
                 let blocks = machine.transpose().map_err(ClientError::protocol)?.zip(prepared.into_encoded());
                 let (shared, cookie) = (shared.clone(), reply.cookie);
-                let writer = SpanWriter { shared, file: InodeId(reply.file), cookie, what };
+                let writer = SpanWriter { shared, file: InodeId(reply.file), cookie, what, offset: 0 };
                 Ok(Placed { n, file, writer, sum, blocks })
             });
             match begun {
@@ -296,8 +296,7 @@ impl Directory {
         let mut whole = Vec::new();
         for (at, file) in placed.iter_mut().enumerate() {
             let Some((machine, encoded)) = &mut file.blocks else { continue };
-            while let Some(step) = machine.poll() {
-                let WriteStep::Write(block) = step else { continue };
+            for block in machine.writes() {
                 whole.push(pb::WholeBlock {
                     block_service: block.service.0,
                     block: block.block.0,

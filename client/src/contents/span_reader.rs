@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use eggs_client_core::read::{BadBlock, CellPart, Damage, Fetch, FetchFailure, ReadSpan, ReadStep, Standing};
 use eggs_client_core::span::{Body, StoredSpan};
+use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockId, BlockServiceId, InodeId};
 use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
@@ -155,7 +156,12 @@ impl SpanReader {
             let (started, mut backoff) = (Instant::now(), Backoff::default());
             loop {
                 let seen = shared.map_time();
-                let attempt = self.read_once(span, &wanted, late.take()).await?;
+                let mut attempt = self.read_once(span, &wanted, late.take()).await?;
+                if let (Err(_), Some(copy), Wanted::Bytes(_)) = (&attempt.read, &span.copy, &wanted) {
+                    let of_copy = self.read_once(copy, &wanted, None).await?;
+                    attempt.away.extend(of_copy.away);
+                    attempt.read = of_copy.read.or(attempt.read);
+                }
                 let (missing, away) = match attempt.read {
                     Ok(pieces) => {
                         // The report runs in the background, since no caller needs its result. One report is enough.
@@ -270,7 +276,8 @@ impl SpanReader {
                 Some(ReadStep::Fetch(fetch)) => {
                     told.began(fetch);
                     events.push(Either::Left(self.fetch(fetch)));
-                    if shared.options.hedge {
+                    // An object has no other block to ask for.
+                    if shared.options.hedge && span.storage_class != CLASS_CLOUD {
                         events.push(Either::Right(self.hedge(fetch)));
                     }
                 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client_core::encode::Encoded;
+use eggs_client_core::encode::{Encoded, encode};
+use eggs_client_core::layout::Storage;
 use eggs_client_core::silence::LOOK_EVERY;
 use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
 use eggs_proto::pb::{write_op, write_result};
@@ -13,7 +14,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Refusal, Result};
 use crate::link::connection::Shared;
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
@@ -26,6 +27,8 @@ pub(crate) struct SpanWriter {
     pub file: InodeId,
     pub cookie: u64,
     pub what: Arc<str>,
+    /// Of the span in the file.
+    pub offset: u64,
 }
 
 pub(crate) struct Written {
@@ -41,8 +44,51 @@ impl SpanWriter {
         &self,
         mut machine: WriteSpan,
         encoded: Encoded,
-        mut unsent: Vec<WriteBlock>,
+        unsent: Vec<WriteBlock>,
     ) -> Result<Written> {
+        let lacks_disks = |error: &ClientError| {
+            matches!(error, ClientError::WriteFailed { .. }) || error.refusal() == Some(Refusal::NoSpace)
+        };
+        let proofs = match self.write_all(&mut machine, &encoded, unsent).await {
+            Err(error) if machine.spills() && lacks_disks(&error) => {
+                Box::pin(self.spill(encoded.bytes())).await?
+            }
+            proofs => proofs?,
+        };
+        let avoid = machine.avoid().map(|service| service.0).collect();
+        Ok(Written { proofs, encoded, avoid })
+    }
+
+    /// Writes the span to a bucket instead of the disks.
+    async fn spill(&self, bytes: Bytes) -> Result<Vec<Bytes>> {
+        let Ok(Storage::Blocks { layout, storage_class }) = Storage::object(bytes.len() as u32) else {
+            return Err(ClientError::protocol("a span does not fit into one block"));
+        };
+        let coding = tokio::task::spawn_blocking(move || encode(bytes[..].into(), layout, &mut Vec::new()));
+        let object = coding.await.map_err(ClientError::protocol)?.map_err(ClientError::protocol)?;
+        let blocks = object.new_blocks(storage_class, Vec::new());
+        let body = Some(pb::new_span::Body::Blocks(blocks.clone()));
+        let span = Some(pb::NewSpan { offset: self.offset, size: object.size, crc: object.crc, body });
+        let op = pb::ExtendEden {
+            file: self.file.0,
+            cookie: self.cookie,
+            span,
+            instead: true,
+            ..Default::default()
+        };
+        let placed =
+            eden_reply(self.shared.write_one(self.file, write_op::Op::ExtendEden(op)).await?, &self.what)?;
+        let mut machine = WriteSpan::new(&blocks, &placed.blocks).map_err(ClientError::protocol)?;
+        self.write_all(&mut machine, &object, Vec::new()).await
+    }
+
+    /// Returns the proofs.
+    async fn write_all(
+        &self,
+        machine: &mut WriteSpan,
+        encoded: &Encoded,
+        mut unsent: Vec<WriteBlock>,
+    ) -> Result<Vec<Bytes>> {
         let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
         machine.silent(self.shared.silent_disks());
         let proofs = loop {
@@ -54,13 +100,13 @@ impl SpanWriter {
                         // Nowhere else: perhaps those that failed are back.
                         result = self.replace(&indexes, &[]).await?;
                     }
-                    self.replaced(&mut machine, result)?;
+                    self.replaced(machine, result)?;
                 }
                 Some(WriteStep::Move { indexes, avoid }) => match self.replace(&indexes, &avoid).await? {
                     result if is_refused(&result, ShardError::NoBlockServices) => machine.not_moved(),
                     result => {
                         tracing::debug!(file = %self.file, ?indexes, "a host does not answer; placing its blocks elsewhere");
-                        self.replaced(&mut machine, result)?;
+                        self.replaced(machine, result)?;
                     }
                 },
                 Some(WriteStep::Ready(proofs)) => break proofs,
@@ -69,12 +115,12 @@ impl SpanWriter {
                 }
                 None => {
                     let awaited = unsent.drain(..).filter(|block| machine.awaits(block));
-                    writing.extend(awaited.map(|block| self.write(block, &encoded)));
+                    writing.extend(awaited.map(|block| self.write(block, encoded)));
                     tokio::select! {
                         biased;
                         next = writing.next() => {
                             let nothing = || ClientError::protocol("a write did not finish");
-                            self.ended(&mut machine, next.ok_or_else(nothing)?);
+                            self.ended(machine, next.ok_or_else(nothing)?);
                         }
                         () = &mut look => {
                             self.shared.probe(machine.awaited());
@@ -89,8 +135,7 @@ impl SpanWriter {
         if let Some(shelf) = self.shared.shelf.get().filter(|shelf| shelf.may_have(machine.storage_class())) {
             shelf.offer(machine.first_block(), machine.storage_class(), 0, encoded.bytes());
         }
-        let avoid = machine.avoid().map(|service| service.0).collect();
-        Ok(Written { proofs, encoded, avoid })
+        Ok(proofs)
     }
 
     /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer certifies it again, so

@@ -22,6 +22,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::cache::Shelf;
 use crate::error::Result;
+use crate::link::caches::Caches;
 use crate::link::holding::Holding;
 use crate::link::login::Login;
 use crate::link::map::Map;
@@ -85,6 +86,7 @@ pub(crate) struct Shared {
     /// Set if this client holds directories, with the task that keeps them.
     pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
     pub shelf: OnceLock<Shelf>,
+    pub caches: Caches,
     pub offline: OnceLock<Offline>,
 }
 
@@ -125,6 +127,7 @@ impl Shared {
             runtimes: OnceLock::new(),
             holding: OnceLock::new(),
             shelf: OnceLock::new(),
+            caches: Caches::default(),
             offline: OnceLock::new(),
         }
     }
@@ -234,7 +237,9 @@ impl Shared {
     /// in flight holds its connection until it ends.
     fn forget_peers(&self, map: &pb::ClusterMapReply) {
         let settings = self.options.shuckle.iter().map(String::as_str);
-        let known: BTreeSet<&str> = addresses(map).chain(settings).collect();
+        let of_buckets = map.block_services.iter().flat_map(|info| &info.also_at);
+        let known: BTreeSet<&str> =
+            addresses(map).chain(settings).chain(of_buckets.map(String::as_str)).collect();
         self.peers.lock().retain(|address, _| known.contains(address.as_str()));
     }
 

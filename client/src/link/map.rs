@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{BLOCK_SERVICES_MAX, CLASS_CLOUD, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{BlockServiceId, flags, pb};
 
 use crate::link::peer::Peer;
@@ -20,6 +20,10 @@ pub(crate) struct Map {
     pub has_level_past: bool,
     /// The same for [`LEVEL_PLACEHOLDERS`].
     pub has_level_placeholders: bool,
+    /// Whether a bucket takes blocks.
+    pub has_bucket: bool,
+    /// Whether disks have the storage class of buckets.
+    pub has_cloud_on_disks: bool,
     pub fetched: Instant,
 }
 
@@ -34,11 +38,23 @@ impl Map {
         }
         let services = reply.block_services.iter().take(BLOCK_SERVICES_MAX);
         let services = services
-            .filter_map(|info| Some((info.id, (peer(&info.address)?, info.flags, info.storage_class))))
+            .filter_map(|info| Some((info.id, (peer(address_of(info))?, info.flags, info.storage_class))))
             .collect();
         let has_level_past = reply.level >= LEVEL_PAST;
         let has_level_placeholders = reply.level >= LEVEL_PLACEHOLDERS;
-        Map { hosts, services, has_level_past, has_level_placeholders, fetched: Instant::now() }
+        let cloud =
+            || reply.block_services.iter().filter(|info| info.storage_class == u32::from(CLASS_CLOUD));
+        let has_bucket = cloud().any(|info| flags::is_bucket(info.flags) && flags::writable(info.flags));
+        let has_cloud_on_disks = cloud().any(|info| !flags::is_bucket(info.flags));
+        Map {
+            hosts,
+            services,
+            has_level_past,
+            has_level_placeholders,
+            has_bucket,
+            has_cloud_on_disks,
+            fetched: Instant::now(),
+        }
     }
 
     /// The machine at an address, for messages.
@@ -79,6 +95,13 @@ impl Map {
         peers.dedup_by(|a, b| a.address == b.address);
         peers
     }
+}
+
+/// Clients spread over the hosts that serve a bucket.
+fn address_of(info: &pb::BlockServiceInfo) -> &str {
+    let chosen =
+        if info.also_at.is_empty() { 0 } else { eggs_wire::entropy() as usize % (info.also_at.len() + 1) };
+    info.also_at.get(chosen).unwrap_or(&info.address)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod ask;
+pub(crate) mod caches;
 pub(crate) mod call;
 pub(crate) mod connection;
 pub(crate) mod holding;

@@ -76,6 +76,8 @@ requests! {
     RegistryRequest: registry_request => registry_reply;
     PutJob(PutJob) => Job(Job), "a job";
     ListMounts(ListMounts) => ListMounts(ListMountsReply), "mounts";
+    ListExports(ListExports) => Exports(Exports), "exports";
+    ChangeExport(ChangeExport) => Exports(Exports), "an export";
     ListUsers(ListUsers) => ListUsers(ListUsersReply), "users";
     AddUser(AddUser) => Authority(Authority), "the cluster's authority";
     Invite(Invite) => Authority(Authority), "the cluster's authority";

@@ -434,6 +434,19 @@ impl Client {
         self.set_sharing_inode(directory.inode, share).await.map_err(|error| error.on(&directory.text))
     }
 
+    /// Changes the policies `cloud`, `local` and `spill`: when spans move to a bucket. Those that have a value in `unset` are inherited again.
+    pub async fn set_tiers(&self, path: impl AsRef<[u8]>, set: pb::Tiers, unset: pb::Tiers) -> Result<()> {
+        let Directory { inode, text, .. } = self.directory(path).await?;
+        if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_TIERS {
+            return Err(ClientError::Invalid(
+                "buckets must wait until all hosts have the new version".to_owned(),
+            ));
+        }
+        let op =
+            write_op::Op::SetTiers(pb::SetTiers { directory: inode.0, set: Some(set), unset: Some(unset) });
+        self.change(inode, op).await.map_err(|error| error.on(&text))
+    }
+
     pub(crate) async fn set_sharing_inode(&self, directory: InodeId, share: Option<bool>) -> Result<()> {
         // A leader of 0.2.0 would only call the request invalid.
         if self.cluster_map().await?.level < eggs_proto::limits::LEVEL_LOANS {

@@ -52,7 +52,8 @@ impl Client {
     ) -> Result<Directory> {
         let path = path.into();
         check_directory(directory, &path)?;
-        let rules = Arc::new(Rules::new(&policies).map_err(ClientError::protocol)?);
+        let rules = Rules::new(&policies).map_err(ClientError::protocol)?;
+        let rules = Arc::new(rules.with_cloud_on_disks(self.shared.map_at_hand().has_cloud_on_disks));
         let policies = Arc::new(policy::inherit(policies, &policy::defaults()));
         Ok(Directory { client: self.clone(), inode: directory, policies, rules, text: path.into() })
     }

@@ -7,6 +7,7 @@ mod loans;
 mod repair;
 mod rewrite;
 mod shards;
+mod tiers;
 mod trial;
 
 use crate::Client;

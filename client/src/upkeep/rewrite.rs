@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use eggs_client_core::layout::{LayoutError, Rules, Storage};
-use eggs_proto::limits::{CLASS_EMPTY, PAGE_ENTRIES_MAX};
+use eggs_proto::limits::{CLASS_CLOUD, CLASS_EMPTY, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, pb};
 
 use crate::error::{ClientError, Refusal, Result, if_found};
@@ -74,7 +74,7 @@ impl Upkeep {
     }
 
     /// The files that the pieces of a file name, and whether reads pass through them to others.
-    async fn lenders(&self, file: InodeId) -> Result<BTreeSet<(InodeId, bool)>> {
+    pub async fn lenders(&self, file: InodeId) -> Result<BTreeSet<(InodeId, bool)>> {
         let (mut offset, mut lenders) = (0, BTreeSet::new());
         loop {
             let op = pb::GetPieces { file: file.0, offset, limit: PAGE_ENTRIES_MAX };
@@ -167,10 +167,18 @@ impl Directory {
 
     fn change_of_file(&self, spans: &[Span]) -> Change {
         // Only a hole and the end of the file cut a span short.
-        let is_short =
-            |pair: &[Span]| pair[0].size < self.rules.span_bytes_max() && !pair.iter().any(is_hole);
+        let is_short = |pair: &[Span]| {
+            pair[0].size < self.rules.span_bytes_max()
+                && !pair.iter().any(is_hole)
+                && !self.leaves_in_bucket(&pair[0])
+        };
         let cut = if spans.windows(2).any(is_short) { Change::Layout } else { Change::Nothing };
         spans.iter().map(|span| self.change_of_span(span, Rules::storage)).fold(cut, Change::max)
+    }
+
+    /// Whether the policy `local` has dropped the span from the disks, or would.
+    fn leaves_in_bucket(&self, span: &Span) -> bool {
+        span.is_object() && pb::Tiers::of(&self.policies).drops_at().is_some()
     }
 
     fn change_of_span(
@@ -180,7 +188,13 @@ impl Directory {
     ) -> Change {
         let size = span.size.min(self.rules.span_bytes_max());
         let is_same = match (&span.blocks, storage(&self.rules, size)) {
-            _ if is_hole(span) => return Change::Nothing,
+            _ if is_hole(span) || self.leaves_in_bucket(span) => return Change::Nothing,
+            // A bucket keeps its own copies.
+            (Some(_), Ok(Storage::Blocks { storage_class: CLASS_CLOUD, .. }))
+                if span.storage_class != u32::from(CLASS_CLOUD) =>
+            {
+                false
+            }
             (Some(is), Ok(Storage::Blocks { layout, .. })) if layout.parity() < is.parity as usize => {
                 return Change::LessParity;
             }

@@ -27,6 +27,8 @@ pub enum ErrorKind {
     Invalid,
     /// The cluster did not answer in time.
     Unreachable,
+    /// A bucket cannot be used, or did not answer in time.
+    Bucket,
     /// All was done except for some paths, of which the observer got [`Event::Refused`](crate::Event::Refused).
     Incomplete,
     /// The observer has stopped the operation.
@@ -88,6 +90,10 @@ impl Error {
     /// A local file or directory that could not be read or written.
     pub(crate) fn io(subject: impl fmt::Display, error: &io::Error) -> Error {
         Error::refused(subject, posix_words(error))
+    }
+
+    pub(crate) fn of_bucket(bucket: &eggs_cloud::Address, error: &eggs_cloud::Error) -> Error {
+        Error::new(ErrorKind::Bucket, bucket, error)
     }
 
     /// A task has panicked, or its runtime is shutting down.

@@ -35,6 +35,7 @@
 //! # }
 //! ```
 
+mod bucket;
 mod cache;
 mod checksum;
 mod copy;

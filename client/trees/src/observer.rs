@@ -39,7 +39,7 @@ pub enum Event<'a> {
     StaysElsewhere { path: &'a TreePath, inode: InodeId, now: &'a TreePath },
     /// The collector would remove this deleted name. `size` is that of the file, if the file goes with the name.
     Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
-    /// A device was not copied to this host, because only root can make one. That is no failure.
+    /// Something was left out that the destination cannot have, such as a link in a bucket. That is no failure.
     Skipped(&'a Error),
     /// A recursive `get` is about to overwrite this local file, which differs from its original in size or time.
     Overwriting(&'a Path),

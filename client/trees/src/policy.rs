@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use eggs_client::{DirectoryPolicies, KeptPast, Policies, PolicyKind};
 use eggs_proto::flags;
-use eggs_proto::pb::{BlockServiceInfo, Kept, Shape, SnapshotPolicy};
+use eggs_proto::limits::CLASS_CLOUD;
+use eggs_proto::pb::{BlockServiceInfo, Kept, Shape, SnapshotPolicy, Tiers};
 use eggs_proto::policy::{class_name, layout_name, share};
 use eggs_proto::retention::{self, Word};
 use futures_util::future::BoxFuture;
@@ -26,7 +27,7 @@ use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
-/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `keep=30d`,
+/// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`,
 /// `versions=100`, `daily=7`, `weekly=5`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting(Parsed);
@@ -45,6 +46,7 @@ pub struct Kinds {
     stored: Vec<PolicyKind>,
     words: Vec<Word>,
     share: bool,
+    tiers: Tiers,
 }
 
 impl FromStr for Kinds {
@@ -57,10 +59,14 @@ impl FromStr for Kinds {
         if name == "share" {
             return Ok(Kinds { share: true, ..Kinds::default() });
         }
+        if let Some(tiers) = text::tier_word(name) {
+            return Ok(Kinds { tiers, ..Kinds::default() });
+        }
         if name == "all" {
             let kinds = KINDS.iter().map(|(_, kind)| *kind);
             let stored = kinds.filter(|kind| *kind != PolicyKind::PolicySnapshot).collect();
-            return Ok(Kinds { stored, words: Word::ALL.to_vec(), share: false });
+            let tiers = Tiers { cloud_ns: Some(0), local_ns: Some(0), spill: Some(false) };
+            return Ok(Kinds { stored, words: Word::ALL.to_vec(), share: false, tiers });
         }
         Ok(match text::kind(name).map_err(Error::invalid)? {
             PolicyKind::PolicySnapshot => Kinds { words: Word::OF_SNAPSHOT.to_vec(), ..Kinds::default() },
@@ -79,6 +85,8 @@ pub struct PolicyChange {
     unset_words: Vec<Word>,
     share: Option<bool>,
     unset_share: bool,
+    tiers: Tiers,
+    unset_tiers: Tiers,
     at_once: bool,
 }
 
@@ -98,6 +106,10 @@ impl PolicyChange {
                 return Err(Error::invalid("each policy can be given only once"));
             }
             Parsed::Share(share) => self.share = Some(share),
+            Parsed::Tiers(word) if self.tiers.over(word) == self.tiers => {
+                return Err(Error::invalid("each policy can be given only once"));
+            }
+            Parsed::Tiers(word) => self.tiers = self.tiers.over(word),
             Parsed::Kept(more) => {
                 let kept = self.kept;
                 // `lines` has both `snapshot=30d` and `keep=30d`, and scripts pass them on.
@@ -122,6 +134,7 @@ impl PolicyChange {
     pub fn unset(mut self, kinds: Kinds) -> PolicyChange {
         self.unset_words.extend(kinds.words);
         self.unset_share |= kinds.share;
+        self.unset_tiers = self.unset_tiers.over(kinds.tiers);
         self.stored.extend(kinds.stored.into_iter().map(|kind| (kind, None)));
         self
     }
@@ -142,6 +155,8 @@ pub struct PoliciesChanged {
     pub shortages: Option<Vec<Shortage>>,
     /// If it was about how long the past is kept: an estimate of what is due when it takes effect.
     pub collectable: Option<Collectable>,
+    /// The change asks for spans to move to a bucket, and the cluster has none.
+    pub lacks_bucket: bool,
 }
 
 impl Trees {
@@ -153,7 +168,8 @@ impl Trees {
     ) -> BoxFuture<'a, Result<PoliciesChanged>> {
         Box::pin(async move {
             let client = &self.client;
-            let PolicyChange { stored, kept, unset_words, share, unset_share, at_once } = change;
+            let PolicyChange { stored, kept, unset_words, share, unset_share, tiers, unset_tiers, at_once } =
+                change;
             let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
             // What needs an admin comes first: if the caller is not one, nothing has been changed.
             if share.is_some() || *unset_share {
@@ -167,8 +183,20 @@ impl Trees {
             for (kind, value) in stored {
                 client.set_policy(path, *kind, value.clone()).await.about(path)?;
             }
-            let policies = client.policies(path).await.about(path)?;
-            let mut changed = PoliciesChanged { policies, shortages: None, collectable: None };
+            let mut policies = client.policies(path).await.about(path)?;
+            // `all` also works before the cluster knows these words.
+            if tiers.if_set().is_some()
+                || unset_tiers.if_set().and(Tiers::of(&policies.own).if_set()).is_some()
+            {
+                client.set_tiers(path, *tiers, *unset_tiers).await.about(path)?;
+                policies = client.policies(path).await.about(path)?;
+            }
+            let mut changed =
+                PoliciesChanged { policies, shortages: None, collectable: None, lacks_bucket: false };
+            if tiers.copies_at().or(tiers.drops_at()).is_some() || tiers.spill() {
+                let map = client.cluster_map().await.about("")?;
+                changed.lacks_bucket = !map.block_services.iter().any(|disk| flags::is_bucket(disk.flags));
+            }
             if !stored.is_empty() {
                 let map = client.cluster_map().await.about("")?;
                 changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
@@ -191,7 +219,7 @@ pub struct Line {
     pub is_own: bool,
 }
 
-/// The policies that hold in a directory. `keep`, `versions`, `daily`, `weekly` and `share` are listed only if they are set there or above.
+/// The policies that hold in a directory. `keep`, `versions`, `daily`, `weekly`, `share` and the words on buckets are listed only if they are set there or above.
 pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let DirectoryPolicies { own, effective } = policies;
     let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
@@ -210,7 +238,10 @@ pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
         text: text::share_text(share).to_owned(),
         is_own,
     });
-    stored.chain(words).chain(share).collect()
+    let tiers = text::tier_texts(Tiers::of(effective)).into_iter().zip(text::tier_texts(Tiers::of(own)));
+    let tiers =
+        tiers.filter_map(|((name, text), (_, own))| Some(Line { name, text: text?, is_own: own.is_some() }));
+    stored.chain(words).chain(share).chain(tiers).collect()
 }
 
 /// The names and texts of `snapshot`, `span`, `block` and `stripe`.
@@ -248,6 +279,11 @@ pub fn json(policies: &Policies) -> Value {
         })).collect::<Vec<_>>()),
         "stripe": policies.stripe.as_ref().map(|policy| json!({ "cell_size": policy.cell_size })),
         "share": share(policies),
+        "tiers": Tiers::of(policies).if_set().map(|Tiers { cloud_ns, local_ns, spill }| json!({
+            "cloud_ns": cloud_ns,
+            "local_ns": local_ns,
+            "spill": spill,
+        })),
     })
 }
 
@@ -277,6 +313,11 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
             disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only
         };
         let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
+        if class == u32::from(CLASS_CLOUD) && usable.iter().all(|disk| flags::is_bucket(disk.flags)) {
+            let text = "no bucket takes blocks: such files cannot be written".to_owned();
+            warnings.extend(usable.is_empty().then_some(Shortage { prevents_writes: true, text }));
+            continue;
+        }
         let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
         usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
         let needed = (rule.data + rule.parity) as usize;
@@ -341,7 +382,7 @@ mod tests {
         assert_eq!(words("all"), Word::ALL);
         let Kept { keep_ns, versions, daily, weekly } = match text::parse("snapshot=30d").unwrap() {
             Parsed::Kept(kept) => kept,
-            Parsed::Stored { .. } | Parsed::Share(_) => panic!(),
+            _ => panic!(),
         };
         assert!(keep_ns.is_some() && versions.is_some() && daily.or(weekly).is_none());
     }

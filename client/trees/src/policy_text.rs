@@ -7,10 +7,13 @@
 use std::time::Duration;
 
 use eggs_client::{Policies, PolicyKind};
-use eggs_proto::limits::BLOCK_BYTES_MAX;
-use eggs_proto::pb::{BlockPolicy, BlockRule, Kept, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy};
+use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD};
+use eggs_proto::pb::{
+    BlockPolicy, BlockRule, Kept, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy, Tiers,
+};
 use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Word};
+use eggs_proto::tiers::NEVER;
 
 /// All kinds, with their names.
 pub(crate) const KINDS: [(&str, PolicyKind); 4] = [
@@ -30,6 +33,8 @@ pub(crate) enum Parsed {
     /// Words on how long the past is kept. The others stay as they are.
     Kept(Kept),
     Share(bool),
+    /// One word on when spans move to a bucket.
+    Tiers(Tiers),
 }
 
 /// Parses `span=…`, `block=…`, `stripe=…`, `share=…`, `snapshot=…`, or a word on how long the past is kept.
@@ -45,6 +50,9 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
         let share = [true, false].into_iter().find(|&share| share_text(share) == rest);
         return share.map(Parsed::Share).ok_or_else(|| format!("share: '{rest}': on or off is expected"));
     }
+    if tier_word(name).is_some() {
+        return tiers(name, rest).map(Parsed::Tiers);
+    }
     let kind = kind(name)?;
     let mut value = Policies::default();
     match kind {
@@ -55,6 +63,37 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     }
     policy::validate(&value)?;
     Ok(Parsed::Stored { kind, value })
+}
+
+/// The word of this name, with any value.
+pub(crate) fn tier_word(name: &str) -> Option<Tiers> {
+    let [cloud_ns, local_ns] = ["cloud", "local"].map(|word| (name == word).then_some(NEVER));
+    Tiers { cloud_ns, local_ns, spill: (name == "spill").then_some(false) }.if_set()
+}
+
+fn tiers(name: &str, text: &str) -> Result<Tiers, String> {
+    let age = |never: &str| match humantime::parse_duration(text) {
+        Ok(age) => Ok(Some(u64::try_from(age.as_nanos()).unwrap_or(NEVER))),
+        Err(_) if text == never => Ok(Some(NEVER)),
+        Err(_) => Err(format!("{name}: '{text}': {never} or a time is expected, as in 1h or 30d")),
+    };
+    Ok(match name {
+        "cloud" => Tiers { cloud_ns: age("never")?, ..Tiers::default() },
+        "local" => Tiers { local_ns: age("all")?, ..Tiers::default() },
+        _ if text == "off" || text.eq_ignore_ascii_case("CLOUD") => {
+            Tiers { spill: Some(text != "off"), ..Tiers::default() }
+        }
+        _ => return Err(format!("spill: '{text}': CLOUD or off is expected")),
+    })
+}
+
+/// The names of the three words, and the texts of those that are set.
+pub(crate) fn tier_texts(Tiers { cloud_ns, local_ns, spill }: Tiers) -> [(&'static str, Option<String>); 3] {
+    let age = |age: Option<u64>, never: &str| {
+        age.map(|age| if age == NEVER { never.to_owned() } else { time_text(Duration::from_nanos(age)) })
+    };
+    let spill = spill.map(|spill| if spill { "CLOUD" } else { "off" }.to_owned());
+    [("cloud", age(cloud_ns, "never")), ("local", age(local_ns, "all")), ("spill", spill)]
 }
 
 pub(crate) fn share_text(share: bool) -> &'static str {
@@ -103,7 +142,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
 pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
-        format!("unknown policy '{name}'; use span, block, stripe, share, keep, versions, daily, weekly or snapshot")
+        format!("unknown policy '{name}'; use span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly or snapshot")
     })
 }
 
@@ -156,10 +195,11 @@ fn block(text: &str) -> Result<BlockPolicy, String> {
 }
 
 fn class_of(text: &str) -> Result<u32, String> {
-    let wrong = || format!("unknown storage class '{text}'; use HDD, FLASH, or CLASS4 to CLASS255");
+    let wrong = || format!("unknown storage class '{text}'; use HDD, FLASH, CLOUD, or CLASS4 to CLASS254");
     match text.to_ascii_uppercase().as_str() {
         "HDD" => Ok(2),
         "FLASH" => Ok(3),
+        "CLOUD" => Ok(CLASS_CLOUD.into()),
         text => {
             let number = text.strip_prefix("CLASS").ok_or_else(wrong)?;
             number.parse().ok().filter(|class| (2..=255).contains(class)).ok_or_else(wrong)
@@ -282,8 +322,12 @@ mod tests {
     fn how_long_the_past_is_kept_is_said_in_words() {
         let set = |typed: &str| {
             let Parsed::Kept(kept) = parse(typed).unwrap() else { panic!("{typed}") };
-            let retention =
-                Some(eggs_proto::pb::Retention { kept: Some(kept), before: Vec::new(), share: None });
+            let retention = Some(eggs_proto::pb::Retention {
+                kept: Some(kept),
+                before: Vec::new(),
+                share: None,
+                tiers: None,
+            });
             Policies { retention, ..Policies::default() }
         };
         for typed in [

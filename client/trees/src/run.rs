@@ -39,9 +39,13 @@ impl Run {
 
     /// Fails if the observer has stopped.
     pub(crate) fn report(&self, event: Event<'_>) -> Result {
-        let observer = &self.0.trees.observer;
-        observer.event(event);
-        if observer.has_stopped() { Err(Error::stopped()) } else { Ok(()) }
+        self.0.trees.observer.event(event);
+        self.goes_on()
+    }
+
+    /// Fails if the observer has stopped.
+    pub(crate) fn goes_on(&self) -> Result {
+        if self.0.trees.observer.has_stopped() { Err(Error::stopped()) } else { Ok(()) }
     }
 
     /// Reports an error about one path, so that the caller can continue. Returns an error that is final.

@@ -239,10 +239,36 @@ sections! {
             "Blocks that were moved to another failure domain";
         Counter "eggs_janitor_restriped_bytes_total" [] "bytes":
             "Bytes of files that were rewritten for new policies";
+        Counter "eggs_janitor_copied_to_bucket_bytes_total" [] "bytes":
+            "Bytes of spans that got a copy in a bucket";
+        Counter "eggs_janitor_dropped_from_disks_bytes_total" [] "bytes":
+            "Bytes of spans that have left the disks, and are only in a bucket now";
+        Counter "eggs_janitor_exported_bytes_total" [] "bytes":
+            "Bytes of files that exports have sent";
+        Counter "eggs_janitor_export_failures_total" [] "rounds":
+            "Rounds of exports that have failed";
         Counter "eggs_janitor_collected_entries_total" [] "names":
             "Deleted names that were removed for good, because no policy and no snapshot keeps them any more";
         Counter "eggs_janitor_collected_bytes_total" [] "bytes":
             "Bytes of the files that were removed with these names";
+    }
+    "Caches: eggsctl cache serve" {
+        Gauge "eggs_cache_peer_capacity_bytes" [] "bytes":
+            "What this host keeps for its peers at most";
+        Gauge "eggs_cache_peer_used_bytes" [] "bytes":
+            "What it keeps for them now";
+        Gauge "eggs_cache_registered" [] "0 or 1":
+            "Whether the registry has answered the last heartbeat";
+        Gauge "eggs_cache_peers" [] "caches":
+            "Caches with this login, this one included";
+        Counter "eggs_cache_peer_requests_total" [] "requests":
+            "Pieces that peers have asked for";
+        Counter "eggs_cache_served_bytes_total" [] "bytes":
+            "Bytes of files that the REST API was asked for";
+        Counter "eggs_cache_stored_bytes_total" [] "bytes":
+            "Bytes of files that the REST API has stored";
+        Counter "eggs_cache_stored_files_total" [] "files":
+            "Files that it has stored";
     }
     "Mounts: eggsctl mount --metrics ADDRESS" {
         Counter "eggs_mount_requests_total" ["op"] "requests":

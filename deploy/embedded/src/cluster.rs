@@ -65,6 +65,17 @@ impl Cluster {
     /// # Errors
     /// One line for people. What could not be used is not changed.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Cluster, StartError>> {
+        Cluster::start_with(config, Vec::new())
+    }
+
+    /// The same with buckets beside the disks.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`], and if a bucket that is new to the cluster cannot be used.
+    pub fn start_with(
+        config: Config,
+        buckets: Vec<eggs_cloud::Bucket>,
+    ) -> BoxFuture<'static, Result<Cluster, StartError>> {
         Box::pin(async move {
             let started = Instant::now();
             descriptors::raise_limit();
@@ -88,8 +99,14 @@ impl Cluster {
             let addresses: Result<Vec<SocketAddr>, _> =
                 listeners.iter().map(TcpListener::local_addr).collect();
             let addresses = addresses.map_err(io_error)?;
-            let common =
-                Common { layout, secret, addresses, read_lease: config.read_lease, janitor: config.janitor };
+            let common = Common {
+                layout,
+                secret,
+                addresses,
+                read_lease: config.read_lease,
+                janitor: config.janitor,
+                buckets,
+            };
             let mut cluster = Cluster::open(common, listeners, directory).await?;
             let manifest = Manifest::new(cluster.common.layout.hosts, cluster.common.layout.disks);
             let ready = async {
@@ -179,13 +196,14 @@ impl Cluster {
     async fn wait_until_ready(&mut self) -> Result<(), StartError> {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
+        let buckets = Vec::from_iter(self.common.buckets.iter().map(|bucket| bucket.address().to_string()));
         let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
         let ready = async move {
             let registry = Registry::join(&addresses, Some(secret), Some(id), &stop).await?;
             let deadline = Instant::now() + READY_MAX;
             loop {
                 let missing = match registry.map(false).await {
-                    Ok(map) => missing(&map, disks),
+                    Ok(map) => missing(&map, disks, &buckets),
                     Err(error) if error.is_fatal() => return Err(error.into()),
                     Err(error) => Some(error.to_string()),
                 };
@@ -369,7 +387,7 @@ async fn bind(first: SocketAddr, hosts: u32) -> Result<Vec<TcpListener>, StartEr
 }
 
 /// What is not there yet, in words.
-fn missing(map: &pb::ClusterMapReply, disks: usize) -> Option<String> {
+fn missing(map: &pb::ClusterMapReply, disks: usize, buckets: &[String]) -> Option<String> {
     let ready = |place: &&pb::GroupPlace| {
         let has = |store| place.voters.contains(store);
         place.alive
@@ -383,6 +401,15 @@ fn missing(map: &pb::ClusterMapReply, disks: usize) -> Option<String> {
     if groups < GROUPS {
         return Some(format!("{groups} of {GROUPS} replicated groups are complete"));
     }
-    let known = map.block_services.iter().filter(|service| !service.address.is_empty()).count();
+    let is_heard_of = |bucket: &String| {
+        map.block_services.iter().any(|service| service.path == *bucket && service.last_seen != 0)
+    };
+    if let Some(bucket) = buckets.iter().find(|bucket| !is_heard_of(bucket)) {
+        return Some(format!("{bucket} is not known"));
+    }
+    let is_disk = |service: &&pb::BlockServiceInfo| {
+        !service.address.is_empty() && !eggs_proto::flags::is_bucket(service.flags)
+    };
+    let known = map.block_services.iter().filter(is_disk).count();
     (known < disks).then(|| format!("{known} of {disks} disks are known"))
 }

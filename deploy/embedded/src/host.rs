@@ -10,6 +10,7 @@ use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, peer_user};
 use eggs_proto::ClusterId;
 use eggs_proto::address::is_loopback;
+use eggs_proto::tiers::is_bucket;
 use eggs_shard::StoreService as _;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
@@ -32,6 +33,8 @@ pub(crate) struct Common {
     pub addresses: Vec<SocketAddr>,
     pub read_lease: bool,
     pub janitor: Option<eggs_janitor::Settings>,
+    /// Every host serves them.
+    pub buckets: Vec<eggs_cloud::Bucket>,
 }
 
 /// A host that runs.
@@ -142,11 +145,14 @@ impl RunningHost {
         let (service, host, stop) = (self.blockd.clone(), self.name.clone(), self.stop.clone());
         let (shuckles, secret, address) = (common.shuckles(), common.secret.clone(), advertised.clone());
         self.tasks.spawn(async move {
-            let registry = match Registry::join(&shuckles, Some(secret), Some(cluster), &stop).await {
+            let registry = match Registry::join(&shuckles, Some(secret.clone()), Some(cluster), &stop).await {
                 Err(JoinError::Stopped { .. }) => return Ok(()),
                 joined => joined?,
             };
-            Ok(service.run_registration(&registry, host, address, stop).await?)
+            tokio::select! {
+                ended = service.run_registration(&registry, host, address, stop) => Ok(ended?),
+                why = service.run_buckets(&registry, &secret) => Err(StartError::Bucket(why)),
+            }
         });
         // Every host has one, and they share the work.
         let Some(settings) = common.janitor.clone() else { return };
@@ -164,7 +170,12 @@ impl RunningHost {
 
     /// How many disks it has that are well, or were since its start.
     pub fn disks(&self) -> usize {
-        self.blockd.registration("").block_services.len()
+        self.blockd
+            .registration("")
+            .block_services
+            .iter()
+            .filter(|disk| !is_bucket(disk.storage_class, &disk.path))
+            .count()
     }
 
     /// Waits until a part of it ends by itself, and says why.
@@ -259,9 +270,10 @@ async fn open_services(
         snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
     });
     let blockd = eggs_blockd::Config { cluster, disks: common.layout.disks_of(host) };
+    let buckets = common.buckets.clone();
     let shard = tokio::task::spawn_blocking(|| eggs_shard::Service::open(shard));
     let crossdir = tokio::task::spawn_blocking(|| eggs_crossdir::Service::open(crossdir));
-    let blockd = tokio::task::spawn_blocking(|| eggs_blockd::Service::open(blockd));
+    let blockd = tokio::task::spawn_blocking(|| eggs_blockd::Service::open_with(blockd, buckets));
     let panicked = |error: tokio::task::JoinError| StartError::Ended(error.to_string());
     let (shard, crossdir, blockd) = tokio::join!(shard, crossdir, blockd);
     let shard = shard.map_err(panicked)?.map_err(StartError::Shard)?;

@@ -29,6 +29,7 @@ mod manifest;
 mod process;
 
 pub use cluster::{Cluster, Config};
+pub use eggs_blockd::args::{bucket, open_buckets};
 pub use eggs_janitor::Settings as JanitorSettings;
 pub use error::StartError;
 pub use last_host::{Fates, LastHost, LastHostError};

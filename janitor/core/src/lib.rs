@@ -84,6 +84,7 @@ pub mod share;
 pub mod snapshots;
 pub mod spread;
 pub mod throttle;
+pub mod tiers;
 
 pub use disks::{Disk, Disks, Presence};
 pub use eggs_client_core::{retention as places, snapshot_paths as ways};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_proto::limits::STALE_AFTER;
-use eggs_proto::{BlockServiceId, Time, pb};
+use eggs_proto::{BlockServiceId, Time, flags, pb};
 
 use crate::disks::{Disk, Disks, Presence};
 
@@ -115,9 +115,9 @@ pub struct Watch {
     looked: Option<Time>,
 }
 
-/// A disk that may be lost. NO_READ without more is what people want: it is no sign of a loss.
+/// A disk that may be lost. NO_READ without more is what people want: it is no sign of a loss. Neither is a bucket that is away.
 pub fn silent(disk: &Disk) -> bool {
-    disk.presence() == Presence::Away && !disk.is_heard_of()
+    disk.presence() == Presence::Away && !disk.is_heard_of() && !flags::is_bucket(disk.flags)
 }
 
 impl Watch {

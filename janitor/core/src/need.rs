@@ -22,12 +22,14 @@ pub struct Need {
     pub parity: u32,
     /// Bytes of one block.
     pub block_bytes: u64,
+    /// Its copy in a bucket is bad, or the bucket is being emptied. The policy `cloud` makes another one.
+    pub drops_copy: bool,
 }
 
 impl Need {
     /// What a span needs. `bad`: blocks that are known to be missing or damaged although their disk is here.
     pub fn of(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Need {
-        Need::with(span, |block| {
+        let part = |block: &pb::Block| {
             let (service, id) = (BlockServiceId(block.block_service), BlockId(block.block));
             let wanted_away = disks.get(service).is_none_or(crate::Disk::to_be_emptied);
             match disks.presence(service) {
@@ -38,7 +40,10 @@ impl Need {
                 Presence::Here if wanted_away => Part::ToMove,
                 Presence::Here => Part::Good,
             }
-        })
+        };
+        let drops_copy =
+            span.copy_block().is_some_and(|object| matches!(part(object), Part::Lost | Part::ToMove));
+        Need { drops_copy, ..Need::with(span, part) }
     }
 
     /// The blocks on a disk that is here, moved to others.
@@ -73,7 +78,7 @@ impl Need {
 
     /// There is something to be done.
     pub fn any(&self) -> bool {
-        !self.rebuild.is_empty() || !self.copy.is_empty()
+        !self.rebuild.is_empty() || !self.copy.is_empty() || self.drops_copy
     }
 
     /// More blocks cannot be had than the parity makes up for: nothing can be rebuilt now.

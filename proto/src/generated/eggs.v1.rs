@@ -209,6 +209,22 @@ pub struct Retention {
     /// here because released programs rely on the fields of Policies (`eggs_proto::policy::shares`).
     #[prost(bool, optional, tag = "80")]
     pub share: ::core::option::Option<bool>,
+    /// Here for the same reason.
+    #[prost(message, optional, tag = "170")]
+    pub tiers: ::core::option::Option<Tiers>,
+}
+/// When spans move to a bucket (`eggs_proto::tiers`). A word that is unset is inherited. Ages count from publication; 2^64 - 1 is never.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tiers {
+    /// Spans of this age are copied to a bucket.
+    #[prost(uint64, optional, tag = "1")]
+    pub cloud_ns: ::core::option::Option<u64>,
+    /// Spans of this age leave the disks, once they are copied.
+    #[prost(uint64, optional, tag = "2")]
+    pub local_ns: ::core::option::Option<u64>,
+    /// A writer that finds no room on disks writes to a bucket.
+    #[prost(bool, optional, tag = "3")]
+    pub spill: ::core::option::Option<bool>,
 }
 /// A word that is unset is inherited. If no directory above has it either, all is kept, and no snapshots are made.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -321,6 +337,9 @@ pub struct Blocks {
     /// `data + parity` of them, data first.
     #[prost(message, repeated, tag = "5")]
     pub blocks: ::prost::alloc::vec::Vec<Block>,
+    /// The same bytes as one block in a bucket. Only spans of published files that are on disks have one.
+    #[prost(message, optional, boxed, tag = "170")]
+    pub copy: ::core::option::Option<::prost::alloc::boxed::Box<Blocks>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Block {
@@ -982,6 +1001,9 @@ pub struct DirectoryPlaces {
     /// It has a policy of 0.1.0's and no other: everything is kept.
     #[prost(bool, tag = "5")]
     pub keeps_all: bool,
+    /// It has words of its own on when spans move to a bucket.
+    #[prost(bool, tag = "170")]
+    pub has_tiers: bool,
 }
 /// Directories that have a policy of their own on how long their past is kept, in the order of their ids.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1643,7 +1665,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1810,6 +1832,10 @@ pub mod write_op {
         /// Of clients, again.
         #[prost(message, tag = "71")]
         CertifyEarly(super::CertifyEarly),
+        #[prost(message, tag = "170")]
+        SetTiers(super::SetTiers),
+        #[prost(message, tag = "171")]
+        SwapSpan(super::SwapSpan),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1893,6 +1919,9 @@ pub struct ExtendEden {
     /// They are added after `certify`, and before `span`.
     #[prost(message, optional, tag = "81")]
     pub pieces: ::core::option::Option<NewPieces>,
+    /// `span` takes the place of the one in progress, whose blocks become garbage.
+    #[prost(bool, tag = "170")]
+    pub instead: bool,
 }
 /// Completes the span in progress while its writer pauses, so that the shard counts it. The writer need not wait for the answer: its next
 /// request may certify the same span again. From level 3 on.
@@ -1948,6 +1977,9 @@ pub struct NewBlocks {
     /// Block services the client could not write to.
     #[prost(fixed64, repeated, tag = "7")]
     pub avoid: ::prost::alloc::vec::Vec<u64>,
+    /// The writer can use a bucket instead. If the disks have no room beside their reserve, the span is left out, and no blocks are answered.
+    #[prost(bool, tag = "170")]
+    pub spills: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewBlock {
@@ -2703,6 +2735,50 @@ pub struct SwapContents {
     pub cookie: u64,
     #[prost(message, optional, tag = "4")]
     pub certify: ::core::option::Option<CertifySpan>,
+}
+/// Changes where one span of a published file is. Refused with Changed if the span is not as the change expects.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SwapSpan {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    /// Where the span begins.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(oneof = "swap_span::Change", tags = "3, 4, 5")]
+    pub change: ::core::option::Option<swap_span::Change>,
+}
+/// Nested message and enum types in `SwapSpan`.
+pub mod swap_span {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "3")]
+        Add(super::AddCopy),
+        /// These name the block of the copy.
+        #[prost(fixed64, tag = "4")]
+        DropDisks(u64),
+        #[prost(fixed64, tag = "5")]
+        DropCopy(u64),
+    }
+}
+/// An eden file of the same shard whose only span is in progress in a bucket, with the same size and CRC. It ends with this.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddCopy {
+    #[prost(fixed64, tag = "1")]
+    pub eden: u64,
+    #[prost(fixed64, tag = "2")]
+    pub cookie: u64,
+    #[prost(message, optional, tag = "3")]
+    pub certify: ::core::option::Option<CertifySpan>,
+}
+/// Changes words of a directory. Those that have a value in `unset` are inherited again.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTiers {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(message, optional, tag = "2")]
+    pub set: ::core::option::Option<Tiers>,
+    #[prost(message, optional, tag = "3")]
+    pub unset: ::core::option::Option<Tiers>,
 }
 /// Dead entries of one directory go that nothing keeps any more, with the files of this shard that they own, and from level 3 on
 /// with its directories that are empty. Those that must not go are left out, and named in the answer.
@@ -4542,7 +4618,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -4604,6 +4680,12 @@ pub mod registry_request {
         Join(super::Join),
         #[prost(message, tag = "27")]
         Close(super::Close),
+        #[prost(message, tag = "170")]
+        ListCaches(super::ListCaches),
+        #[prost(message, tag = "171")]
+        ChangeExport(super::ChangeExport),
+        #[prost(message, tag = "172")]
+        ListExports(super::ListExports),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4612,7 +4694,7 @@ pub struct RegistryReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "registry_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 170, 171"
     )]
     pub result: ::core::option::Option<registry_reply::Result>,
 }
@@ -4647,6 +4729,10 @@ pub mod registry_reply {
         ListUsers(super::ListUsersReply),
         #[prost(message, tag = "14")]
         Join(super::JoinReply),
+        #[prost(message, tag = "170")]
+        Caches(super::Caches),
+        #[prost(message, tag = "171")]
+        Exports(super::Exports),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4799,7 +4885,8 @@ pub struct BlockServiceInfo {
     pub failure_domain: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
-    /// Bit set of eggs_proto::flags: NO_READ 1, NO_WRITE 2, DECOMMISSIONED 4, STALE 8 (not heard of), LOST 16 (its disk is gone).
+    /// Bit set of eggs_proto::flags: NO_READ 1, NO_WRITE 2, DECOMMISSIONED 4, STALE 8 (not heard of), LOST 16 (its disk is gone),
+    /// BUCKET 32.
     #[prost(uint32, tag = "5")]
     pub flags: u32,
     #[prost(uint64, tag = "6")]
@@ -4838,6 +4925,9 @@ pub struct BlockServiceInfo {
     /// Of a disk that is away and was not given up. Absent: no janitor has reported on it.
     #[prost(message, optional, tag = "31")]
     pub repair: ::core::option::Option<RepairOutlook>,
+    /// Of a bucket: the other hosts that serve it.
+    #[prost(string, repeated, tag = "170")]
+    pub also_at: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5419,6 +5509,92 @@ pub struct MountInfo {
     #[prost(fixed64, tag = "3")]
     pub last_seen: u64,
 }
+/// A cache that a host serves to others with the same login.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCache {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// What it may keep for peers, and what it has.
+    #[prost(uint64, tag = "3")]
+    pub capacity_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub used_bytes: u64,
+}
+/// Answers caches: those of the caller's login.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCaches {
+    /// The heartbeat of a cache.
+    #[prost(message, optional, tag = "1")]
+    pub register: ::core::option::Option<PeerCache>,
+    #[prost(bool, tag = "2")]
+    pub has_ended: bool,
+    /// Those of all logins. Needs the cluster secret.
+    #[prost(bool, tag = "3")]
+    pub all: bool,
+    /// The registry sets this itself.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Caches {
+    #[prost(message, repeated, tag = "1")]
+    pub caches: ::prost::alloc::vec::Vec<PeerCache>,
+    /// The caches with the caller's login, and the 32 bytes by which they recognise each other.
+    #[prost(uint64, tag = "2")]
+    pub group: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub secret: ::prost::bytes::Bytes,
+}
+/// A directory that the janitor mirrors to a bucket.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Export {
+    /// When it was added.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    /// As it was typed, for people.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// `s3://bucket/prefix`
+    #[prost(string, tag = "4")]
+    pub bucket: ::prost::alloc::string::String,
+    /// The bucket has had the directory as it was then; 0: not yet.
+    #[prost(fixed64, tag = "5")]
+    pub complete_at: u64,
+    /// Why the last round has failed.
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// Answers exports, with the one that it is about. Needs the cluster secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeExport {
+    #[prost(oneof = "change_export::Change", tags = "1, 2, 3")]
+    pub change: ::core::option::Option<change_export::Change>,
+}
+/// Nested message and enum types in `ChangeExport`.
+pub mod change_export {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        Add(super::Export),
+        /// Of the janitor: `id`, `complete_at` and `problem`.
+        #[prost(message, tag = "2")]
+        Report(super::Export),
+        /// Its snapshots go with it.
+        #[prost(fixed64, tag = "3")]
+        Remove(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListExports {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Exports {
+    #[prost(message, repeated, tag = "1")]
+    pub exports: ::prost::alloc::vec::Vec<Export>,
+}
 /// Blocks that readers have reported and nobody has repaired: at most some thousands, since the registry's leader started.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListBadBlocks {
@@ -5648,6 +5824,8 @@ pub enum JanitorTaskKind {
     JanitorTaskSpread = 6,
     /// Collecting what no policy and no snapshot keeps any more: spans_done of spans_total entries are gone, and their bytes.
     JanitorTaskCollect = 7,
+    /// Copying spans to buckets, and dropping them from disks.
+    JanitorTaskTier = 8,
 }
 impl JanitorTaskKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5664,6 +5842,7 @@ impl JanitorTaskKind {
             Self::JanitorTaskRestripe => "JANITOR_TASK_RESTRIPE",
             Self::JanitorTaskSpread => "JANITOR_TASK_SPREAD",
             Self::JanitorTaskCollect => "JANITOR_TASK_COLLECT",
+            Self::JanitorTaskTier => "JANITOR_TASK_TIER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5677,6 +5856,7 @@ impl JanitorTaskKind {
             "JANITOR_TASK_RESTRIPE" => Some(Self::JanitorTaskRestripe),
             "JANITOR_TASK_SPREAD" => Some(Self::JanitorTaskSpread),
             "JANITOR_TASK_COLLECT" => Some(Self::JanitorTaskCollect),
+            "JANITOR_TASK_TIER" => Some(Self::JanitorTaskTier),
             _ => None,
         }
     }
@@ -6260,6 +6440,36 @@ pub struct CheckedBlock {
     pub error: ::core::option::Option<Error>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListObjectsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(fixed64, tag = "2")]
+    pub block_service: u64,
+    /// From the reply before.
+    #[prost(string, tag = "3")]
+    pub page: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListObjectsReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+    /// By name, which is the id of a block in hexadecimal.
+    #[prost(message, repeated, tag = "3")]
+    pub objects: ::prost::alloc::vec::Vec<ListedObject>,
+    /// Empty: this was the last page.
+    #[prost(string, tag = "4")]
+    pub next_page: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedObject {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockStatsRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -6541,6 +6751,30 @@ pub mod block_service_client {
                 .insert(GrpcMethod::new("eggs.v1.BlockService", "Check"));
             self.inner.unary(req, path, codec).await
         }
+        /// The objects among the blocks of a bucket. Nothing is ever erased because of this.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListObjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListObjectsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/eggs.v1.BlockService/List",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("eggs.v1.BlockService", "List"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn stats(
             &mut self,
             request: impl tonic::IntoRequest<super::BlockStatsRequest>,
@@ -6626,6 +6860,14 @@ pub mod block_service_server {
             request: tonic::Request<super::CheckBlocksRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CheckBlocksReply>,
+            tonic::Status,
+        >;
+        /// The objects among the blocks of a bucket. Nothing is ever erased because of this.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListObjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListObjectsReply>,
             tonic::Status,
         >;
         async fn stats(
@@ -6967,6 +7209,51 @@ pub mod block_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/eggs.v1.BlockService/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: BlockService>(pub Arc<T>);
+                    impl<
+                        T: BlockService,
+                    > tonic::server::UnaryService<super::ListObjectsRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListObjectsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListObjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BlockService>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7523,7 +7810,7 @@ pub struct RetireTransactions {
 pub struct RegistryCommand {
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -7570,6 +7857,8 @@ pub mod registry_command {
         Close(super::Close),
         #[prost(message, tag = "21")]
         RaiseEpoch(super::RaiseEpoch),
+        #[prost(message, tag = "170")]
+        ChangeExport(super::ChangeExport),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -8407,4 +8696,50 @@ pub struct Invitation {
     /// For Join.
     #[prost(bytes = "bytes", tag = "3")]
     pub number: ::prost::bytes::Bytes,
+}
+/// The request of `/eggs.v1.CacheService/Read`, which is answered with a stream of FetchBlockReply: the bytes in data parts, then a `crc`.
+/// An `error` with the code Busy comes first if the cache must fetch them, and ends nothing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadPiece {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    #[prost(message, optional, tag = "2")]
+    pub span: ::core::option::Option<Span>,
+    /// Whole cells within one piece, counted from the beginning of the span.
+    #[prost(uint32, tag = "3")]
+    pub offset: u32,
+    #[prost(uint32, tag = "4")]
+    pub length: u32,
+    #[prost(enumeration = "PieceAction", tag = "5")]
+    pub action: i32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PieceAction {
+    Read = 0,
+    /// These send no bytes. LOOK fetches nothing, and ends with UnknownBlock if the cache lacks them.
+    Look = 1,
+    Warm = 2,
+}
+impl PieceAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Read => "PIECE_ACTION_READ",
+            Self::Look => "PIECE_ACTION_LOOK",
+            Self::Warm => "PIECE_ACTION_WARM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PIECE_ACTION_READ" => Some(Self::Read),
+            "PIECE_ACTION_LOOK" => Some(Self::Look),
+            "PIECE_ACTION_WARM" => Some(Self::Warm),
+            _ => None,
+        }
+    }
 }

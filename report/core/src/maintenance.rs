@@ -98,7 +98,7 @@ pub struct Janitor {
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Task<About = Option<String>> {
-    /// "repair", "scrub", "rebalance", "garbage", "restripe", "spread", "collect".
+    /// "repair", "scrub", "rebalance", "garbage", "restripe", "spread", "collect", "tier".
     pub kind: &'static str,
     /// The disk or directory; null for everything, or empty in the HTTP API.
     pub about: About,

@@ -444,7 +444,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             }
             end = span.offset.saturating_add(u64::from(span.size));
             crc = span::combine(crc, span.crc, u64::from(span.size));
-            for (service, count) in counts::count(counts::blocks(&span)) {
+            for (service, count) in counts::count(span.all_blocks()) {
                 *counts.entry(service).or_default() += count;
             }
             Ok(true)
@@ -488,6 +488,12 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             }
         }
         self.shape(&what, &span, expected);
+        if let Some(copy) = span.copy() {
+            if span.is_object() || !copy.is_object() || copy.copy().is_some() {
+                self.find(7, format_args!("{what}: its copy is not the one object of a span on disks"));
+            }
+            self.shape(&what, &copy, Expected::All);
+        }
         Ok(())
     }
 
@@ -581,7 +587,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         let mut found = false;
         self.view.scan_spans(file, |_, value| {
             let span = pb::Span::decode(value.clone()).unwrap_or_default();
-            found |= counts::blocks(&span).iter().any(|block| block.block_service == service.0);
+            found |= span.all_blocks().any(|block| block.block_service == service.0);
             Ok(!found)
         })?;
         // How many there are is compared from the file's side.

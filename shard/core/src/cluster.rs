@@ -7,6 +7,9 @@ use eggs_proto::limits::GRACE;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{BlockServiceId, balance, flags, mac, pb, spread};
 
+/// The room that placement assumes of every bucket.
+const BUCKET_ROOM: u64 = 1 << 50;
+
 /// What placement and signing need of the cluster map.
 #[derive(Clone, Default)]
 pub struct Cluster {
@@ -78,7 +81,11 @@ impl Cluster {
                     id: BlockServiceId(info.id),
                     domain,
                     capacity_bytes: info.capacity_bytes,
-                    available_bytes: info.available_bytes,
+                    available_bytes: if flags::is_bucket(info.flags) {
+                        BUCKET_ROOM
+                    } else {
+                        info.available_bytes
+                    },
                 });
             }
         }

@@ -10,7 +10,7 @@ use eggs_proto::{BlockServiceId, InodeId, pb};
 use crate::context::Context;
 use crate::schema;
 
-/// The blocks of a span; none of one without.
+/// The blocks of a span, without that of its copy.
 pub(crate) fn blocks(span: &pb::Span) -> &[pb::Block] {
     span.blocks.as_ref().map_or(&[], |blocks| &blocks.blocks)
 }

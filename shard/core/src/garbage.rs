@@ -90,7 +90,7 @@ fn of_file<T: Table + ?Sized>(
         }
         *spans -= 1;
         let span: pb::Span = schema::decode(value.clone())?;
-        blocks.extend(counts::blocks(&span).iter().map(eden::garbage));
+        blocks.extend(span.all_blocks().map(eden::garbage));
         Ok(true)
     })?;
     if blocks.is_empty() && row.lenders.is_empty() {
@@ -137,8 +137,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             let before = gone.len();
             let kept = span.blocks.as_mut().is_some_and(|blocks| {
                 gone.extend(blocks.blocks.extract_if(.., |block| !is_left(block)));
-                !blocks.blocks.is_empty()
+                let erased_copy = blocks.copy.take_if(|copy| !copy.blocks.iter().all(is_left));
+                gone.extend(erased_copy.into_iter().flat_map(|copy| copy.blocks));
+                !blocks.blocks.is_empty() || blocks.copy.is_some()
             });
+            if let Some(copy) = span.copy().filter(|_| counts::blocks(&span).is_empty()) {
+                span = copy;
+            }
             left |= kept;
             if !kept || gone.len() > before {
                 changed.push((key.clone(), kept.then_some(span)));

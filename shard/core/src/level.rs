@@ -8,7 +8,7 @@
 use std::mem::take;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS};
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
 
@@ -61,11 +61,12 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 4] = [
+    const STEPS: [(u32, Take); 5] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
         (LEVEL_PLACEHOLDERS, take_leases),
+        (LEVEL_TIERS, take_tiers),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -135,6 +136,16 @@ fn take_leases(op: &mut Op) -> Addition {
     })
 }
 
+/// The part of level 3 that is about buckets.
+fn take_tiers(op: &mut Op) -> Addition {
+    const WHAT: &str = "using buckets";
+    match op {
+        Op::ExtendEden(op) => Addition::Parts(take(&mut op.instead).then_some(WHAT)),
+        Op::SetTiers(_) | Op::SwapSpan(_) => Addition::All(WHAT),
+        _ => Addition::Parts(None),
+    }
+}
+
 /// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
 fn take_level_2(op: &mut Op) -> Addition {
     Addition::Parts(match op {
@@ -193,6 +204,8 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::SwapBlocks(_)
         | Op::SwapContents(_)
         | Op::RecordScrub(_)
+        | Op::SwapSpan(_)
+        | Op::SetTiers(_)
         | Op::SetSharing(_)
         | Op::Lend(_)
         | Op::ReturnLoans(_)

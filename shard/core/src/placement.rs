@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use eggs_proto::BlockServiceId;
-use eggs_proto::limits::DISK_RESERVE_SHARE;
+use eggs_proto::limits::{CLASS_CLOUD, DISK_RESERVE_SHARE};
 use eggs_proto::policy::class_name;
 
 use crate::cluster::{Candidate, Cluster, Domain};
@@ -37,6 +37,10 @@ pub(crate) struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
+    pub fn is_object(&self) -> bool {
+        self.storage_class == u32::from(CLASS_CLOUD) && self.blocks == 1 && self.holding.is_empty()
+    }
+
     fn can_take(&self, service: &Candidate) -> bool {
         service.available_bytes >= self.block_size && self.may_take(service)
     }
@@ -93,6 +97,12 @@ pub(crate) fn choose(
     services.map(|services| Placement { services, under_spread })
 }
 
+/// Whether the blocks can be placed without the reserve of any service.
+pub(crate) fn has_room(cluster: &Cluster, wanted: &Wanted<'_>) -> bool {
+    let services = cluster.writable.get(&wanted.storage_class).into_iter().flatten();
+    services.filter(|service| wanted.can_take(service) && wanted.has_room(service)).count() >= wanted.blocks
+}
+
 /// Why there are not enough services, for people; `layout` is what the span is stored as.
 pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> String {
     let services = cluster.writable.get(&wanted.storage_class).map_or(&[][..], Vec::as_slice);
@@ -103,7 +113,9 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
         |count: usize| if count == 1 { "there is 1".to_owned() } else { format!("there are {count}") };
     let free = services.iter().filter(|service| wanted.may_take(service)).count();
     let roomy = services.iter().filter(|service| wanted.can_take(service)).count();
-    if free < needed {
+    if wanted.is_object() {
+        "no bucket takes blocks".to_owned()
+    } else if free < needed {
         format!("{layout} needs {needed} {other}{class} {disks} {take} blocks, {}", there_are(free))
     } else if roomy < needed {
         let (size, are) = (wanted.block_size, there_are(roomy));

@@ -58,7 +58,7 @@ pub(crate) fn list_policies<T: Table + ?Sized>(
         let place = of(directory, row);
         let is_meant = match op.with_dead {
             true => view.has_rows(schema::DEAD, directory.0)?,
-            false => place.retention.is_some() || place.keeps_all,
+            false => place.retention.is_some() || place.keeps_all || place.has_tiers,
         };
         if is_meant {
             reply.directories.push(place);
@@ -83,6 +83,7 @@ fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
         directory: directory.0,
         owner: row.owner,
         was_in: row.was_in,
+        has_tiers: pb::Tiers::of(&own).if_set().is_some(),
         keeps_all: retention::keeps_all(&own),
         retention: own.retention.filter(|retention| retention.kept.is_some()),
     }

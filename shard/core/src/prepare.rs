@@ -152,6 +152,9 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::PlaceReplacements(op)) => self.place_replacements(op, &mut chosen),
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
+            Some(Op::SwapSpan(pb::SwapSpan { change: Some(pb::swap_span::Change::Add(op)), .. })) => {
+                self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen)
+            }
             Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
             Some(Op::SkipNumbers(_) | Op::CountSpans(_) | Op::ExpireLease(_) | Op::RecallHold(_)) => {
                 Err(ShardError::Unauthorized.bare().into())
@@ -170,16 +173,16 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
     fn start_eden(&mut self, op: &mut pb::StartEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
         op.note = cut_note(std::mem::take(&mut op.note));
         chosen.cookie = (self.entropy)().max(1);
-        self.place(op.span.as_mut(), chosen)
+        self.place(&mut op.span, chosen)
     }
 
     fn extend_eden(&mut self, op: &mut pb::ExtendEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
         self.verify(op.file, op.cookie, op.certify.as_mut(), chosen)?;
-        self.place(op.span.as_mut(), chosen)
+        self.place(&mut op.span, chosen)
     }
 
-    fn place(&mut self, new: Option<&mut pb::NewSpan>, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
-        let Some(new) = new else { return Ok(()) };
+    fn place(&mut self, span: &mut Option<pb::NewSpan>, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+        let Some(new) = span else { return Ok(()) };
         span::validate(new)?;
         let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body else { return Ok(()) };
         let wanted = Wanted {
@@ -191,6 +194,10 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             only: &[],
             per_domain: usize::MAX,
         };
+        if std::mem::take(&mut blocks.spills) && !placement::has_room(self.cluster, &wanted) {
+            *span = None;
+            return Ok(());
+        }
         self.services(&wanted, &layout_name(blocks.data, blocks.parity), chosen)?;
         Ok(())
     }
@@ -201,7 +208,12 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
         layout: &str,
         chosen: &mut pb::ChosenOp,
     ) -> Result<(), pb::Error> {
-        let placement = placement::choose(self.cluster, wanted, self.entropy).ok_or_else(|| {
+        let mut placement = placement::choose(self.cluster, wanted, self.entropy);
+        if placement.is_none() && wanted.is_object() {
+            // A bucket that has failed is tried again, perhaps through another host.
+            placement = placement::choose(self.cluster, &Wanted { avoid: &[], ..*wanted }, self.entropy);
+        }
+        let placement = placement.ok_or_else(|| {
             ShardError::NoBlockServices.with(placement::shortage(self.cluster, wanted, layout))
         })?;
         chosen.block_services = placement.services;

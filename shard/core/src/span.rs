@@ -112,6 +112,7 @@ pub(crate) fn stored(span: pb::NewSpan) -> pb::Span {
                 stripes: new.stripes,
                 cell_size: new.cell_size,
                 blocks: new.blocks.into_iter().map(block).collect(),
+                copy: None,
             });
         }
     }

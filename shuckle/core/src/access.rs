@@ -44,6 +44,9 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::Invite(_) => "invite",
         Op::Join(_) => "join",
         Op::Close(_) => "close",
+        Op::ListCaches(_) => "list_caches",
+        Op::ChangeExport(_) => "change_export",
+        Op::ListExports(_) => "list_exports",
     }
 }
 

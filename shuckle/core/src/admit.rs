@@ -33,7 +33,7 @@ pub fn admit(
     is_secret: impl FnOnce(&Bytes) -> bool,
 ) -> Result<Admitted, pb::Error> {
     let header = request.header.ok_or_else(|| RegistryError::Malformed.with("no header"))?;
-    let op = request.op.ok_or_else(|| RegistryError::Malformed.with("no operation"))?;
+    let mut op = request.op.ok_or_else(|| RegistryError::Malformed.with("no operation"))?;
     if header.version != PROTOCOL_VERSION {
         let versions = format!("version {}, this registry speaks {PROTOCOL_VERSION}", header.version);
         return Err(RegistryError::UnsupportedVersion.with(versions));
@@ -55,6 +55,9 @@ pub fn admit(
     let has_secret = is_secret(&header.secret);
     if !caller.may(needs, has_secret) {
         return Err(caller.refusal(RegistryError::Unauthorized.bare(), op.purpose(), needs));
+    }
+    if let Op::ListCaches(op) = &mut op {
+        crate::caches::bind(op, caller);
     }
     Ok(Admitted { write: WriteId::of(&header, &op), op, has_secret })
 }

@@ -47,6 +47,9 @@ pub fn host(info: &pb::BlockServiceInfo) -> &str {
 
 /// `eggs3:/disks/0`.
 pub fn place(info: &pb::BlockServiceInfo) -> String {
+    if flags::is_bucket(info.flags) {
+        return info.path.clone();
+    }
     let path = if info.path.is_empty() { BlockServiceId(info.id).to_string() } else { info.path.clone() };
     format!("{}:{path}", host(info))
 }
@@ -58,7 +61,7 @@ pub fn awaits_decision(info: &pb::BlockServiceInfo) -> bool {
 
 /// When the repair of these disks begins, or why it does not. `None` if none of them is away, and until the janitor has reported.
 pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Option<String> {
-    if !disks.iter().any(|info| is_away(info)) || map.listening {
+    if !disks.iter().any(|info| is_away(info) && !flags::is_bucket(info.flags)) || map.listening {
         return None;
     }
     if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {

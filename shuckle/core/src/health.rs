@@ -12,12 +12,15 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{BLOCK_SERVICES_MAX, SHARDS, STALE_AFTER};
+use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
 use crate::away::Outlooks;
+use crate::buckets::{self, BucketHosts};
+use crate::caches::Caches;
 use crate::claims::{Claims, Taken};
 use crate::cuts::Detours;
 use crate::forgetting::is_forgotten;
@@ -26,7 +29,9 @@ use crate::mounts::Mounts;
 use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
-use crate::{access, invitations, janitor, machine, members, pins, planner, schema, usage, users, validate};
+use crate::{
+    access, exports, invitations, janitor, machine, members, pins, planner, schema, usage, users, validate,
+};
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
@@ -82,6 +87,8 @@ pub struct Health {
     remembered: usize,
     pub(crate) janitors: Janitors,
     pub(crate) mounts: Mounts,
+    pub(crate) caches: Caches,
+    pub(crate) bucket_hosts: BucketHosts,
     pub(crate) last_map: LastMap,
     pub(crate) outlooks: Outlooks,
     /// The last level that was proposed for the log.
@@ -146,6 +153,8 @@ impl Health {
             remembered: 0,
             janitors: Janitors::default(),
             mounts: Mounts::default(),
+            caches: Caches::default(),
+            bucket_hosts: BucketHosts::default(),
             last_map: LastMap::default(),
             outlooks: Outlooks::default(),
             raising: 0,
@@ -205,6 +214,9 @@ impl Health {
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
             // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks it again.
             Op::Join(op) => invitations::request(view, op, Time::ZERO),
+            Op::ListCaches(op) => self.list_caches(view, op, now),
+            Op::ChangeExport(op) => exports::request(view, op),
+            Op::ListExports(_) => exports::list(view).map(Step::Answer),
             Op::Close(op) => self.close(view, *op, now),
         };
         step.or_else(|stop| stop.reply().map(Step::Answer))
@@ -257,11 +269,22 @@ impl Health {
             if is_forgotten(known.as_ref(), report) {
                 continue;
             }
-            if let Some(row) = &known
-                && let Err(error) =
-                    machine::same_disk(id, row, report).and_then(|()| self.one_disk(id, row, op, report, now))
-            {
-                refused.get_or_insert(error).block_services.push(id.0);
+            let is_bucket = is_bucket(report.storage_class, &report.path);
+            let admitted = match &known {
+                None => buckets::admit(view, report),
+                Some(row) if is_bucket => machine::same_disk(id, row, report).map_err(Stop::from),
+                Some(row) => machine::same_disk(id, row, report)
+                    .and_then(|()| self.one_disk(id, row, op, report, now))
+                    .map_err(Stop::from),
+            };
+            match admitted {
+                Err(Stop::Refused(error)) => {
+                    refused.get_or_insert(error).block_services.push(id.0);
+                    continue;
+                }
+                admitted => admitted?,
+            }
+            if is_bucket && !self.speaks_for_bucket(&op.address, report, now) {
                 continue;
             }
             let before = self.services.get(&id);
@@ -370,6 +393,7 @@ impl Health {
     /// Forgets everything that was heard about it.
     pub(crate) fn forget_service(&mut self, service: BlockServiceId) {
         self.services.remove(&service);
+        self.bucket_hosts.forget(service);
         let reports = self.reports.remove(&service);
         self.remembered -= reports.map_or(0, |reports| reports.blocks.len());
     }

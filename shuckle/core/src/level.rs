@@ -16,8 +16,13 @@ use crate::{access, machine, schema};
 /// A refusal before all hosts are upgraded: replicas of an earlier version do not know what
 /// is asked for, and would not store what the others do. `what` says what is not possible yet, with its verb.
 pub(crate) fn upgraded<T: Table + ?Sized>(view: &T, what: &str) -> Result<(), Stop> {
+    reached(view, LEVEL_PAST, what)
+}
+
+/// The same for any level.
+pub(crate) fn reached<T: Table + ?Sized>(view: &T, level: u32, what: &str) -> Result<(), Stop> {
     let meta = schema::meta(view)?.ok_or_else(machine::founding)?;
-    if meta.level < LEVEL_PAST {
+    if meta.level < level {
         let message = format!("{what} not possible until all hosts are upgraded");
         return Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }.into());
     }

@@ -11,7 +11,7 @@ use eggs_proto::{
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
-use crate::{access, forgetting, invitations, janitor, pins, schema, usage, users, validate};
+use crate::{access, exports, forgetting, invitations, janitor, pins, schema, usage, users, validate};
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
 /// header: `hello` to a `FoundCluster`, `registered` to the others, or an error.
@@ -77,6 +77,7 @@ impl Machine for RegistryMachine {
             Some(Command::Join(op)) => invitations::join(tx, time, &op),
             Some(Command::Close(_)) => access::close(tx),
             Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
+            Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
             None => Err(RegistryError::Malformed.with("command").into()),
         };
         let reply = pb::RegistryReply { header: None, result: Some(result.or_else(Stop::reply)?) };

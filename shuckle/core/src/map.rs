@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{LEVEL_PLACEHOLDERS, STALE_AFTER};
+use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 
 use crate::access::{access_counts, access_of};
@@ -155,7 +156,14 @@ impl Health {
         // The disk was not heard of yet, but is believed to work. It will refuse blocks for which it has no room.
         let unheard = if fresh { row.capacity_bytes.saturating_sub(row.used_bytes) } else { 0 };
         let stale = if fresh { 0 } else { flags::STALE };
-        let lost = if problem.is_empty() { 0 } else { flags::LOST };
+        // Shards forget the garbage of what is lost, but a bucket comes back with it.
+        let lost = match (is_bucket(row.storage_class, &row.path), problem.is_empty()) {
+            (true, true) => flags::BUCKET,
+            (true, false) => flags::BUCKET | flags::STALE,
+            (false, true) => 0,
+            (false, false) => flags::LOST,
+        };
+        let address = health.map_or(row.address, |health| health.address.clone());
         if problem.is_empty() && health.is_some_and(|health| health.report.opening) {
             "it is being opened".clone_into(&mut problem);
         }
@@ -163,7 +171,8 @@ impl Health {
             id: id.0,
             storage_class: row.storage_class,
             failure_domain: row.failure_domain,
-            address: health.map_or(row.address, |health| health.address.clone()),
+            also_at: self.bucket_hosts.others(id, &address, now),
+            address,
             flags: row.flags | stale | lost,
             capacity_bytes: health.map_or(row.capacity_bytes, |health| health.report.capacity_bytes),
             available_bytes: health.map_or(unheard, |health| health.report.available_bytes),

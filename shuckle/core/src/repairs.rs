@@ -199,6 +199,7 @@ pub fn task_kind(kind: pb::JanitorTaskKind) -> &'static str {
         pb::JanitorTaskKind::JanitorTaskRebalance => "rebalance",
         pb::JanitorTaskKind::JanitorTaskGarbage => "garbage",
         pb::JanitorTaskKind::JanitorTaskRestripe => "restripe",
+        pb::JanitorTaskKind::JanitorTaskTier => "tier",
         pb::JanitorTaskKind::JanitorTaskSpread => "spread",
         pb::JanitorTaskKind::JanitorTaskCollect => "collect",
         pb::JanitorTaskKind::JanitorTaskUnspecified => "unknown",

@@ -187,7 +187,9 @@ fn needed(map: &pb::ClusterMapReply) -> Vec<(String, u64)> {
 fn spare(map: &pb::ClusterMapReply) -> Spare {
     let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
     let empty: BTreeSet<u64> = empty.map(|(disk, _)| disk.id).collect();
-    let used = || map.block_services.iter().filter(|disk| !empty.contains(&disk.id));
+    let used = || {
+        map.block_services.iter().filter(|disk| !empty.contains(&disk.id) && !flags::is_bucket(disk.flags))
+    };
     let mut domains_of: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for disk in used() {
         domains_of.entry(host(disk)).or_default().insert(&disk.failure_domain);

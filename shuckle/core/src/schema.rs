@@ -6,6 +6,7 @@
 //! | `P` directory (u64, big endian) name | [`pb::Pin`]: a snapshot |
 //! | `B` block service id (u64, big endian) | [`pb::BlockServiceRow`] |
 //! | `G` group (u16, big endian) | [`pb::GroupRow`]: who replicates it, and who is to |
+//! | `E` export id (u64, big endian) | [`pb::Export`] |
 //! | `J` job id (u64, big endian) | [`pb::Job`] |
 //! | `S` store id (u64, big endian) | [`pb::StoreRow`] |
 //! | `U` name | [`pb::UserRow`] |
@@ -22,6 +23,7 @@ use pb::StoreKind;
 
 pub(crate) const META: &[u8] = b"M";
 const BLOCK_SERVICES: &[u8] = b"B";
+const EXPORTS: &[u8] = b"E";
 const GROUPS: &[u8] = b"G";
 const INVITATIONS: &[u8] = b"I";
 const JOBS: &[u8] = b"J";
@@ -75,6 +77,10 @@ pub(crate) fn store_key(store: StoreId) -> Vec<u8> {
 
 pub(crate) fn job_key(id: u64) -> Vec<u8> {
     [JOBS, &id.to_be_bytes()].concat()
+}
+
+pub(crate) fn export_key(id: u64) -> Vec<u8> {
+    [EXPORTS, &id.to_be_bytes()].concat()
 }
 
 pub(crate) fn pin_key(directory: u64, name: &str) -> Vec<u8> {
@@ -140,6 +146,12 @@ pub(crate) fn job<T: Table + ?Sized>(table: &T, id: u64) -> Result<Option<pb::Jo
 pub(crate) fn jobs<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Job>, TableError> {
     let rows = all(table, JOBS, u64::from_be_bytes, "job row")?;
     Ok(rows.into_iter().map(|(_, job)| job).collect())
+}
+
+/// The oldest first.
+pub(crate) fn exports<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Export>, TableError> {
+    let rows = all(table, EXPORTS, u64::from_be_bytes, "export row")?;
+    Ok(rows.into_iter().map(|(_, export)| export).collect())
 }
 
 pub(crate) fn pin<T: Table + ?Sized>(

@@ -66,6 +66,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::RemoveUser(_)
         | Op::Invite(_)
         | Op::Join(_)
+        | Op::ChangeExport(_)
         | Op::Close(_) => true,
         Op::Hello(_)
         | Op::Map(_)
@@ -78,6 +79,8 @@ pub fn is_write(op: &Op) -> bool {
         | Op::RegisterMount(_)
         | Op::ListMounts(_)
         | Op::GetPass(_)
+        | Op::ListCaches(_)
+        | Op::ListExports(_)
         | Op::ListUsers(_) => false,
     }
 }

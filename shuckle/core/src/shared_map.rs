@@ -41,8 +41,15 @@ pub(crate) struct LastMap {
 impl LastMap {
     /// Takes note of a request. All but those named here may change what the map says.
     pub(crate) fn note(&mut self, op: &Op) {
-        self.has_reports |=
-            !matches!(op, Op::Hello(_) | Op::Map(_) | Op::RegisterMount(_) | Op::ListMounts(_));
+        self.has_reports |= !matches!(
+            op,
+            Op::Hello(_)
+                | Op::Map(_)
+                | Op::RegisterMount(_)
+                | Op::ListMounts(_)
+                | Op::ListCaches(_)
+                | Op::ListExports(_)
+        );
     }
 }
 
@@ -141,6 +148,7 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         address: info.address.clone(),
         flags: info.flags,
         storage_class: info.storage_class,
+        also_at: info.also_at.clone(),
         ..Default::default()
     };
     pb::ClusterMapReply {

@@ -96,7 +96,8 @@ impl Capacity {
             return;
         }
         self.disks_alive += 1;
-        let takes_blocks = flags::writable(info.flags) && !info.read_only && info.available_bytes > 0;
+        let has_room = info.available_bytes > 0 || flags::is_bucket(info.flags);
+        let takes_blocks = flags::writable(info.flags) && !info.read_only && has_room;
         self.disks_writable += u32::from(takes_blocks);
         self.capacity_bytes = self.capacity_bytes.saturating_add(info.capacity_bytes);
         self.available_bytes = self.available_bytes.saturating_add(info.available_bytes);
@@ -137,9 +138,11 @@ pub fn summarize(map: &pb::ClusterMapReply) -> Summary {
     let mut classes: BTreeMap<u32, Capacity> = BTreeMap::new();
     let mut failure_domains: BTreeMap<String, Capacity> = BTreeMap::new();
     for info in &map.block_services {
-        total.add(info);
         classes.entry(info.storage_class).or_default().add(info);
-        failure_domains.entry(info.failure_domain.clone()).or_default().add(info);
+        if !flags::is_bucket(info.flags) {
+            total.add(info);
+            failure_domains.entry(info.failure_domain.clone()).or_default().add(info);
+        }
     }
     let view = View::new(map);
     let mut reasons = repairs::reasons(map);
@@ -197,6 +200,8 @@ fn disk_reasons(map: &pb::ClusterMapReply, total: &Capacity) -> Vec<Reason> {
     if services.is_empty() {
         let text = "no disk has registered: only small files can be stored".to_owned();
         reasons.push(Reason::degraded(Kind::NoDisks, text));
+    } else if total.disks == 0 {
+        // All contents are in buckets.
     } else if total.disks_alive == 0 {
         let text = "all disks are down: no data can be read or written".to_owned();
         reasons.push(Reason::of(Kind::NoDisks, State::Unavailable, text));

@@ -56,7 +56,7 @@ fn at_most(max: usize, what: &str, count: usize) -> Check {
     if count > max { Err(malformed(format_args!("more than {max} {what}"))) } else { Ok(()) }
 }
 
-fn text(what: &str, text: &str, max: usize) -> Check {
+pub(crate) fn text(what: &str, text: &str, max: usize) -> Check {
     if text.len() > max {
         return Err(malformed(format_args!("{what} has {} bytes, more than {max}", text.len())));
     }

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use eggs_proto::limits::CELL_PART_BYTES_MAX;
+use eggs_proto::limits::{CELL_PART_BYTES_MAX, CLASS_CLOUD};
 use eggs_proto::{BlockServiceId, pb};
 
 use super::{Fetch, Standing};
@@ -30,7 +30,9 @@ impl CellPart {
     ) -> Option<Vec<CellPart>> {
         let Body::Blocks { layout, blocks } = &span.body else { return None };
         let cell_size = layout.cell_size() as u32;
+        // A bucket has no CRCs of pages.
         if range.is_empty()
+            || span.storage_class == CLASS_CLOUD
             || range.end > span.size
             || range.end - range.start > CELL_PART_BYTES_MAX.min(cell_size / 2)
         {

@@ -25,7 +25,8 @@ fn disk(size: usize, data: u32, parity: u32, cell: u32) -> Disk {
         cell_crcs: block.cell_crcs.clone(),
     });
     let body = Body::Blocks { layout, blocks: stored.collect() };
-    let span = StoredSpan { offset: 0, size: size as u32, crc: encoded.crc, storage_class: 3, body };
+    let span =
+        StoredSpan { offset: 0, size: size as u32, crc: encoded.crc, storage_class: 3, body, copy: None };
     let blocks = (0..layout.blocks()).map(|n| encoded.slices(n).concat()).collect();
     Disk { span: Arc::new(span), plain, blocks }
 }
@@ -109,7 +110,14 @@ fn a_block_the_registry_avoids_is_asked_only_when_nothing_else_is_left() {
 #[test]
 fn zeros_and_inline_need_no_fetch() {
     let span = |body| {
-        Arc::new(StoredSpan { offset: 9, size: 4, crc: crc32fast::hash(b"abcd"), storage_class: 0, body })
+        Arc::new(StoredSpan {
+            offset: 9,
+            size: 4,
+            crc: crc32fast::hash(b"abcd"),
+            storage_class: 0,
+            body,
+            copy: None,
+        })
     };
     let read = |body, range| steps(&mut ReadSpan::new(span(body), range, |_| true, 0));
     assert_eq!(read(Body::Zeros, 1..9), [ReadStep::Done(vec![Bytes::from_static(&[0; 3])])]);

@@ -1,5 +1,7 @@
 //! `cache`: the cache of contents on this host's disk.
 
+mod serve;
+
 use std::io;
 
 use clap::{Args, Subcommand};
@@ -47,6 +49,8 @@ enum CacheCommand {
     },
     /// Remove what was not read for long, and what is over the size
     Prune(Place),
+    Serve(serve::Serve),
+    Token(serve::Token),
 }
 
 #[derive(Debug, Args)]
@@ -69,6 +73,10 @@ struct Files {
 }
 
 impl Cache {
+    pub fn serves(&self) -> bool {
+        matches!(self.command, CacheCommand::Serve(_))
+    }
+
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
             CacheCommand::Ls(files) if files.paths.is_empty() => files.place.show(context),
@@ -86,6 +94,8 @@ impl Cache {
             }
             CacheCommand::Drop { files, .. } => files.visit(context, CacheAction::Drop).await,
             CacheCommand::Prune(place) => place.removed(context, place.cache().prune()),
+            CacheCommand::Serve(serve) => Box::pin(serve.run(context)).await,
+            CacheCommand::Token(token) => token.run(context).await,
         }
     }
 }

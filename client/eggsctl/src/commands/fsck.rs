@@ -7,7 +7,7 @@ use clap::Args;
 use eggs_client::{FsckLoans, FsckReport};
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{count, counts};
@@ -23,6 +23,11 @@ use crate::output::{count, counts};
 /// The number of directories includes deleted ones, which are not reached from the root.
 #[derive(Debug, Args)]
 pub struct Fsck {
+    /// Also list the buckets, and report objects among their blocks that belong to no file. Nothing is erased. Needs the cluster secret
+    #[arg(long)]
+    buckets: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
     #[command(flatten)]
     json: JsonFlag,
 }
@@ -53,7 +58,7 @@ struct JsonFinding {
 
 impl Fsck {
     pub async fn run(self, context: &Context) -> Outcome {
-        let client = context.client().await?;
+        let client = if self.buckets { context.admin(&self.secret).await? } else { context.client().await? };
         let bar = std::io::stderr().is_terminal().then(indicatif::ProgressBar::new_spinner);
         let started = Instant::now();
         let report = client
@@ -73,7 +78,10 @@ impl Fsck {
         if let Some(bar) = bar {
             bar.finish_and_clear();
         }
-        let (report, loans) = report?;
+        let (mut report, loans) = report?;
+        if self.buckets {
+            report.findings.extend(client.unknown_objects().await?);
+        }
         let out = &context.out;
         if !report.findings.is_empty() {
             out.fail();

@@ -16,6 +16,7 @@ pub mod doctor;
 pub mod down;
 pub mod drain;
 pub mod du;
+pub mod export;
 pub mod find;
 pub mod fsck;
 pub mod gc;

@@ -24,13 +24,14 @@ use eggs_trees::times::{Typed, typed_duration};
 use eggs_trees::{About, ClusterPath, posix_words, sizes};
 use tokio::io::AsyncReadExt as _;
 
-use crate::cache::{CacheArgs, CacheDir};
+use crate::cache::{CacheArgs, CacheDir, PeerArgs, duration_or_none, period};
 use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::logs::leave_terminal;
 
 const CACHE_PATIENCE: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const INTERRUPTED: &str = "interrupted before it was mounted";
 
 /// Mount a directory of the cluster
@@ -74,12 +75,17 @@ pub struct Mount {
     cache_dir: CacheDir,
     #[command(flatten)]
     cache: CacheArgs,
-    /// Neither read nor fill the cache
+    /// Neither read nor fill the cache, and ask no peers
     #[arg(long, conflicts_with_all = ["cache_size", "cache_ttl", "cache", "offline"])]
     no_cache: bool,
     /// How often the cache is pruned of what has outlived its TTL, or `never`
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = period)]
     prune_every: Duration,
+    #[command(flatten)]
+    peers: PeerArgs,
+    /// Log a line whenever this much more was read or written, with the part of each tier; 0 logs none
+    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = sizes::typed)]
+    log_progress: u64,
     /// While the cluster does not answer, show names as they were last seen, and read files from the cache
     #[arg(long)]
     offline: bool,
@@ -152,17 +158,18 @@ enum Process {
     Child,
 }
 
-/// As [`typed_duration`], but it may be 0.
-fn duration_or_none(text: &str) -> Result<Duration, String> {
-    match text.trim_end_matches(char::is_alphabetic) {
-        "0" => Ok(Duration::ZERO),
-        _ => typed_duration(text),
+async fn log_progress(client: Client, every: u64) {
+    let mut logged = (0, 0);
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let all = client.metrics();
+        let (from_cache, from_peers, from_cluster, written) =
+            (all.cache.hit_bytes, all.cache.peer_bytes, all.block_bytes_read, all.block_bytes_written);
+        let steps = ((from_cache + from_peers + from_cluster) / every, written / every);
+        if std::mem::replace(&mut logged, steps) != steps {
+            tracing::info!(from_cache, from_peers, from_cluster, written, "progress");
+        }
     }
-}
-
-/// [`Duration::ZERO`] stands for `never`.
-fn period(text: &str) -> Result<Duration, String> {
-    if text == "never" { Ok(Duration::ZERO) } else { duration_or_none(text) }
 }
 
 /// A time in a path of `.eggs/at`.
@@ -266,6 +273,7 @@ impl Mount {
         command.arg("--lock-ttl").arg(milliseconds(self.lock_ttl));
         command.arg("--staging-size").arg(self.staging_size.to_string());
         command.arg("--prune-every").arg(milliseconds(self.prune_every)).args(self.cache.arguments());
+        command.arg("--log-progress").arg(self.log_progress.to_string()).args(self.peers.arguments());
         command.arg("--process").arg(if process == Process::Parent { "parent" } else { "child" });
         let flags = [
             (self.read_only, "--read-only"),
@@ -400,6 +408,12 @@ impl Mount {
         }
         if !self.no_cache {
             self.open_cache(&client, &mountpoint).await;
+            self.peers.settings().into_iter().for_each(|settings| client.use_peers(settings));
+        }
+        if self.log_progress > 0 {
+            tokio::spawn(
+                metrics.clone().run_until_cancelled_owned(log_progress(client.clone(), self.log_progress)),
+            );
         }
         let (only_user, only_group) = eggs_mount::only_owner();
         let options = Options {

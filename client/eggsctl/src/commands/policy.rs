@@ -17,7 +17,7 @@ use crate::output::{Out, count, json_time, size, with_path};
 ///
 /// A directory takes the policies that are not set on it from its parent. Four say how files are stored: span (how
 /// pieces of files are stored, by their length), block (on which kind of disk), stripe (the size of cells), share
-/// (whether files share contents). Four say how long deleted files and old versions are kept: keep, versions, daily, weekly.
+/// (whether files share contents). Three say when they move to a bucket: cloud, local, spill. Four say how long deleted files and old versions are kept: keep, versions, daily, weekly.
 #[derive(Debug, Args)]
 pub struct Policy {
     #[command(subcommand)]
@@ -53,10 +53,15 @@ Policies, as `policy get` prints them (sizes are powers of 1024):
   span=SIZE:LAYOUT,…     spans of up to SIZE are stored as LAYOUT: inline (in the metadata, up to 16K),
                          mirrorN (N copies), D+P (D data and P parity blocks: any P may be lost; D 1 to 16, P 0 to 16).
                          The last SIZE is what longer files are cut into, at most 100M.
-  block=SIZE:CLASS,…     blocks of up to SIZE are on disks of CLASS: HDD, FLASH, CLASS4 … The last without SIZE.
+  block=SIZE:CLASS,…     blocks of up to SIZE are on disks of CLASS: HDD, FLASH, CLASS4 …, or in the bucket: CLOUD. The last
+                         without SIZE.
   stripe=SIZE            cells of about SIZE, 4K to 16M: what a small read fetches at least.
   share=on|off           copies and new versions share unchanged bytes with their sources. Programs of 0.2.0 cannot read
                          such files. On in new clusters, off in upgraded ones; only admins may set it.
+  cloud=TIME             contents of this age are copied to the bucket; or never.
+  local=TIME             contents of this age leave the disks once they are copied, and younger ones if the disks are
+                         90 % full; or all. Spans under 1M stay.
+  spill=CLOUD|off        what finds no room on the disks is written to the bucket.
   keep=TIME              deleted files and old versions are kept for TIME: 30d (days), 12h …; or all: forever.
   versions=N             at most N old versions of a name are kept, also within that time; or all.
   daily=N weekly=N       one snapshot is made each day or week, and kept for N days or weeks.
@@ -67,6 +72,7 @@ Examples:
   eggsctl policy set /data keep=30d versions=100 daily=7 weekly=5
   eggsctl policy set /backup span=64K:mirror3,8M:4+2,64M:10+4
   eggsctl policy set /photos block=1M:FLASH,HDD stripe=1M
+  eggsctl policy set /archive cloud=1h local=30d spill=CLOUD
   eggsctl policy set /scratch span=64M:mirror1 snapshot=1d")]
 struct PolicySet {
     /// If less is kept than before, begin at once instead of a day later
@@ -93,7 +99,7 @@ struct PolicyUnset {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::cli::path())]
     path: ClusterPath,
-    /// span, block, stripe, share, keep, versions, daily, weekly, snapshot (keep and versions), or all (but share)
+    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]
     kinds: Vec<Kinds>,
 }
@@ -119,7 +125,7 @@ impl Policy {
         let out = &context.out;
         if json.json {
             let mut document = document(&path, &changed.policies, &former);
-            document["warnings"] = changed.shortages.iter().flatten().map(ToString::to_string).collect();
+            document["warnings"] = warnings(&changed).collect();
             if let Some(estimate) = &changed.collectable {
                 document["collects"] = json_estimate(estimate);
             }
@@ -201,10 +207,17 @@ fn print(out: &Out, found: &DirectoryPolicies) -> Outcome {
     Ok(())
 }
 
+fn warnings(changed: &PoliciesChanged) -> impl Iterator<Item = String> {
+    let no_bucket = changed
+        .lacks_bucket
+        .then(|| "the cluster has no bucket, so nothing moves until it gets one".to_owned());
+    changed.shortages.iter().flatten().map(ToString::to_string).chain(no_bucket)
+}
+
 /// Prints what follows from a change.
 fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former: &[FormerPolicy]) -> Outcome {
-    for shortage in changed.shortages.iter().flatten() {
-        out.line(format_args!("warning: {shortage}"))?;
+    for warning in warnings(changed) {
+        out.line(format_args!("warning: {warning}"))?;
     }
     for former in former {
         out.line(format_args!("note: {}", still_holds(former)))?;

@@ -173,7 +173,10 @@ fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
             disk_words(disks, block.block_service)
         )
     };
-    std::iter::once(first).chain(blocks.blocks.iter().enumerate().map(block)).collect()
+    let copy = span
+        .copy_block()
+        .map(|copy| format!("  copy id={:#018x}{}", copy.block, disk_words(disks, copy.block_service)));
+    std::iter::once(first).chain(blocks.blocks.iter().enumerate().map(block)).chain(copy).collect()
 }
 
 fn json(found: &Description) -> Value {
@@ -284,6 +287,7 @@ mod tests {
                     stripes: 1,
                     cell_size: 4096,
                     blocks: vec![block(1), block(2)],
+                    copy: None,
                 }),
             },
             Span { offset: 12, size: 10, crc: 3, storage_class: 0, inline: Default::default(), blocks: None },

@@ -1,9 +1,11 @@
 //! `sync`: makes a directory like another one by copying the differences.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
 use eggs_client::View;
+use eggs_cloud::{Address, Bucket};
 use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob, sizes};
 use serde::Serialize;
 
@@ -15,7 +17,8 @@ use crate::{copies, progress};
 
 /// Make a directory like another one: copy what differs
 ///
-/// `eggs:/path` is a path in the cluster, and every other path is local. One of the two must be in the cluster. DST and
+/// `eggs:/path` is a path in the cluster; s3://, az:// and gs:// begin those of buckets, whose credentials come from the
+/// environment; every other path is local. One of the two must be in the cluster. DST and
 /// the directories above it are made if they do not exist. If DST ends with `/`, SRC is copied into it under its own
 /// name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
 ///
@@ -54,6 +57,8 @@ pub struct Sync {
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
+    cloud: eggs_cloud::Settings,
+    #[command(flatten)]
     json: JsonFlag,
     /// Directory to copy. A path in the cluster can be a pattern with a single match
     #[arg(value_name = "SRC")]
@@ -89,6 +94,7 @@ impl Sync {
         let read = if let Location::Cluster(path) = &source { std::slice::from_ref(path) } else { &[] };
         let view = self.at.view(context, read).await?;
         let source = expand(source, &view).await?;
+        let buckets = (self.bucket(&self.source, None)?, self.bucket(&self.destination, Some(&source))?);
         let options = SyncOptions::new()
             .delete(self.delete)
             .checksum(self.checksum)
@@ -100,7 +106,21 @@ impl Sync {
         let options = self.include.iter().cloned().fold(options, SyncOptions::include);
         let (progress, shown) = progress::start();
         let trees = context.printing(view.client(), print_plan);
-        let result = trees.progress(&progress).sync(&source, &destination, &options).await;
+        let trees = trees.progress(&progress);
+        let result = match (&buckets, &source, &destination) {
+            ((None, None), ..) => trees.sync(&source, &destination, &options).await,
+            ((Some(bucket), None), _, Location::Cluster(path)) => {
+                trees.sync_from_bucket(bucket, path, &options).await
+            }
+            ((None, Some(bucket)), Location::Cluster(path), _) => {
+                trees.sync_to_bucket(path, bucket, &options).await
+            }
+            _ => {
+                return Err(Failure::Usage(
+                    "the other end of a bucket must be in the cluster, as in eggs:/path".to_owned(),
+                ));
+            }
+        };
         drop(shown);
         let synced = result.as_ref().unwrap_or_else(|failed| failed.summary());
         if synced.has_skipped_removal {
@@ -114,6 +134,21 @@ impl Sync {
         let reported = if synced.has_started { self.report(synced, &context.out) } else { Ok(()) };
         // The error of the sync is printed last, after the report.
         result.map_err(Failure::from).and(reported)
+    }
+
+    /// `None`: this end is not a bucket. A destination that ends with `/` gets the name of its `source`.
+    fn bucket(&self, typed: &OsStr, source: Option<&Location>) -> Outcome<Option<Bucket>> {
+        let mut text = typed.as_bytes().to_vec();
+        if !Address::is_meant(&text) {
+            return Ok(None);
+        }
+        if let Some(Location::Cluster(source)) = source.filter(|_| text.ends_with(b"/")) {
+            text.extend(source.name().unwrap_or_default());
+        }
+        let text = String::from_utf8(text)
+            .map_err(|_| Failure::Usage("the address of a bucket must be UTF-8".to_owned()))?;
+        let address: Address = text.parse().map_err(Failure::Usage)?;
+        Bucket::open(address.clone(), &self.cloud).map(Some).map_err(|error| Failure::refused(address, error))
     }
 
     fn report(&self, synced: &Synced, out: &Out) -> Outcome {

@@ -47,6 +47,10 @@ pub struct Up {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     disks: Option<u16>,
 
+    /// A bucket beside the disks, as in s3://bucket/prefix:CLOUD. Give it at every start, with its credentials in the environment
+    #[arg(long = "disk", value_name = "BUCKET:CLOUD", value_parser = eggs_embedded::bucket)]
+    buckets: Vec<eggs_cloud::Address>,
+
     /// Replicas of all metadata, each on a host of its own within this process: 1, 3 or 5 [default: 1 in a new
     /// directory, else those it has]. The hosts listen on the port of --listen and the following ones
     #[arg(long, value_name = "N", value_parser = replicas)]
@@ -143,7 +147,9 @@ impl Up {
             read_lease: self.read_lease,
             janitor: (!self.no_janitor).then(|| self.janitor.clone()),
         };
-        Cluster::start(config).await.map_err(|error| Failure::refused("", error))
+        let buckets = eggs_embedded::open_buckets(&self.buckets, &self.janitor.cloud)
+            .map_err(|why| Failure::refused("", why))?;
+        Cluster::start_with(config, buckets).await.map_err(|error| Failure::refused("", error))
     }
 
     /// Runs this program again in the background and waits until it says that it is ready.
@@ -182,6 +188,7 @@ impl Up {
         if let Some(replicas) = self.replicas {
             command.arg("--replicas").arg(replicas.to_string());
         }
+        command.args(self.buckets.iter().map(|bucket| format!("--disk={bucket}:CLOUD")));
         command.args(self.read_lease.then_some("--read-lease"));
         command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
         command.args((0..context.global.verbose).map(|_| "-v"));

@@ -89,6 +89,13 @@ impl BlockService for FakeBlockServices {
     ) -> Result<Response<pb::BlockStatsReply>, Status> {
         Err(Status::unimplemented("stats"))
     }
+
+    async fn list(
+        &self,
+        _: Request<pb::ListObjectsRequest>,
+    ) -> Result<Response<pb::ListObjectsReply>, Status> {
+        Err(Status::unimplemented("list"))
+    }
 }
 
 struct World {
@@ -114,7 +121,8 @@ impl World {
         });
         let body = Body::Blocks { layout, blocks: stored.collect() };
         let size = plain.len() as u32;
-        let span = Arc::new(StoredSpan { offset: 0, size, crc: encoded.crc, storage_class: 3, body });
+        let span =
+            Arc::new(StoredSpan { offset: 0, size, crc: encoded.crc, storage_class: 3, body, copy: None });
         let block = |n: u64| Some((n, (delay(n)?, encoded.slices(n as usize - 1).concat().into())));
         let host = FakeBlockServices(Arc::new((1..=6).filter_map(block).collect()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

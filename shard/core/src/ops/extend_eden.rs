@@ -5,7 +5,7 @@ use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context};
-use crate::eden::check_place;
+use crate::eden::{GARBAGE_BLOCKS_MAX, check_place, garbage};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -15,6 +15,13 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let size = row.size + certified.as_ref().map_or(0, |span| u64::from(span.size));
+    if let Some(given_up) = row.pending.take_if(|_| op.instead && op.span.is_some()) {
+        row.garbage.extend(given_up.all_blocks().map(garbage));
+        row.moved.clear();
+        if row.garbage.len() > GARBAGE_BLOCKS_MAX {
+            return Err(ShardError::NoBlockServices.with("too many blocks were replaced").into());
+        }
+    }
     if let Some(new) = &op.span {
         if row.pending.is_some() {
             return Err(ShardError::BadSpan.with("a span is still in progress").into());

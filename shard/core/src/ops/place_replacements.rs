@@ -99,6 +99,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let eden = context.new_inode(InodeType::File)?;
     let Meant { file, span, mut blocks, indexes, .. } = meant;
     let old = std::mem::take(&mut blocks.blocks);
+    // The object stays the span's. It would be erased with an eden file that has it, too (TI-2).
+    blocks.copy = None;
     for (&index, &block_service) in indexes.iter().zip(&choices.block_services) {
         let block = context.new_block()?.0;
         blocks.blocks.push(pb::Block { block_service, block, ..old[index].clone() });

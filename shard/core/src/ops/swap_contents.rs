@@ -8,9 +8,9 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 use crate::context::{Answer, Context, Stop, done};
 use crate::eden::sums;
 use crate::ops::purge_file::purge_unlent;
+use crate::pieces;
 use crate::read::file_row;
 use crate::schema::{self, Key, ShardTable};
-use crate::{counts, pieces};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -102,7 +102,7 @@ fn put<T: Table + ?Sized>(
         let Some(Key::Span(_, last)) = Key::parse(key) else {
             return Err(TableError("a key of the table of spans is invalid".to_owned()));
         };
-        blocks.extend_from_slice(counts::blocks(&schema::decode(value.clone())?));
+        blocks.extend(schema::decode::<pb::Span>(value.clone())?.all_blocks().cloned());
         context.tx.put(schema::span_key(file, last), value.clone())?;
     }
     Ok(blocks)

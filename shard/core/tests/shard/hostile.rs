@@ -56,6 +56,7 @@ fn new_spans() -> impl Strategy<Value = Option<pb::NewSpan>> {
                     stripes,
                     cell_size,
                     blocks,
+                    spills: avoid.len() % 2 == 1,
                     avoid,
                 }))
             }

@@ -418,6 +418,7 @@ pub fn blocks_span(offset: u64, size: u32, crc: u32, data: u32, parity: u32) -> 
             cell_size: size.div_ceil(data),
             blocks: (0..data + parity).map(block).collect(),
             avoid: Vec::new(),
+            spills: false,
         })),
     }
 }

@@ -32,7 +32,7 @@ impl Requests {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..19) {
+        let op = match self.rng.random_range(0..22) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -122,6 +122,33 @@ impl Requests {
             15 => Op::PutPin(pb::PutPin { pin: self.some(Self::pin) }),
             16 => Op::DeletePin(pb::DeletePin { directory: self.inode(), name: self.user() }),
             17 => Op::ListPins(pb::ListPins {}),
+            18 => Op::ListExports(pb::ListExports {}),
+            19 => Op::ChangeExport(pb::ChangeExport {
+                change: self.some(|this| {
+                    let export = pb::Export {
+                        id: this.u64(),
+                        directory: this.inode(),
+                        bucket: this.user(),
+                        ..Default::default()
+                    };
+                    match this.rng.random_range(0..3) {
+                        0 => pb::change_export::Change::Add(export),
+                        1 => pb::change_export::Change::Report(export),
+                        _ => pb::change_export::Change::Remove(export.id),
+                    }
+                }),
+            }),
+            20 => Op::ListCaches(pb::ListCaches {
+                register: self.some(|this| pb::PeerCache {
+                    host: this.user(),
+                    address: this.user(),
+                    capacity_bytes: this.u64(),
+                    used_bytes: this.u64(),
+                }),
+                has_ended: self.rng.random(),
+                all: self.rng.random(),
+                user: self.user(),
+            }),
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {
                 address,
                 failure_domain: "h".repeat(self.rng.random_range(0..200)),

@@ -32,6 +32,7 @@ impl Requests {
                 kept: this.kept(),
                 before: this.many(|this| pb::FormerKept { kept: this.kept(), until: this.u64() }),
                 share: None,
+                tiers: this.tiers(),
             }),
         })
     }
@@ -42,6 +43,14 @@ impl Requests {
             versions: this.some(Self::u32),
             daily: this.some(Self::u32),
             weekly: this.some(Self::u32),
+        })
+    }
+
+    fn tiers(&mut self) -> Option<pb::Tiers> {
+        self.some(|this| pb::Tiers {
+            cloud_ns: this.some(Self::u64),
+            local_ns: this.some(Self::u64),
+            spill: this.some(|this| this.rng.random()),
         })
     }
 
@@ -62,6 +71,7 @@ impl Requests {
                     blocks: this
                         .many(|this| pb::NewBlock { crc: this.u32(), cell_crcs: this.many(Self::u32) }),
                     avoid: this.many(Self::u64),
+                    spills: this.rng.random(),
                 }),
             }),
         })
@@ -113,7 +123,7 @@ impl Requests {
         let replace = self.rng.random_range(-1..3);
         let (directory, file, cookie, name) = (self.inode(), self.inode(), self.u64(), self.name());
         let (transaction, owner) = (self.u64(), self.inode());
-        let op = match self.rng.random_range(0..46) {
+        let op = match self.rng.random_range(0..48) {
             _ if self.rng.random_bool(0.1) => self.lease_op(),
             0 => WriteOp::StartEden(pb::StartEden {
                 directory,
@@ -333,6 +343,20 @@ impl Requests {
                 other_directory: owner,
                 other_name: self.name(),
                 other_target: self.inode(),
+            }),
+            45 => WriteOp::SetTiers(pb::SetTiers { directory, set: self.tiers(), unset: self.tiers() }),
+            46 => WriteOp::SwapSpan(pb::SwapSpan {
+                file,
+                offset: self.u64(),
+                change: self.some(|this| match this.rng.random_range(0..3) {
+                    0 => pb::swap_span::Change::Add(pb::AddCopy {
+                        eden: owner,
+                        cookie,
+                        certify: this.certify(),
+                    }),
+                    1 => pb::swap_span::Change::DropDisks(this.u64()),
+                    _ => pb::swap_span::Change::DropCopy(this.u64()),
+                }),
             }),
             _ => return pb::WriteOp::default(),
         };

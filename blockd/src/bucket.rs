@@ -1,0 +1,272 @@
+//! A bucket as a block service: each block is one object, `blocks/ID`. Nothing of it is on this host, so several hosts may serve it.
+//!
+//! This file has the requests. `bucket/watch` finds out which block service the bucket is, and whether it answers.
+
+mod watch;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use bytes::Bytes;
+use eggs_blockd_core::admission::{Receiving, admit_erase};
+use eggs_blockd_core::{Identity, WriteAdmission};
+use eggs_cloud::{ErrorKind, Metadata, Upload};
+use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD, DATA_MESSAGE_BYTES};
+use eggs_proto::pb::write_block_request::Part;
+use eggs_proto::{BlockError, BlockServiceId, mac, pb};
+use futures_util::{Stream, TryStreamExt as _};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::time::timeout;
+
+use crate::disk::Refusal;
+use crate::limits::{BUCKET_REQUESTS_MAX, BUCKET_UPLOADS_BYTES_MAX, SILENCE_MAX, WAIT_MAX};
+use crate::telemetry;
+use crate::transfer::next_part;
+
+const BLOCKS: &str = "blocks/";
+/// The name of a block's CRC in the metadata of its object.
+const CRC: &str = "crc32";
+
+type Answer<T> = Result<T, Refusal>;
+
+#[derive(Debug)]
+pub(crate) struct Bucket {
+    objects: eggs_cloud::Bucket,
+    identity: OnceLock<Identity>,
+    state: Mutex<State>,
+    /// Bytes that streams of blocks hold until the bucket has them.
+    uploads: Semaphore,
+    requests: Semaphore,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Why nothing is asked of the bucket for now.
+    problem: Option<String>,
+    /// By the last listing, and what this host has written and erased since.
+    used_bytes: u64,
+    blocks: u64,
+}
+
+fn path(block: u64) -> String {
+    format!("{BLOCKS}{block:016x}")
+}
+
+fn metadata(crc: u32) -> Metadata {
+    [(CRC.to_owned(), format!("{crc:08x}"))].into()
+}
+
+impl Bucket {
+    pub fn new(objects: eggs_cloud::Bucket) -> Arc<Bucket> {
+        let (uploads, requests) =
+            (Semaphore::new(BUCKET_UPLOADS_BYTES_MAX), Semaphore::new(BUCKET_REQUESTS_MAX));
+        Arc::new(Bucket { objects, identity: OnceLock::new(), state: Mutex::default(), uploads, requests })
+    }
+
+    pub fn id(&self) -> Option<BlockServiceId> {
+        self.identity.get().map(|identity| identity.service)
+    }
+
+    /// `None` until it is known which block service it is.
+    pub fn report(&self) -> Option<pb::BlockServiceReport> {
+        let (identity, state) = (self.identity.get()?, self.state.lock());
+        Some(pb::BlockServiceReport {
+            id: identity.service.0,
+            key: identity.key.to_vec().into(),
+            storage_class: CLASS_CLOUD.into(),
+            failure_domain: identity.failure_domain.clone(),
+            path: self.objects.address().to_string(),
+            used_bytes: state.used_bytes,
+            blocks: state.blocks,
+            problem: state.problem.clone().unwrap_or_default(),
+            ..Default::default()
+        })
+    }
+
+    /// Writes a block from the data of a stream. The object appears only if size and CRC are right, and the proof follows it (BL-1).
+    pub async fn write<S, E>(
+        &self,
+        start: &pb::WriteStart,
+        messages: &mut S,
+        deadline: Instant,
+    ) -> Answer<mac::Mac>
+    where
+        S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
+    {
+        let (admission, mut upload) = self.begin(start)?;
+        let _memory = self.take(&self.uploads, Upload::memory(start.size.into()) as u32).await?;
+        let mut receiving = Receiving::new(start.size, start.crc);
+        while receiving.missing() > 0
+            && let Some(Part::Data(piece)) = next_part(messages, deadline).await?
+        {
+            receiving.push(&piece).map_err(|error| self.refusal(error, "a block"))?;
+            upload.write(piece).await.map_err(|error| self.failure(&error))?;
+        }
+        self.finish(admission, receiving, upload).await
+    }
+
+    pub async fn write_whole(&self, block: pb::WholeBlock) -> Answer<mac::Mac> {
+        let pb::WholeBlock { block_service, block, crc, certificate, data } = block;
+        let size = u32::try_from(data.len()).unwrap_or(u32::MAX);
+        let (admission, mut upload) =
+            self.begin(&pb::WriteStart { header: None, block_service, block, size, crc, certificate })?;
+        let mut receiving = Receiving::new(size, crc);
+        receiving.push_all(&data).map_err(|error| self.refusal(error, "a block"))?;
+        upload.write(data).await.map_err(|error| self.failure(&error))?;
+        self.finish(admission, receiving, upload).await
+    }
+
+    fn begin(&self, start: &pb::WriteStart) -> Answer<(WriteAdmission, Upload)> {
+        let admission = WriteAdmission::decide(self.identity()?, start)
+            .map_err(|error| self.refusal(error, "a block"))?;
+        let upload = self.objects.upload(&path(start.block), start.size.into(), metadata(start.crc));
+        Ok((admission, upload.map_err(|error| self.failure(&error))?))
+    }
+
+    async fn finish(
+        &self,
+        admission: WriteAdmission,
+        receiving: Receiving,
+        upload: Upload,
+    ) -> Answer<mac::Mac> {
+        receiving.finish().map_err(|error| self.refusal(error, admission.block))?;
+        let _place = self.take(&self.requests, 1).await?;
+        upload.finish().await.map_err(|error| self.failure(&error))?;
+        telemetry::written(self.identity()?.service, 1, admission.size.into());
+        let mut state = self.state.lock();
+        (state.blocks, state.used_bytes) = (state.blocks + 1, state.used_bytes + u64::from(admission.size));
+        Ok(admission.proof)
+    }
+
+    /// Sends a range as it arrives. Returns the CRC of what was sent.
+    pub async fn fetch(
+        &self,
+        request: &pb::FetchBlockRequest,
+        pieces: &mpsc::Sender<pb::FetchBlockReply>,
+    ) -> Answer<u32> {
+        let send = |piece| async {
+            let reply = pb::FetchBlockReply { part: Some(pb::fetch_block_reply::Part::Data(piece)) };
+            matches!(timeout(SILENCE_MAX, pieces.send(reply)).await, Ok(Ok(())))
+        };
+        tokio::select! {
+            sent = self.read(request.block, request.offset, request.length, send) => sent,
+            () = pieces.closed() => Err(self.refusal(BlockError::Busy, "the reader has gone")),
+        }
+    }
+
+    pub async fn fetch_range(&self, range: pb::BlockRange) -> Answer<Bytes> {
+        let mut bytes = Vec::with_capacity(range.length as usize);
+        let keep = |piece: Bytes| {
+            bytes.extend_from_slice(&piece);
+            std::future::ready(true)
+        };
+        self.read(range.block, range.offset, range.length, keep).await?;
+        Ok(bytes.into())
+    }
+
+    /// `give` returns whether the reader still listens.
+    async fn read<F: Future<Output = bool>>(
+        &self,
+        block: u64,
+        offset: u32,
+        length: u32,
+        mut give: impl FnMut(Bytes) -> F,
+    ) -> Answer<u32> {
+        let (service, range) =
+            (self.identity()?.service, u64::from(offset)..u64::from(offset) + u64::from(length));
+        if range.is_empty() || range.end > u64::from(BLOCK_BYTES_MAX) {
+            return Err(self.refusal(BlockError::OutOfRange, path(block)));
+        }
+        let _place = self.take(&self.requests, 1).await?;
+        let mut stream = match self.objects.download(&path(block), range.clone()).await {
+            Ok((object, stream)) if range.end <= object.size => stream,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(self.missing(block).await),
+            Err(error) if error.kind() != ErrorKind::Changed => return Err(self.failure(&error)),
+            _ => return Err(self.refusal(BlockError::Corrupt, format_args!("{} is too short", path(block)))),
+        };
+        let mut hasher = crc32fast::Hasher::new();
+        while let Some(mut bytes) =
+            stream.try_next().await.map_err(|error| self.refusal(BlockError::Busy, error))?
+        {
+            hasher.update(&bytes);
+            while !bytes.is_empty() {
+                if !give(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES))).await {
+                    return Err(self.refusal(BlockError::Busy, "the reader does not keep up"));
+                }
+            }
+        }
+        telemetry::read(service, 1, length.into());
+        Ok(hasher.finalize())
+    }
+
+    pub async fn erase(&self, request: pb::EraseBlock) -> Answer<mac::Mac> {
+        let path = path(request.block);
+        let proof = admit_erase(self.identity()?, &request).map_err(|error| self.refusal(error, &path))?;
+        let _place = self.take(&self.requests, 1).await?;
+        self.objects.delete(&path).await.map_err(|error| self.failure(&error))?;
+        let mut state = self.state.lock();
+        // The size of the block is not known here. The next listing corrects this.
+        state.used_bytes -= state.used_bytes / state.blocks.max(1);
+        state.blocks = state.blocks.saturating_sub(1);
+        Ok(proof)
+    }
+
+    /// Compares the size and the noted CRC, since a cloud charges for reading the bytes.
+    pub async fn check(&self, expected: pb::ExpectedBlock) -> Answer<()> {
+        self.identity()?;
+        let _place = self.take(&self.requests, 1).await?;
+        let found = self.objects.head(&path(expected.block)).await.map_err(|error| self.failure(&error))?;
+        let Some(found) = found else { return Err(self.missing(expected.block).await) };
+        // A tool that has copied the bucket may have left the metadata out.
+        let has_other_crc = found.metadata.get(CRC).is_some_and(|crc| *crc != metadata(expected.crc)[CRC]);
+        match found.size == u64::from(expected.size) && !has_other_crc {
+            true => Ok(()),
+            false => Err(self.refusal(BlockError::Corrupt, path(expected.block))),
+        }
+    }
+
+    pub async fn list(&self, page: String) -> Answer<pb::ListObjectsReply> {
+        let page = self
+            .objects
+            .list(BLOCKS, Some(page).filter(|page| !page.is_empty()))
+            .await
+            .map_err(|error| self.failure(&error))?;
+        let objects =
+            page.objects.into_iter().map(|object| pb::ListedObject { name: object.name, size: object.size });
+        Ok(pb::ListObjectsReply {
+            objects: objects.collect(),
+            next_page: page.next.unwrap_or_default(),
+            ..Default::default()
+        })
+    }
+
+    /// A block counts as missing only if the bucket is still there. Otherwise all of them would, and the janitor would drop their copies.
+    async fn missing(&self, block: u64) -> Refusal {
+        match self.look().await {
+            Ok(()) => self.refusal(BlockError::UnknownBlock, path(block)),
+            Err(why) => self.refusal(BlockError::Busy, why),
+        }
+    }
+
+    fn identity(&self) -> Answer<&Identity> {
+        match (self.identity.get(), &self.state.lock().problem) {
+            (Some(identity), None) => Ok(identity),
+            (_, problem) => Err(self.refusal(BlockError::Busy, problem.as_deref().unwrap_or_default())),
+        }
+    }
+
+    async fn take<'a>(&self, of: &'a Semaphore, permits: u32) -> Answer<SemaphorePermit<'a>> {
+        let taken = timeout(WAIT_MAX, of.acquire_many(permits)).await.ok().and_then(Result::ok);
+        taken.ok_or_else(|| self.refusal(BlockError::Busy, "too many blocks in flight"))
+    }
+
+    fn refusal(&self, code: BlockError, what: impl std::fmt::Display) -> Refusal {
+        Refusal::new(code, format!("{}: {what}", self.objects.address()))
+    }
+
+    /// No failure of a request says that blocks are lost, so the caller may try again.
+    fn failure(&self, error: &eggs_cloud::Error) -> Refusal {
+        self.refusal(if error.kind() == ErrorKind::Away { BlockError::Busy } else { BlockError::Io }, error)
+    }
+}

@@ -1,0 +1,177 @@
+//! Which block service a bucket is, whether it answers, and how much it has.
+//!
+//! The object `identity` names the cluster and the block service. Hosts that meet a new bucket at the same time write the same one. The key
+//! of the certificates is not in the bucket: it follows from the cluster secret, and stays in the registry.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use eggs_blockd_core::Identity;
+use eggs_cloud::ErrorKind;
+use eggs_daemon::Secret;
+use eggs_daemon::registry::Registry;
+use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_TIERS};
+use eggs_proto::{BlockServiceId, ClusterId, Time, flags, mac, pb};
+use tokio::time::sleep;
+
+use super::{BLOCKS, Bucket};
+
+const IDENTITY: &str = "identity";
+const IDENTITY_BYTES_MAX: u64 = 256;
+const OF_ANOTHER: &str = "it belongs to another cluster, or to a newer version";
+const FAILURE_DOMAIN: &str = "cloud";
+/// How often the identity is read while the bucket answers, and while it does not. The first costs about a dollar a year.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// A bucket that does not answer for this long is down.
+const LOOK_MAX: Duration = Duration::from_secs(10);
+/// The pause after the blocks were counted: at least this, and so much for each page of the listing.
+const COUNT_PAUSE_MIN: Duration = Duration::from_secs(60);
+const COUNT_PAUSE_PER_PAGE: Duration = Duration::from_secs(10);
+
+fn identity_text(cluster: ClusterId, service: BlockServiceId) -> String {
+    format!("EggsFS bucket 1\ncluster {cluster}\nservice {service}\n")
+}
+
+impl Bucket {
+    /// Serves the bucket from now on.
+    ///
+    /// # Errors
+    /// If it cannot be used, and the cluster does not know it. One that the cluster knows is reported as down until it is back.
+    pub async fn watch(&self, registry: &Registry, secret: &Secret) -> Result<Infallible, String> {
+        let address = self.objects.address();
+        let map = loop {
+            match registry.map(true).await {
+                Ok(map) if map.level >= LEVEL_TIERS => break map,
+                _ => sleep(HEARTBEAT_INTERVAL).await,
+            }
+        };
+        let identity = self
+            .identify(&map, registry.cluster(), secret)
+            .await
+            .map_err(|why| format!("{address}: {why}"))?;
+        self.note(self.look_for(&identity).await.err());
+        self.identity.get_or_init(|| identity);
+        tokio::select! {
+            never = self.keep_looking() => Ok(never),
+            never = self.keep_counting() => Ok(never),
+        }
+    }
+
+    async fn identify(
+        &self,
+        map: &pb::ClusterMapReply,
+        cluster: ClusterId,
+        secret: &Secret,
+    ) -> Result<Identity, String> {
+        let (path, buckets) = (
+            self.objects.address().to_string(),
+            map.block_services.iter().filter(|info| flags::is_bucket(info.flags)),
+        );
+        let known = buckets.clone().find(|info| info.path == path);
+        let service = match known {
+            Some(known) => BlockServiceId(known.id),
+            None => self.find_or_write_identity(cluster, &path).await?,
+        };
+        let known = buckets.clone().find(|info| info.id == service.0);
+        if let Some(known) = known {
+            let mut state = self.state.lock();
+            (state.used_bytes, state.blocks) = (known.used_bytes, known.blocks);
+        }
+        let key = known
+            .and_then(|known| known.key[..].try_into().ok())
+            .unwrap_or_else(|| mac::bucket_key(&secret.to_array(), service));
+        let failure_domain = FAILURE_DOMAIN.to_owned();
+        Ok(Identity {
+            cluster,
+            service,
+            key,
+            formatted_at: Time::ZERO,
+            storage_class: CLASS_CLOUD,
+            failure_domain,
+        })
+    }
+
+    /// A bucket that was copied to another address keeps its block service.
+    async fn find_or_write_identity(
+        &self,
+        cluster: ClusterId,
+        address: &str,
+    ) -> Result<BlockServiceId, String> {
+        let Some(text) = self.read_identity().await? else {
+            let objects = self.objects.within(LOOK_MAX);
+            if !objects.list(BLOCKS, None).await.map_err(|error| error.to_string())?.objects.is_empty() {
+                return Err(format!("it has objects in {BLOCKS}, but no object {IDENTITY}"));
+            }
+            let service = mac::bucket_id(cluster, address);
+            let text = vec![identity_text(cluster, service).into()];
+            return objects
+                .put(IDENTITY, text, &Default::default())
+                .await
+                .map(|()| service)
+                .map_err(|error| error.to_string());
+        };
+        let service = text.lines().find_map(|line| line.strip_prefix("service ")?.parse().ok());
+        service
+            .filter(|&service| text == identity_text(cluster, service))
+            .ok_or_else(|| OF_ANOTHER.to_owned())
+    }
+
+    async fn read_identity(&self) -> Result<Option<String>, String> {
+        match self.objects.within(LOOK_MAX).read(IDENTITY, 0, IDENTITY_BYTES_MAX).await {
+            Ok((_, pieces)) => Ok(Some(String::from_utf8_lossy(&pieces.concat()).into_owned())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Checks that the bucket answers, and is the same.
+    pub(super) async fn look(&self) -> Result<(), String> {
+        self.look_for(self.identity.get().ok_or("it is being opened")?).await
+    }
+
+    async fn look_for(&self, identity: &Identity) -> Result<(), String> {
+        match self.read_identity().await? {
+            Some(text) if text == identity_text(identity.cluster, identity.service) => Ok(()),
+            Some(_) => Err(OF_ANOTHER.to_owned()),
+            None => Err(format!("its object {IDENTITY} is missing: it was emptied, or is another bucket")),
+        }
+    }
+
+    async fn keep_looking(&self) -> Infallible {
+        loop {
+            let is_down = self.state.lock().problem.is_some();
+            sleep(if is_down { LOOK_AGAIN } else { LOOK_EVERY }).await;
+            self.note(self.look().await.err());
+        }
+    }
+
+    fn note(&self, problem: Option<String>) {
+        let bucket = self.objects.address();
+        match (std::mem::replace(&mut self.state.lock().problem, problem.clone()), &problem) {
+            (before, Some(why)) if before != problem => tracing::error!(%bucket, why, "bucket is down"),
+            (Some(_), None) => tracing::info!(%bucket, "bucket is back"),
+            _ => {}
+        }
+    }
+
+    async fn keep_counting(&self) -> Infallible {
+        loop {
+            let (began, mut page, mut pages, mut counted) = (Instant::now(), String::new(), 0, (0, 0));
+            while let Ok(listed) = self.list(page).await {
+                pages += 1;
+                counted = listed
+                    .objects
+                    .iter()
+                    .fold(counted, |(blocks, bytes), object| (blocks + 1, bytes + object.size));
+                page = listed.next_page;
+                if page.is_empty() {
+                    let mut state = self.state.lock();
+                    (state.blocks, state.used_bytes) = counted;
+                    break;
+                }
+            }
+            sleep(COUNT_PAUSE_MIN.max(COUNT_PAUSE_PER_PAGE * pages).saturating_sub(began.elapsed())).await;
+        }
+    }
+}

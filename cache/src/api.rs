@@ -1,0 +1,198 @@
+//! The routes of the port, and who may use them.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Request, State as With};
+use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get, post};
+use axum::{Json, Router};
+use eggs_client::{Cache, ClientError, ListOptions, Peer, Refusal};
+use eggs_daemon::server::caller_of;
+use eggs_proto::access::Needs;
+use eggs_wire::bulk;
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::files;
+use crate::server::State;
+
+/// Files in one answer of `/api/cache`.
+const PAGE: u32 = 256;
+/// No browser shows, runs or embeds an answer.
+const HEADERS: [(&str, &str); 4] = [
+    ("x-content-type-options", "nosniff"),
+    ("content-security-policy", "default-src 'none'; sandbox"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+/// A status, and the text of `{"error": …}`.
+#[derive(Debug)]
+pub(crate) struct Failure(pub StatusCode, pub String);
+
+pub(crate) type Answer = Result<Response, Failure>;
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        (self.0, Json(json!({ "error": self.1 }))).into_response()
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        let status = match (&error, error.refusal()) {
+            (_, Some(Refusal::NotFound | Refusal::NotDirectory)) => StatusCode::NOT_FOUND,
+            (_, Some(Refusal::PermissionDenied)) => StatusCode::FORBIDDEN,
+            (_, Some(Refusal::NoSpace)) => StatusCode::INSUFFICIENT_STORAGE,
+            (_, Some(Refusal::Exists | Refusal::IsDirectory | Refusal::IsRoot | Refusal::Changed)) => {
+                StatusCode::CONFLICT
+            }
+            (ClientError::Unreachable { .. }, _) | (_, Some(Refusal::Busy)) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            (ClientError::Invalid(_), _) | (_, Some(_)) => StatusCode::BAD_REQUEST,
+            _ => StatusCode::BAD_GATEWAY,
+        };
+        Failure(status, error.to_string())
+    }
+}
+
+pub(crate) fn router(state: &Arc<State>) -> Router {
+    let api = Router::new()
+        .route(bulk::READ_PIECE, post(read_piece))
+        .route("/api/files/{*path}", any(files::answer))
+        .route("/api/peers", get(peers))
+        .route("/api/peers/{id}/heartbeat", post(heartbeat))
+        .route("/api/cache", get(cached_files))
+        .route("/api/cache/stats", get(stats))
+        .route("/api/health", get(health))
+        .route("/healthz", get(health))
+        .route_layer(from_fn(guard));
+    let client = state.config.client.clone();
+    api.with_state(Arc::clone(state))
+        .merge(eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus()))
+}
+
+/// A browser of the local user would pass for that user. It names the page that makes a request, or at least its kind; programs do neither.
+async fn guard(request: Request, next: Next) -> Response {
+    let is_of_page = request.headers().contains_key(header::ORIGIN)
+        || request.headers().contains_key(header::REFERER)
+        || request.headers().get("sec-fetch-site").is_some_and(|site| site != "none");
+    let mut response = if is_of_page {
+        Failure(StatusCode::FORBIDDEN, "web pages cannot use this API".to_owned()).into_response()
+    } else if request.uri().path() != "/healthz" && !caller_of(request.extensions()).may(Needs::ADMIN, false)
+    {
+        Failure(StatusCode::UNAUTHORIZED, "a token is needed: `eggsctl cache token`".to_owned())
+            .into_response()
+    } else {
+        next.run(request).await
+    };
+    response.headers_mut().extend(
+        HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))),
+    );
+    response
+}
+
+async fn read_piece(With(state): With<Arc<State>>, request: Request) -> Response {
+    metrics::counter!("eggs_cache_peer_requests_total").increment(1);
+    match bulk::only(bulk::parts(tonic::body::Body::new(request.into_body()))).await {
+        Ok(request) => bulk::respond(ReceiverStream::new(state.home.answer(request))).into_response(),
+        Err(status) => status.into_http(),
+    }
+}
+
+/// The bytes of a parameter of the query.
+pub(crate) fn parameter(uri: &Uri, name: &str) -> Option<Vec<u8>> {
+    let value = uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+    Some(percent_decode_str(&value.replace('+', " ")).collect())
+}
+
+pub(crate) fn json_peer(peer: &Peer) -> Value {
+    json!({ "id": peer.address, "host": peer.host, "capacity_bytes": peer.capacity_bytes, "used_bytes": peer.used_bytes })
+}
+
+async fn peers(With(state): With<Arc<State>>) -> Answer {
+    let peers = Value::from_iter(state.config.client.peers().await?.iter().map(json_peer));
+    Ok(Json(json!({ "peers": peers })).into_response())
+}
+
+/// Sends this cache's heartbeat now, and answers with the peer if the registry has heard of it lately.
+async fn heartbeat(With(state): With<Arc<State>>, Path(id): Path<String>) -> Answer {
+    state.heartbeat().await?;
+    let peer = state
+        .config
+        .client
+        .peers()
+        .await?
+        .iter()
+        .find(|peer| peer.address == id || peer.host == id)
+        .map(json_peer);
+    Ok(Json(peer.ok_or_else(|| Failure(StatusCode::NOT_FOUND, "there is no such peer".to_owned()))?)
+        .into_response())
+}
+
+/// A cache knows no names, so this looks for the files of one directory in it.
+async fn cached_files(With(state): With<Arc<State>>, uri: Uri) -> Answer {
+    let (client, after) = (&state.config.client, parameter(&uri, "after").unwrap_or_default().into());
+    let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
+    let mut listing = client.list(parameter(&uri, "path").unwrap_or_else(|| b"/".to_vec()), options).await?;
+    let (page, mut files) = (listing.next_page().await?.unwrap_or_default(), Vec::new());
+    for entry in page.iter().filter(|entry| entry.target.is_file()) {
+        let Ok(file) = client.open_inode(entry.target).await else { continue };
+        let cached = file.cached(0..file.size()).await?.cached;
+        files.extend(
+            (cached > 0)
+                .then(|| json!({ "name": entry.name_lossy(), "size": file.size(), "cached_bytes": cached })),
+        );
+    }
+    let encoded =
+        |name| percent_encoding::percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string();
+    let after = page.last().filter(|_| !listing.has_ended()).map(|last| encoded(&last.name));
+    Ok(Json(json!({ "files": files, "after": after })).into_response())
+}
+
+async fn stats(With(state): With<Arc<State>>) -> Answer {
+    let usage = |cache: &Cache| {
+        let cache = cache.clone();
+        async {
+            tokio::task::spawn_blocking(move || cache.usage().ok())
+                .await
+                .ok()
+                .flatten()
+                .map_or((0, 0), |usage| (usage.used, usage.capacity))
+        }
+    };
+    let (own, for_peers, all) =
+        (usage(&state.config.own).await, usage(&state.config.for_peers).await, state.config.client.metrics());
+    let counted = &all.cache;
+    Ok(Json(json!({
+        "local": {
+            "used_bytes": own.0,
+            "capacity_bytes": own.1,
+            "hits": counted.hits,
+            "misses": counted.misses,
+            "hit_bytes": counted.hit_bytes,
+            "written_bytes": counted.written_bytes,
+            "evicted_bytes": counted.evicted_bytes,
+        },
+        "peers": {
+            "used_bytes": for_peers.0,
+            "capacity_bytes": for_peers.1,
+            "hits": counted.peer_hits,
+            "misses": counted.peer_misses,
+            "failures": counted.peer_failures,
+            "read_bytes": counted.peer_bytes,
+        },
+        "origin": { "read_bytes": all.block_bytes_read, "written_bytes": all.block_bytes_written },
+    }))
+    .into_response())
+}
+
+async fn health(With(state): With<Arc<State>>) -> Response {
+    let is_registered = *state.is_registered.lock();
+    let status = if is_registered { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(json!({ "state": if is_registered { "healthy" } else { "unavailable" }, "registry": is_registered }))).into_response()
+}

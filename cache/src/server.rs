@@ -1,0 +1,163 @@
+//! Registers the cache, and serves its port for as long as the secret of the peers stays the same.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use eggs_client::{Cache, Client, ClientError, Home, Refusal};
+use eggs_daemon::server::{self, Routes};
+use eggs_daemon::{BoxFuture, CancellationToken, Secret};
+use eggs_proto::limits::HEARTBEAT_INTERVAL;
+use eggs_proto::pass::{self, Pass};
+use eggs_proto::pb;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::{api, files};
+
+/// A cache whose disk does not answer for this long is reported as it was before.
+const USAGE_MAX: Duration = Duration::from_millis(500);
+
+/// What [`serve`] serves.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Requests act with its login.
+    pub client: Client,
+    /// The cache that the client uses, and the one for peers.
+    pub own: Cache,
+    pub for_peers: Cache,
+    pub host: String,
+    /// Where other hosts reach the port.
+    pub advertised: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub config: Config,
+    pub home: Home,
+    pub memory: Arc<Semaphore>,
+    pub own_entry: Mutex<pb::PeerCache>,
+    /// Whether the registry has answered the last heartbeat.
+    pub is_registered: Mutex<bool>,
+}
+
+/// What a program on another host needs for the REST API of all caches with one login.
+#[derive(Clone)]
+pub struct Access {
+    /// For the header `Authorization: Bearer TOKEN`.
+    pub token: String,
+    /// As PEM: the certificate that signs those of the ports.
+    pub certificate: String,
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Access").finish_non_exhaustive()
+    }
+}
+
+impl Access {
+    /// That of the client's login.
+    pub async fn of(client: &Client) -> Result<Access, ClientError> {
+        let secret = secret_of(&Home::register(client, None, false).await?)?.to_array();
+        let der = eggs_wire::authority_certificate(&secret)
+            .map_err(|error| ClientError::Invalid(error.to_string()))?;
+        let lines: String = der.chunks(48).map(|line| data_encoding::BASE64.encode(line) + "\n").collect();
+        let certificate = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----");
+        Ok(Access { token: Pass::of_daemon().sign(&pass::key(&secret)), certificate })
+    }
+}
+
+fn secret_of(caches: &pb::Caches) -> Result<Secret, ClientError> {
+    let bytes = caches.secret[..]
+        .try_into()
+        .map_err(|_| ClientError::Protocol("the secret of the peers is not valid".to_owned()))?;
+    Ok(Secret::from_bytes(bytes))
+}
+
+/// Serves until `stop`. `ready` is called once peers can find it.
+///
+/// # Errors
+/// If the registry does not answer at first, or the login is revoked later.
+pub fn serve<'a>(
+    config: Config,
+    listener: TcpListener,
+    stop: &'a CancellationToken,
+    ready: &'a (dyn Fn() + Sync),
+) -> BoxFuture<'a, Result<(), ClientError>> {
+    Box::pin(async move {
+        let local = |error| ClientError::Local { what: "the port".to_owned(), error: Arc::new(error) };
+        let own_entry = pb::PeerCache {
+            host: config.host.clone(),
+            address: config.advertised.clone(),
+            ..Default::default()
+        };
+        let (home, memory) =
+            (Home::new(&config.client, &config.for_peers), Arc::new(Semaphore::new(files::MEMORY_BYTES_MAX)));
+        let state = Arc::new(State {
+            config,
+            home,
+            memory,
+            own_entry: own_entry.into(),
+            is_registered: false.into(),
+        });
+        let (router, listener) = (api::router(&state), listener.into_std().map_err(local)?);
+        let cluster = Arc::new(OnceLock::from(state.config.client.cluster_id()));
+        let mut secret = state.heartbeat().await?;
+        ready();
+        loop {
+            secret.gate().learn_closed();
+            let (routes, until) = (
+                Routes::from(router.clone()).encrypted(&secret, &cluster, &state.config.advertised),
+                stop.child_token(),
+            );
+            let port = listener.try_clone().and_then(TcpListener::from_std).map_err(local)?;
+            let serving = tokio::spawn(server::serve(port, routes, until.clone()));
+            let changed = stop.run_until_cancelled(state.until_another(&secret)).await;
+            if changed.is_none() {
+                let entry = state.own_entry.lock().clone();
+                let _ = Home::register(&state.config.client, Some(entry), true).await;
+            }
+            until.cancel();
+            let _ = serving.await;
+            let Some(changed) = changed else { return Ok(()) };
+            secret = changed?;
+        }
+    })
+}
+
+impl State {
+    /// Returns the secret of the peers.
+    pub async fn heartbeat(&self) -> Result<Secret, ClientError> {
+        if let Ok(Some(usage)) = timeout(USAGE_MAX, self.home.usage()).await {
+            let mut entry = self.own_entry.lock();
+            (entry.capacity_bytes, entry.used_bytes) = (usage.capacity, usage.used);
+            metrics::gauge!("eggs_cache_peer_capacity_bytes").set(usage.capacity as f64);
+            metrics::gauge!("eggs_cache_peer_used_bytes").set(usage.used as f64);
+        }
+        let entry = self.own_entry.lock().clone();
+        let listed = Home::register(&self.config.client, Some(entry), false).await;
+        if std::mem::replace(&mut *self.is_registered.lock(), listed.is_ok())
+            && let Err(error) = &listed
+        {
+            tracing::warn!(%error, "the registry does not answer");
+        }
+        metrics::gauge!("eggs_cache_registered").set(f64::from(u8::from(listed.is_ok())));
+        let listed = listed?;
+        metrics::gauge!("eggs_cache_peers").set(listed.caches.len() as f64);
+        secret_of(&listed)
+    }
+
+    /// Sends heartbeats until the peers have another secret, as they do when the cluster is closed.
+    async fn until_another(&self, secret: &Secret) -> Result<Secret, ClientError> {
+        loop {
+            sleep(HEARTBEAT_INTERVAL).await;
+            match self.heartbeat().await {
+                Ok(now) if now != *secret => return Ok(now),
+                Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => return Err(error),
+                _ => {}
+            }
+        }
+    }
+}

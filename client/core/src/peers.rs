@@ -1,0 +1,198 @@
+//! Reads from the caches of other hosts: which one is the home of a piece, when it is late, and when the origin is faster (ADR 0051).
+//!
+//! The *origin* of a span is where the cluster stores it. Times count from any instant that the driver chooses.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use eggs_proto::{BlockId, pb};
+
+use crate::span::{Body, StoredSpan};
+
+/// A piece has as many whole cells as fit into this, and at least one.
+const PIECE_BYTES: u32 = 4 << 20;
+/// A home is late when it has taken this long, and [`LATE_TIMES`] as long as expected.
+const LATE_MIN: Duration = Duration::from_millis(500);
+const LATE_TIMES: u32 = 3;
+/// A home that was late or has failed is not asked for this long.
+const AVOIDED_FOR: Duration = Duration::from_secs(10);
+/// The origin is asked beside the peers only if they would take longer than this, since a cloud charges for it …
+const HYBRID_AFTER: Duration = Duration::from_millis(200);
+/// … and if they had this many pieces in a row. Otherwise they are waiting for the origin themselves.
+const HYBRID_HITS: u32 = 4;
+/// A rate is measured over about this much busy time. The first guess counts as [`GUESS_SECONDS`].
+const MEASURED_SECONDS: f64 = 4.0;
+const GUESS_SECONDS: f64 = 0.05;
+
+/// The piece of a span that has the byte at `offset`. `None`: the span has no blocks, or ends before.
+pub fn piece_at(span: &StoredSpan, offset: u32) -> Option<Range<u32>> {
+    let Body::Blocks { layout, .. } = &span.body else { return None };
+    let cell = layout.cell_size() as u32;
+    let size = (PIECE_BYTES / cell).max(1) * cell;
+    let start = offset - offset % size;
+    (offset < span.size).then(|| start..span.size.min(start + size))
+}
+
+/// Cuts a range where pieces end. Each part comes with the offset of its piece.
+pub fn parts(span: &StoredSpan, range: Range<u32>) -> Vec<(u32, Range<u32>)> {
+    let pieces = std::iter::successors(piece_at(span, range.start), |piece| piece_at(span, piece.end));
+    let touched = pieces.take_while(|piece| piece.start < range.end);
+    touched.map(|piece| (piece.start, piece.start.max(range.start)..piece.end.min(range.end))).collect()
+}
+
+/// The index of a piece's home, by rendezvous hashing. Caches get pieces by their sizes, and only the pieces of one that comes or goes move.
+pub fn home(caches: &[pb::PeerCache], block: BlockId, piece: u32) -> Option<usize> {
+    let score = |cache: &pb::PeerCache| {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&block.0.to_le_bytes()).update(&piece.to_le_bytes()).update(cache.address.as_bytes());
+        let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
+        let chance = (f64::from(u32::from_le_bytes([a, b, c, d])) + 0.5) / 2f64.powi(32);
+        // The room on a disk changes all the time, and pieces must not move with it.
+        f64::from(1 << (cache.capacity_bytes >> 20).max(1).ilog2().min(30)) / -chance.ln()
+    };
+    caches.iter().map(score).enumerate().max_by(|a, b| a.1.total_cmp(&b.1)).map(|(index, _)| index)
+}
+
+/// Where a piece comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Peers,
+    /// Of a storage class, since their speeds differ.
+    Origin(u8),
+}
+
+/// What one source has under way, and has delivered while it was busy.
+#[derive(Debug, Clone, Copy, Default)]
+struct Lane {
+    in_flight: u64,
+    at: Duration,
+    bytes: f64,
+    seconds: f64,
+}
+
+/// What a client knows of its peers and of the origins.
+#[derive(Debug, Clone, Default)]
+pub struct Sources {
+    lanes: BTreeMap<Source, Lane>,
+    hits: u32,
+    /// By address, until when.
+    avoided: BTreeMap<String, Duration>,
+}
+
+impl Sources {
+    fn lane(&mut self, source: Source, now: Duration) -> &mut Lane {
+        let lane = self.lanes.entry(source).or_default();
+        if lane.in_flight > 0 {
+            lane.seconds += now.saturating_sub(lane.at).as_secs_f64();
+        }
+        if lane.seconds > MEASURED_SECONDS {
+            (lane.bytes, lane.seconds) = (lane.bytes / 2.0, lane.seconds / 2.0);
+        }
+        lane.at = now;
+        lane
+    }
+
+    pub fn begin(&mut self, source: Source, bytes: u64, now: Duration) {
+        self.lane(source, now).in_flight += bytes;
+    }
+
+    pub fn end(&mut self, source: Source, bytes: u64, has_come: bool, now: Duration) {
+        let lane = self.lane(source, now);
+        lane.in_flight = lane.in_flight.saturating_sub(bytes);
+        lane.bytes += if has_come { bytes as f64 } else { 0.0 };
+    }
+
+    /// A home has answered. One that had to fetch the piece says nothing of the speed of peers.
+    pub fn answered(&mut self, was_hit: bool, now: Duration) {
+        self.hits = if was_hit { self.hits.saturating_add(1) } else { 0 };
+        if !was_hit {
+            let lane = self.lane(Source::Peers, now);
+            (lane.bytes, lane.seconds) = (0.0, 0.0);
+        }
+    }
+
+    pub fn avoid(&mut self, address: &str, now: Duration) {
+        self.avoided.retain(|_, until| *until > now);
+        self.avoided.insert(address.to_owned(), now + AVOIDED_FOR);
+    }
+
+    pub fn avoids(&self, address: &str, now: Duration) -> bool {
+        self.avoided.get(address).is_some_and(|until| *until > now)
+    }
+
+    /// How long a source would take for more bytes. `guess` is in bytes per second.
+    fn wait(&self, source: Source, bytes: u64, guess: u64) -> Duration {
+        let lane = self.lanes.get(&source).copied().unwrap_or_default();
+        let rate = (lane.bytes + guess.max(1) as f64 * GUESS_SECONDS) / (lane.seconds + GUESS_SECONDS);
+        Duration::try_from_secs_f64((lane.in_flight + bytes) as f64 / rate).unwrap_or(Duration::MAX)
+    }
+
+    /// Whether the origin should deliver these bytes, while the peers deliver others.
+    pub fn is_origin_sooner(&self, class: u8, bytes: u64, guess: u64) -> bool {
+        let at_peers = self.wait(Source::Peers, bytes, guess);
+        self.hits >= HYBRID_HITS
+            && at_peers > HYBRID_AFTER.max(self.wait(Source::Origin(class), bytes, guess))
+    }
+
+    /// When a home that is asked now is late, unless it says that it is fetching.
+    pub fn late_after(&self, bytes: u64, guess: u64) -> Duration {
+        self.wait(Source::Peers, bytes, guess).saturating_mul(LATE_TIMES).max(LATE_MIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PIECE: u64 = PIECE_BYTES as u64;
+    const GUESS: u64 = 200_000_000;
+
+    fn homes(caches: &[pb::PeerCache]) -> Vec<String> {
+        (0..4000)
+            .map(|n| caches[home(caches, BlockId(n / 16), n as u32 % 16).unwrap()].address.clone())
+            .collect()
+    }
+
+    #[test]
+    fn homes_follow_sizes_and_stay_when_another_cache_goes() {
+        let cache = |(n, gib): (usize, u64)| pb::PeerCache {
+            address: format!("h{n}:1"),
+            capacity_bytes: gib << 30,
+            ..Default::default()
+        };
+        let caches = Vec::from_iter([1, 1, 2].into_iter().enumerate().map(cache));
+        let before = homes(&caches);
+        let largest = before.iter().filter(|home| *home == "h2:1").count();
+        assert!((1850..2150).contains(&largest), "{largest} of 4000");
+        assert!(
+            before
+                .iter()
+                .zip(homes(&caches[1..]))
+                .all(|(before, after)| before == "h0:1" || *before == after)
+        );
+    }
+
+    /// Sources after peers have delivered ten pieces, one after the other, and have eight under way.
+    fn after(each: Duration, were_hits: bool) -> Sources {
+        let mut sources = Sources::default();
+        for n in 0..10 {
+            sources.begin(Source::Peers, PIECE, each * n);
+            sources.end(Source::Peers, PIECE, true, each * (n + 1));
+            sources.answered(were_hits, each * (n + 1));
+        }
+        sources.begin(Source::Peers, 8 * PIECE, each * 10);
+        sources
+    }
+
+    #[test]
+    fn the_origin_helps_only_slow_peers_that_have_the_pieces() {
+        let (fast, slow) = (Duration::from_millis(10), Duration::from_millis(100));
+        assert!(!after(fast, true).is_origin_sooner(2, PIECE, GUESS));
+        assert!(!after(slow, false).is_origin_sooner(2, PIECE, GUESS));
+        let mut sources = after(slow, true);
+        assert!(sources.is_origin_sooner(2, PIECE, GUESS));
+        sources.begin(Source::Origin(2), 100 * PIECE, slow * 10);
+        assert!(!sources.is_origin_sooner(2, PIECE, GUESS) && sources.is_origin_sooner(255, PIECE, GUESS));
+    }
+}

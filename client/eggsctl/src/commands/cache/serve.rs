@@ -1,0 +1,105 @@
+//! `cache serve` and `cache token`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use clap::Args;
+use eggs_client::{Cache, CacheSettings};
+use eggs_daemon::args::{CommonArgs, HostArgs, advertised_address, listen_address};
+use eggs_trees::{About, sizes};
+
+use crate::cache::{CacheArgs, CacheDir, PeerArgs, period};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// Serve this host's cache to peers, and files over HTTP
+///
+/// Run one on each host that reads the same slow files. Hosts with the same login then fetch every piece from the disks or the bucket once,
+/// and get it from each other. Mounts and commands find these servers by themselves. It runs until Ctrl-C or SIGTERM.
+///
+/// The same port has a REST API for files (/api/files/PATH), which acts with this login, and /metrics. The API answers the local user who
+/// runs the server, and over TLS programs that show the token of `eggsctl cache token`.
+#[derive(Debug, Args)]
+pub struct Serve {
+    /// Address and port to listen on; port 0 picks a free one
+    #[arg(long, env = "EGGS_CACHE_LISTEN", value_name = "ADDR:PORT", default_value = "127.0.0.1:5006", value_parser = listen_address)]
+    listen: SocketAddr,
+    /// Address and port at which other hosts reach this server [default: the address it listens on]
+    #[arg(long, env = "EGGS_CACHE_ADVERTISE", value_name = "HOST:PORT", value_parser = advertised_address)]
+    advertise: Option<String>,
+    #[command(flatten)]
+    host: HostArgs,
+    #[command(flatten)]
+    directory: CacheDir,
+    #[command(flatten)]
+    cache: CacheArgs,
+    /// How much it keeps for peers, beside the cache of this host; 0 is no limit
+    #[arg(long, env = "EGGS_PEER_SIZE", value_name = "SIZE", default_value = "5G", value_parser = sizes::typed)]
+    peer_size: u64,
+    /// How often both are pruned of what has outlived its TTL, or `never`
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = period)]
+    prune_every: Duration,
+    #[command(flatten)]
+    peers: PeerArgs,
+}
+
+/// Print the token with which programs on other hosts use the REST API of `cache serve`
+///
+/// It is good for all servers with this login, until the login is revoked. Keep it as secret as the login.
+#[derive(Debug, Args)]
+pub struct Token {
+    /// Print the certificate by which they recognise these servers instead, as for `curl --cacert`
+    #[arg(long)]
+    certificate: bool,
+}
+
+impl Serve {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let stop = eggs_daemon::signal::shutdown().about("signals")?;
+        crate::logs::start(context.global.verbose.max(1));
+        eggs_daemon::logging::abort_on_panic();
+        eggs_daemon::descriptors::raise_limit();
+        let listener =
+            eggs_daemon::server::bind(self.listen).await.map_err(|error| Failure::refused("", error))?;
+        let bound = listener.local_addr().about("--listen")?;
+        let common = CommonArgs {
+            config: None,
+            log: String::new(),
+            log_format: Default::default(),
+            listen: bound,
+            advertise: self.advertise,
+        };
+        let advertised = common.advertised(bound, &context.global.shuckle()).await.map_err(Failure::Usage)?;
+        let directory = self.directory.path();
+        let own = Cache::open(&directory, self.cache.settings()).about(directory.display())?;
+        let mut settings = CacheSettings::default();
+        (settings.size, settings.flash, settings.ttl) =
+            (Some(self.peer_size), Some(true), own.usage().ok().map(|usage| usage.ttl));
+        let for_peers = Cache::open(directory.join("peers"), settings).about(directory.display())?;
+        for cache in [&own, &for_peers].into_iter().filter(|_| !self.prune_every.is_zero()) {
+            cache.prune_every(self.prune_every).about(directory.display())?;
+        }
+        context.use_cache(own.clone());
+        context.use_peers(&self.peers);
+        let (client, host) = (context.client().await?.clone(), self.host.name().map_err(Failure::Usage)?);
+        let out = &*context.out;
+        let ready = || {
+            let _ = out.line(format_args!("serving the cache at {bound}")).and_then(|()| out.flush());
+            eggs_daemon::systemd::ready();
+        };
+        Ok(eggs_cache::serve(
+            eggs_cache::Config { client, own, for_peers, host, advertised },
+            listener,
+            &stop,
+            &ready,
+        )
+        .await?)
+    }
+}
+
+impl Token {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let access = eggs_cache::Access::of(context.client().await?).await?;
+        context.out.line(if self.certificate { access.certificate } else { access.token })
+    }
+}

@@ -1,0 +1,104 @@
+//! `export`: directories that the janitor mirrors to buckets.
+
+use clap::{Args, Subcommand};
+use eggs_cloud::Address;
+use eggs_trees::{About, ClusterPath, times};
+use jiff::tz::TimeZone;
+use serde_json::{Value, json};
+
+use crate::cli::{JsonFlag, SecretArgs};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::{json_time, table};
+
+/// Keep directories in buckets, with every file under its own path
+///
+/// Every minute the janitor sends what has changed, and deletes what was deleted. Any tool for buckets reads the result. The janitor needs
+/// the bucket's credentials in its environment. Links, special files and empty directories are left out.
+#[derive(Debug, Args)]
+pub struct Export {
+    #[command(subcommand)]
+    command: ExportCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ExportCommand {
+    /// Begin to export a directory. Objects with the paths of its files are replaced
+    Add {
+        /// The directory
+        #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+        path: ClusterPath,
+        /// s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
+        #[arg(value_name = "BUCKET")]
+        bucket: Address,
+        #[command(flatten)]
+        json: JsonFlag,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
+    /// List the exports, each with the time up to which its bucket is complete
+    Ls(JsonFlag),
+    /// End an export. Its objects stay
+    Rm {
+        /// The bucket, as `export ls` shows it
+        #[arg(value_name = "BUCKET")]
+        bucket: Address,
+        #[command(flatten)]
+        json: JsonFlag,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
+}
+
+impl Export {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let out = &context.out;
+        let (export, json, what) = match self.command {
+            ExportCommand::Ls(json) => {
+                let exports = context.client().await?.exports().await?;
+                return match json.json {
+                    true => out.json(&Value::from_iter(exports.iter().map(document))),
+                    false if exports.is_empty() => out.line("there are no exports"),
+                    false => out.line(table(
+                        ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"],
+                        &[],
+                        exports.into_iter().map(row),
+                    )),
+                };
+            }
+            ExportCommand::Add { path, bucket, json, secret } => {
+                let added = context.admin(&secret).await?.add_export(&path, &bucket.to_string()).await;
+                (added.about(&path)?, json, "is exported to")
+            }
+            ExportCommand::Rm { bucket, json, secret } => {
+                let client = context.admin(&secret).await?;
+                let found =
+                    client.exports().await?.into_iter().find(|export| export.bucket == bucket.to_string());
+                let id = found.ok_or_else(|| Failure::refused(&bucket, "there is no such export"))?.id;
+                (client.remove_export(id).await?, json, "is no longer exported to")
+            }
+        };
+        if json.json {
+            out.json(&document(&export))
+        } else {
+            out.line(format_args!("{} {what} {}", export.path, export.bucket))
+        }
+    }
+}
+
+fn row(export: eggs_client::Export) -> [String; 4] {
+    let complete = export
+        .complete_at
+        .map_or_else(|| "not yet".to_owned(), |at| times::local(at, &TimeZone::system()).to_string());
+    [export.path, export.bucket, complete, export.problem.unwrap_or_default()]
+}
+
+fn document(export: &eggs_client::Export) -> Value {
+    json!({
+        "path": export.path,
+        "bucket": export.bucket,
+        "complete_at_ns": export.complete_at.map(|at| at.0),
+        "complete_at": export.complete_at.and_then(json_time),
+        "problem": export.problem,
+    })
+}

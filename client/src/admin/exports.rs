@@ -1,0 +1,67 @@
+//! Directories that the janitor mirrors to buckets.
+
+use eggs_proto::pb::change_export::Change;
+use eggs_proto::{InodeId, Time, pb};
+
+use crate::Client;
+use crate::error::{ClientError, Result};
+
+/// A directory whose files the janitor keeps in a bucket, under their own paths.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Export {
+    pub id: u64,
+    pub directory: InodeId,
+    /// Its path when the export was added.
+    pub path: String,
+    /// As in `s3://bucket/prefix`.
+    pub bucket: String,
+    /// The bucket has the directory as it was at this time, and perhaps some later changes. `None`: the first copy has not ended.
+    pub complete_at: Option<Time>,
+    /// Why the janitor's last attempt has failed.
+    pub problem: Option<String>,
+}
+
+impl From<pb::Export> for Export {
+    fn from(pb::Export { id, directory, path, bucket, complete_at, problem }: pb::Export) -> Export {
+        let (complete_at, problem) =
+            ((complete_at != 0).then_some(Time(complete_at)), (!problem.is_empty()).then_some(problem));
+        Export { id, directory: InodeId(directory), path, bucket, complete_at, problem }
+    }
+}
+
+/// # Administration: exports
+impl Client {
+    /// The oldest first.
+    pub async fn exports(&self) -> Result<Vec<Export>> {
+        Ok(self.list_exports().await?.into_iter().map(Export::from).collect())
+    }
+
+    /// Has the janitor mirror a directory to a bucket, with the janitor's credentials. Only admins may do this.
+    pub async fn add_export(&self, path: impl AsRef<[u8]>, bucket: &str) -> Result<Export> {
+        let directory = self.directory(path).await?;
+        let (path, bucket) =
+            (directory.text.replace(char::is_control, "?"), bucket.trim_end_matches('/').to_owned());
+        self.change_export(Change::Add(pb::Export {
+            directory: directory.inode.0,
+            path,
+            bucket,
+            ..Default::default()
+        }))
+        .await
+    }
+
+    /// Ends an export. Its objects stay in the bucket. Only admins may do this.
+    pub async fn remove_export(&self, id: u64) -> Result<Export> {
+        self.change_export(Change::Remove(id)).await
+    }
+
+    pub(crate) async fn list_exports(&self) -> Result<Vec<pb::Export>> {
+        Ok(self.shared.ask_registry(pb::ListExports {}).await?.exports)
+    }
+
+    pub(crate) async fn change_export(&self, change: Change) -> Result<Export> {
+        let mut reply = self.shared.ask_registry(pb::ChangeExport { change: Some(change) }).await?;
+        reply.exports.pop().map(Export::from).ok_or_else(|| ClientError::other_reply("export"))
+    }
+}

@@ -1,0 +1,230 @@
+//! Reads through the caches of other hosts. Whatever goes wrong there, the read goes on with the origin (CA-2).
+
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::Bytes;
+use eggs_client_core::cache::Cells;
+use eggs_client_core::peers::{self, Source};
+use eggs_client_core::span::StoredSpan;
+use eggs_proto::limits::CLASS_FLASH;
+use eggs_proto::pb::fetch_block_reply::Part;
+use eggs_proto::{BlockError, InodeId, ServiceError, pb};
+use eggs_wire::{Channel, bulk};
+use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::{StreamExt as _, stream};
+use tokio::time::{sleep, timeout};
+
+use crate::contents::reader::join;
+use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::error::Result;
+use crate::link::caches::{Group, PeerSettings};
+use crate::link::connection::Shared;
+use crate::{Client, FileReader};
+
+/// Pieces of a file that are looked for or warmed at a time.
+const LOOKS_IN_FLIGHT: usize = 8;
+
+/// A cache that a host serves to its peers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Peer {
+    pub host: String,
+    pub address: String,
+    /// What it may keep for peers, and what it has.
+    pub capacity_bytes: u64,
+    pub used_bytes: u64,
+}
+
+/// The part of a file whose home is one peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AtPeer {
+    pub peer: Peer,
+    pub bytes: u64,
+    /// Those of them that it has.
+    pub cached: u64,
+}
+
+impl From<pb::PeerCache> for Peer {
+    fn from(pb::PeerCache { host, address, capacity_bytes, used_bytes }: pb::PeerCache) -> Peer {
+        Peer { host, address, capacity_bytes, used_bytes }
+    }
+}
+
+/// # The caches of other hosts
+impl Client {
+    /// From now on, this client and its clones read contents that are not on flash through the caches that hosts with the same login serve,
+    /// if there are any. Later calls have no effect.
+    pub fn use_peers(&self, settings: PeerSettings) {
+        let _ = self.shared.caches.settings.set(settings);
+    }
+
+    /// Those caches, by address.
+    pub async fn peers(&self) -> Result<Vec<Peer>> {
+        let listed = self.shared.list_caches(pb::ListCaches::default(), self.options().timeout).await?;
+        Ok(listed.caches.into_iter().map(Peer::from).collect())
+    }
+}
+
+/// Bytes that a source has under way.
+struct InFlight<'a> {
+    shared: &'a Shared,
+    source: Source,
+    bytes: u64,
+    has_come: bool,
+}
+
+impl InFlight<'_> {
+    fn begin(shared: &Shared, source: Source, bytes: u64) -> InFlight<'_> {
+        shared.caches.sources.lock().begin(source, bytes, shared.elapsed());
+        InFlight { shared, source, bytes, has_come: false }
+    }
+
+    fn end(mut self, has_come: bool) {
+        self.has_come = has_come;
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.shared.caches.sources.lock().end(self.source, self.bytes, self.has_come, self.shared.elapsed());
+    }
+}
+
+impl SpanReader {
+    /// As [`SpanReader::read`], through the peers if there are any.
+    pub async fn read_through_peers(
+        &self,
+        span: &Arc<StoredSpan>,
+        range: Range<u32>,
+    ) -> Result<Option<Vec<Bytes>>> {
+        let shared = &self.client.shared;
+        let settings =
+            shared.caches.settings.get().filter(|_| self.uses_cache && span.storage_class != CLASS_FLASH);
+        if let Some(settings) = settings.filter(|_| peers::piece_at(span, range.start).is_some())
+            && let group = shared.peer_group().await
+            && !group.channels.is_empty()
+        {
+            let parts = peers::parts(span, range).into_iter();
+            let parts = try_join_all(parts.map(|part| self.read_piece(settings, &group, span, part))).await?;
+            return Ok(parts.into_iter().collect::<Option<Vec<_>>>().map(|parts| parts.concat()));
+        }
+        self.read(span, Wanted::Bytes(range)).await
+    }
+
+    async fn read_piece(
+        &self,
+        settings: &PeerSettings,
+        group: &Group,
+        span: &Arc<StoredSpan>,
+        (piece, range): (u32, Range<u32>),
+    ) -> Result<Option<Vec<Bytes>>> {
+        let (shared, class, bytes) = (&*self.client.shared, span.storage_class, range.len() as u64);
+        let origin = || async {
+            let flight = InFlight::begin(shared, Source::Origin(class), bytes);
+            let read = self.read(span, Wanted::Bytes(range.clone())).await;
+            flight.end(read.is_ok());
+            read
+        };
+        let chosen = Cells::of(span, range.clone()).and_then(|cells| {
+            let (home, sources) =
+                (peers::home(&group.listed.caches, cells.block, piece)?, shared.caches.sources.lock());
+            let is_left_out = sources.avoids(&group.listed.caches[home].address, shared.elapsed())
+                || settings.hybrid && sources.is_origin_sooner(class, bytes, settings.rate);
+            (!is_left_out)
+                .then(|| (cells, home, sources.late_after(bytes, settings.rate).min(settings.timeout)))
+        });
+        let Some((cells, home, late_after)) = chosen else { return origin().await };
+        let avoid = || {
+            shared.counters.peer_failures.add(1);
+            shared.caches.sources.lock().avoid(&group.listed.caches[home].address, shared.elapsed());
+        };
+        let (flight, is_fetching) = (InFlight::begin(shared, Source::Peers, bytes), AtomicBool::new(false));
+        let request = request(self.file, span, &cells.range, pb::PieceAction::Read);
+        let mut hedged = pin!(async {
+            sleep(late_after).await;
+            if is_fetching.load(Relaxed) {
+                sleep(settings.timeout - late_after).await;
+            }
+            avoid();
+            origin().await
+        });
+        let answer = tokio::select! {
+            biased;
+            answer = ask(group.channels[home].clone(), request, &is_fetching) => answer,
+            read = &mut hedged => return read,
+        };
+        let Some(read) = answer.filter(|read| cells.are(read)) else {
+            flight.end(false);
+            avoid();
+            return origin().await;
+        };
+        flight.end(true);
+        let was_hit = !is_fetching.load(Relaxed);
+        shared.caches.sources.lock().answered(was_hit, shared.elapsed());
+        if was_hit { &shared.counters.peer_hits } else { &shared.counters.peer_misses }.add(1);
+        shared.counters.peer_bytes.add(bytes);
+        Ok(Some(vec![read.slice(cells.within(&range))]))
+    }
+}
+
+fn request(file: InodeId, span: &StoredSpan, range: &Range<u32>, action: pb::PieceAction) -> pb::ReadPiece {
+    let (offset, length) = (range.start, range.end - range.start);
+    pb::ReadPiece { file: file.0, span: Some(span.to_wire()), offset, length, action: action.into() }
+}
+
+/// The unchecked answer of a home. `None`: it has failed.
+async fn ask(channel: Channel, request: pb::ReadPiece, is_fetching: &AtomicBool) -> Option<Bytes> {
+    let (mut left, mut pieces) = (request.length as usize, Vec::new());
+    let mut parts = bulk::call::<_, pb::FetchBlockReply>(channel, bulk::READ_PIECE, stream::iter([request]))
+        .await
+        .ok()?;
+    loop {
+        match parts.next().await?.ok()?.part? {
+            Part::Error(error) if error.code == BlockError::Busy.code() => is_fetching.store(true, Relaxed),
+            Part::Error(_) => return None,
+            Part::Data(data) => {
+                left = left.checked_sub(data.len())?;
+                pieces.push(data);
+            }
+            Part::Crc(_) => return Some(join(pieces)),
+        }
+    }
+}
+
+/// # The caches of other hosts
+impl FileReader {
+    /// Asks every peer how much it has of the pieces whose home it is. With `warm`, the peers fetch what they lack.
+    pub fn at_peers(&self, warm: bool) -> BoxFuture<'_, Result<Vec<AtPeer>>> {
+        Box::pin(async move {
+            let shared = &self.resolver().reading.client.shared;
+            let group = shared.renewed(&Group::default()).await.unwrap_or_default();
+            let patience = shared.caches.settings.get().copied().unwrap_or_default().timeout;
+            let action = if warm { pb::PieceAction::Warm } else { pb::PieceAction::Look };
+            let at_peer = |cache: &pb::PeerCache| AtPeer { peer: cache.clone().into(), bytes: 0, cached: 0 };
+            let mut found = Vec::from_iter(group.listed.caches.iter().map(at_peer));
+            for (file, span) in self.resolver().spans(0..self.size()).await? {
+                let looks = peers::parts(&span, 0..span.size).into_iter().filter_map(|(piece, range)| {
+                    let cells =
+                        Cells::of(&span, range.clone()).filter(|_| span.storage_class != CLASS_FLASH)?;
+                    let home = peers::home(&group.listed.caches, cells.block, piece)?;
+                    let (channel, request) =
+                        (group.channels[home].clone(), request(file, &span, &range, action));
+                    Some(async move {
+                        let answer = timeout(patience, ask(channel, request, &AtomicBool::default())).await;
+                        (home, range.len() as u64, matches!(answer, Ok(Some(_))))
+                    })
+                });
+                let mut looks = stream::iter(Vec::from_iter(looks)).buffer_unordered(LOOKS_IN_FLIGHT);
+                while let Some((home, bytes, is_there)) = looks.next().await {
+                    found[home].bytes += bytes;
+                    found[home].cached += if is_there { bytes } else { 0 };
+                }
+            }
+            Ok(found)
+        })
+    }
+}

@@ -1,0 +1,167 @@
+//! The other end of `from_peers`: answers for the pieces whose home this host is. It fetches each once for all who wait, and asks no peer.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::cache::Cells;
+use eggs_client_core::peers::piece_at;
+use eggs_client_core::span::StoredSpan;
+use eggs_proto::limits::{DATA_MESSAGE_BYTES, HEARTBEAT_INTERVAL};
+use eggs_proto::pb::fetch_block_reply::Part;
+use eggs_proto::{BlockError, BlockId, InodeId, ServiceError, pb};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::time::timeout;
+
+use crate::Client;
+use crate::cache::{Cache, CacheUsage, Looked, Shelf};
+use crate::contents::reader::join;
+use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::error::Result;
+
+/// Pieces that are being fetched or stored, and requests that are being answered. Each has 4 MiB as a rule.
+const FETCHES_MAX: usize = 32;
+const ANSWERS_MAX: usize = 128;
+/// How long a piece stays in memory for a disk that does not take it, or for a reader that does not.
+const HOLD_MAX: Duration = Duration::from_secs(10);
+/// A look that is late is given up after this time.
+const LOOK_MAX: Duration = Duration::from_millis(200);
+
+/// The bytes of a piece once they have come. The sender is dropped if they do not.
+type Fetching = watch::Receiver<Option<Bytes>>;
+
+/// What `eggsctl cache serve` does for peers, without the port.
+#[derive(Debug, Clone)]
+pub struct Home(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    client: Client,
+    shelf: Shelf,
+    fetching: Mutex<HashMap<(BlockId, u32), Fetching>>,
+    fetches: Semaphore,
+    answers: Semaphore,
+}
+
+impl Home {
+    /// `cache` keeps what is fetched for peers.
+    pub fn new(client: &Client, cache: &Cache) -> Home {
+        let (fetches, answers) = (Semaphore::new(FETCHES_MAX), Semaphore::new(ANSWERS_MAX));
+        let (client, shelf) = (client.clone(), client.shelf_in(cache));
+        Home(Arc::new(Inner { client, shelf, fetching: Mutex::default(), fetches, answers }))
+    }
+
+    /// Sends a heartbeat of a cache, if there is one. Returns the caches of this login, and their secret.
+    pub async fn register(
+        client: &Client,
+        register: Option<pb::PeerCache>,
+        has_ended: bool,
+    ) -> Result<pb::Caches> {
+        let op = pb::ListCaches { register, has_ended, ..Default::default() };
+        client.shared.list_caches(op, HEARTBEAT_INTERVAL).await
+    }
+
+    /// Of the cache for peers. `None`: its directory fails.
+    pub async fn usage(&self) -> Option<CacheUsage> {
+        self.0.shelf.usage().await.ok()
+    }
+
+    pub fn answer(&self, request: pb::ReadPiece) -> mpsc::Receiver<pb::FetchBlockReply> {
+        let ((sender, receiver), home) = (mpsc::channel(1), self.clone());
+        tokio::spawn(async move {
+            let send = async |part| {
+                matches!(
+                    timeout(HOLD_MAX, sender.send(pb::FetchBlockReply { part: Some(part) })).await,
+                    Ok(Ok(()))
+                )
+            };
+            let answering = async {
+                let _place = home.0.answers.acquire().await;
+                let action = request.action();
+                let is_fetching =
+                    || {
+                        drop(sender.try_send(pb::FetchBlockReply {
+                            part: Some(Part::Error(BlockError::Busy.bare())),
+                        }))
+                    };
+                let mut bytes = match home.find(request, is_fetching).await {
+                    Ok(bytes) if action == pb::PieceAction::Read => bytes,
+                    Ok(_) => Bytes::new(),
+                    Err(error) => return send(Part::Error(error.bare())).await,
+                };
+                while !bytes.is_empty() {
+                    if !send(Part::Data(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES)))).await {
+                        return false;
+                    }
+                }
+                send(Part::Crc(0)).await
+            };
+            tokio::select! {
+                _ = answering => {}
+                () = sender.closed() => {}
+            }
+        });
+        receiver
+    }
+
+    async fn find(&self, request: pb::ReadPiece, is_fetching: impl FnOnce()) -> Result<Bytes, BlockError> {
+        let (action, range) =
+            (request.action(), request.offset..request.offset.saturating_add(request.length));
+        let span =
+            request.span.and_then(|span| StoredSpan::from_wire(span).ok()).ok_or(BlockError::Malformed)?;
+        let piece = piece_at(&span, range.start).filter(|piece| range.end <= piece.end);
+        let (piece, cells) = piece.zip(Cells::of(&span, range)).ok_or(BlockError::OutOfRange)?;
+        let key = (cells.block, piece.start);
+        let mut fetching = self.0.fetching.lock().get(&key).cloned();
+        if fetching.is_none() {
+            if let Some(bytes) = self.look(&cells, span.storage_class).await {
+                return Ok(bytes);
+            }
+            if action != pb::PieceAction::Look {
+                fetching = Some(self.fetch(InodeId(request.file), span, key, piece.clone()));
+            }
+        }
+        let mut fetching = fetching.ok_or(BlockError::UnknownBlock)?;
+        is_fetching();
+        let bytes = fetching.wait_for(Option::is_some).await.ok().and_then(|bytes| bytes.clone());
+        let within = (cells.range.start - piece.start) as usize..(cells.range.end - piece.start) as usize;
+        bytes.filter(|bytes| within.end <= bytes.len()).map(|bytes| bytes.slice(within)).ok_or(BlockError::Io)
+    }
+
+    /// Asks the cache for peers, and then that of this host's own programs.
+    async fn look(&self, cells: &Cells, class: u8) -> Option<Bytes> {
+        for shelf in [&self.0.shelf].into_iter().chain(self.0.client.shared.shelf.get()) {
+            let is_late = Notify::new();
+            tokio::select! {
+                biased;
+                looked = shelf.look(cells.clone(), class, || is_late.notify_one()) => if let Looked::Hit(bytes) = looked {
+                    return Some(bytes);
+                },
+                // A busy disk is still cheaper than the origin.
+                () = async { is_late.notified().await; tokio::time::sleep(LOOK_MAX).await } => {}
+            }
+        }
+        None
+    }
+
+    fn fetch(&self, file: InodeId, span: StoredSpan, key: (BlockId, u32), piece: Range<u32>) -> Fetching {
+        let begin = || {
+            let ((sender, receiver), home) = (watch::channel(None), Arc::clone(&self.0));
+            tokio::spawn(async move {
+                let _place = home.fetches.acquire().await;
+                let reading = SpanReader::new(&home.client, file, &format!("inode {file}"));
+                if let Ok(Some(bytes)) = reading.read(&Arc::new(span), Wanted::Bytes(piece)).await {
+                    let bytes = join(bytes);
+                    sender.send_replace(Some(bytes.clone()));
+                    let _ = timeout(HOLD_MAX, home.shelf.store(key.0, key.1, bytes)).await;
+                }
+                home.fetching.lock().remove(&key);
+            });
+            receiver
+        };
+        self.0.fetching.lock().entry(key).or_insert_with(begin).clone()
+    }
+}

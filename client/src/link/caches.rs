@@ -1,0 +1,97 @@
+//! The caches that hosts with this client's login serve, and the connections to them.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use eggs_client_core::peers::Sources;
+use eggs_proto::pb::{self, registry_reply, registry_request};
+use eggs_wire::{Channel, Trust};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use crate::error::{ClientError, Result};
+use crate::link::connection::Shared;
+use crate::link::peer::connect;
+
+/// A list that is older is renewed in the background when it is used.
+const LIST_AGE_MAX: Duration = Duration::from_secs(3);
+/// The first read waits this long for the list.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a client reads from the caches of other hosts ([`Client::use_peers`](crate::Client::use_peers)).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerSettings {
+    /// How long a peer may take to fetch a piece before the client fetches it, too. The default is 30 s.
+    pub timeout: Duration,
+    /// The speed of the peers in bytes per second, until it is measured. The default is 200 MB/s.
+    pub rate: u64,
+    /// Whether a long read uses the disks or the bucket beside slow peers. It does by default.
+    pub hybrid: bool,
+}
+
+impl Default for PeerSettings {
+    fn default() -> PeerSettings {
+        PeerSettings { timeout: Duration::from_secs(30), rate: 200_000_000, hybrid: true }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Caches {
+    pub settings: OnceLock<PeerSettings>,
+    pub sources: Mutex<Sources>,
+    /// With the time when it was last asked for.
+    group: OnceCell<Mutex<(Instant, Arc<Group>)>>,
+}
+
+/// The caches of one login, each with its connection.
+#[derive(Debug, Default)]
+pub(crate) struct Group {
+    pub listed: pb::Caches,
+    pub channels: Vec<Channel>,
+}
+
+impl Shared {
+    pub async fn list_caches(self: &Arc<Self>, op: pb::ListCaches, timeout: Duration) -> Result<pb::Caches> {
+        match self.registry(registry_request::Op::ListCaches(op), timeout).await? {
+            registry_reply::Result::Caches(caches) => Ok(caches),
+            _ => Err(ClientError::other_reply("caches")),
+        }
+    }
+
+    /// It is empty if the registry does not answer, or is of an earlier version.
+    pub async fn peer_group(self: &Arc<Self>) -> Arc<Group> {
+        let first = || async {
+            Mutex::new((Instant::now(), self.renewed(&Group::default()).await.unwrap_or_default()))
+        };
+        let (asked, group) = &mut *self.caches.group.get_or_init(first).await.lock();
+        if asked.elapsed() > LIST_AGE_MAX {
+            *asked = Instant::now();
+            let (shared, old) = (Arc::clone(self), Arc::clone(group));
+            tokio::spawn(async move {
+                if let Some((new, known)) = shared.renewed(&old).await.zip(shared.caches.group.get()) {
+                    known.lock().1 = new;
+                }
+            });
+        }
+        Arc::clone(group)
+    }
+
+    /// Lists the caches again, and keeps the connections of `old` that are still right.
+    pub async fn renewed(self: &Arc<Self>, old: &Group) -> Option<Arc<Group>> {
+        let mut listed = self.list_caches(pb::ListCaches::default(), LIST_TIMEOUT).await.ok()?;
+        // Peers see a pass of the group, and none of the cluster (CA-4).
+        let trust = Trust::of_secret(listed.secret[..].try_into().ok()?);
+        trust.close();
+        let (is_same_group, mut channels) = (old.listed.secret == listed.secret, Vec::new());
+        listed.caches.retain(|cache| {
+            let known = old.listed.caches.binary_search_by(|known| known.address.cmp(&cache.address)).ok();
+            let channel = match known.filter(|_| is_same_group) {
+                Some(index) => Some(old.channels[index].clone()),
+                None => connect(&cache.address, Some(&trust), self.runtimes.get()).ok().map(|peer| peer.bulk),
+            };
+            channel.map(|channel| channels.push(channel)).is_some()
+        });
+        Some(Arc::new(Group { listed, channels }))
+    }
+}

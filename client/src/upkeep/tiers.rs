@@ -1,0 +1,230 @@
+//! Moves single spans between disks and buckets, and finds objects that belong to no file.
+//!
+//! Memory: one span while it is copied; the ids of one shard's objects while they are compared.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use eggs_client_core::layout::Storage;
+use eggs_client_core::span::StoredSpan;
+use eggs_proto::limits::PAGE_ENTRIES_MAX;
+use eggs_proto::pb::swap_span::Change;
+use eggs_proto::pb::{change_export, write_op};
+use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardError, ShardId, flags, pb};
+
+use crate::contents::blocks;
+use crate::contents::eden::{EdenFile, Prepared, Spare};
+use crate::contents::span_reader::{SpanReader, Wanted};
+use crate::error::{ClientError, Result, block_error_words, if_found};
+use crate::names::by_path;
+use crate::types::Span;
+use crate::upkeep::{BlockVerdict, Upkeep};
+use crate::{Client, Directory, FsckFinding};
+
+/// Bytes of a span that are read at once.
+const READ_BYTES: u32 = 8 << 20;
+/// Unknown objects that are reported. Further ones are left out.
+const SUSPECTS_MAX: usize = 100_000;
+
+/// # Administration: buckets
+impl Client {
+    /// Lists all buckets, and reports the first objects among their blocks that belong to no file. Needs the cluster secret.
+    pub async fn unknown_objects(&self) -> Result<Vec<FsckFinding>> {
+        let mut findings = Vec::new();
+        for bucket in
+            self.cluster_map().await?.block_services.iter().filter(|info| flags::is_bucket(info.flags))
+        {
+            let found = |object: pb::ListedObject| {
+                let place = format!("{}/blocks/{}", bucket.path, object.name.escape_debug());
+                let message = format!("this object of {} bytes belongs to no file", object.size);
+                findings.extend((findings.len() < SUSPECTS_MAX).then(|| FsckFinding {
+                    invariant: "TI-2".to_owned(),
+                    place,
+                    message,
+                }));
+            };
+            Upkeep::new(self).unknown_objects(BlockServiceId(bucket.id), found).await?;
+        }
+        Ok(findings)
+    }
+}
+
+impl Upkeep {
+    /// Gives a span on disks a copy in a bucket. `beside` is any directory.
+    pub async fn copy_to_bucket(&self, file: InodeId, span: &Span, beside: &Directory) -> Result<()> {
+        let bytes = self.read_span(file, span).await?;
+        let storage = Storage::object(span.size).map_err(ClientError::protocol)?;
+        let coding =
+            tokio::task::spawn_blocking(move || Prepared::blocks(bytes, storage, &mut Spare::default()));
+        let prepared = coding.await.map_err(ClientError::protocol)??;
+        // The eden file must be on the shard of the file.
+        let beside = Directory { inode: file, ..beside.clone() };
+        let mut eden =
+            EdenFile::new(&beside, format!("inode {file}, copied to a bucket").into(), Default::default());
+        eden.push(prepared, &mut Spare::default()).await?;
+        eden.add_as_copy(file, span.offset).await
+    }
+
+    /// Drops a span from the disks if its copy is there, and else drops the copy. Returns whether the span has left the disks.
+    pub async fn drop_from_disks(&self, file: InodeId, span: &Span) -> Result<bool> {
+        let Some((object, size)) = span.sized_blocks().last().filter(|_| span.copy_block().is_some()) else {
+            return Ok(false);
+        };
+        let expected = pb::ExpectedBlock {
+            block_service: object.block_service,
+            block: object.block,
+            size,
+            crc: object.crc,
+        };
+        match self.check_blocks(vec![expected]).await.pop() {
+            Some(BlockVerdict::Right) => {
+                self.swap_span(file, span, Change::DropDisks(object.block)).await.map(|()| true)
+            }
+            Some(BlockVerdict::Missing | BlockVerdict::Corrupt) => {
+                self.drop_copy(file, span).await.map(|()| false)
+            }
+            Some(BlockVerdict::Refused(why) | BlockVerdict::Unknown(why)) => Err(unreachable(why)),
+            None => Err(ClientError::other_reply("check")),
+        }
+    }
+
+    /// For a span that its disks have lost: reads all of its copy, and keeps only that. Returns false if it has none.
+    pub async fn fall_back_on_copy(&self, file: InodeId, span: &Span) -> Result<bool> {
+        let Some((copy, object)) = span.copy().zip(span.copy_block()) else { return Ok(false) };
+        self.read_span(file, &copy).await?;
+        self.swap_span(file, span, Change::DropDisks(object.block)).await.map(|()| true)
+    }
+
+    pub async fn drop_copy(&self, file: InodeId, span: &Span) -> Result<()> {
+        let Some(object) = span.copy_block() else { return Ok(()) };
+        self.swap_span(file, span, Change::DropCopy(object.block)).await
+    }
+
+    async fn swap_span(&self, file: InodeId, span: &Span, change: Change) -> Result<()> {
+        let op =
+            write_op::Op::SwapSpan(pb::SwapSpan { file: file.0, offset: span.offset, change: Some(change) });
+        by_path::done(self.client.shared.write_one(file, op).await?, &format_args!("inode {file}"))
+    }
+
+    async fn read_span(&self, file: InodeId, span: &Span) -> Result<BytesMut> {
+        let reading = SpanReader::new(&self.client, file, &format!("inode {file}"));
+        let span = Arc::new(
+            StoredSpan::from_wire(span.clone()).map_err(|error| reading.corrupt(error.to_string()))?,
+        );
+        // With room for the padding.
+        let mut bytes = BytesMut::with_capacity(span.size as usize + (span.size as usize / 32).max(8 << 10));
+        for from in (0..span.size).step_by(READ_BYTES as usize) {
+            let read = reading.read(&span, Wanted::Bytes(from..span.size.min(from + READ_BYTES))).await?;
+            let changed = || ClientError::of(ShardError::Changed, format!("inode {file}"));
+            read.ok_or_else(changed)?.iter().for_each(|piece| bytes.extend_from_slice(piece));
+        }
+        Ok(bytes)
+    }
+
+    pub async fn exports(&self) -> Result<Vec<pb::Export>> {
+        self.client.list_exports().await
+    }
+
+    /// Records `complete_at` and `problem` of an export.
+    pub async fn report_export(&self, export: pb::Export) -> Result<()> {
+        self.client.change_export(change_export::Change::Report(export)).await.map(drop)
+    }
+
+    /// Calls `found` with each object among the blocks of a bucket that no file has and that is not garbage.
+    async fn unknown_objects(
+        &self,
+        bucket: BlockServiceId,
+        mut found: impl FnMut(pb::ListedObject) + Send,
+    ) -> Result<()> {
+        let (mut page, mut shard, mut known, mut suspects) =
+            (String::new(), None, BTreeSet::new(), Vec::new());
+        loop {
+            let listed = self.list_objects(bucket, page).await?;
+            for object in listed.objects {
+                let Some(block) = u64::from_str_radix(&object.name, 16)
+                    .ok()
+                    .filter(|id| format!("{id:016x}") == object.name)
+                else {
+                    found(object);
+                    continue;
+                };
+                let of_block = ShardId(block.to_be_bytes()[0]);
+                if shard != Some(of_block) {
+                    self.confirm(bucket, shard.replace(of_block), &mut suspects, &mut found).await?;
+                    known = self.objects_of_shard(of_block, bucket).await?;
+                }
+                if !known.contains(&block) && suspects.len() < SUSPECTS_MAX {
+                    suspects.push((BlockId(block), object));
+                }
+            }
+            page = listed.next_page;
+            if page.is_empty() {
+                return self.confirm(bucket, shard, &mut suspects, &mut found).await;
+            }
+        }
+    }
+
+    /// Objects may have been written after their shard was asked, or erased after they were listed. So this asks both again.
+    async fn confirm(
+        &self,
+        bucket: BlockServiceId,
+        shard: Option<ShardId>,
+        suspects: &mut Vec<(BlockId, pb::ListedObject)>,
+        found: &mut (impl FnMut(pb::ListedObject) + Send),
+    ) -> Result<()> {
+        let Some(shard) = shard.filter(|_| !suspects.is_empty()) else { return Ok(()) };
+        let known = self.objects_of_shard(shard, bucket).await?;
+        suspects.retain(|(block, _)| !known.contains(&block.0));
+        let expected = |(block, _): &(BlockId, _)| pb::ExpectedBlock {
+            block_service: bucket.0,
+            block: block.0,
+            size: 0,
+            crc: 0,
+        };
+        let verdicts = self.check_blocks(suspects.iter().map(expected).collect()).await;
+        let there = suspects.drain(..).zip(verdicts).filter(|(_, verdict)| *verdict != BlockVerdict::Missing);
+        there.for_each(|((_, object), _)| found(object));
+        Ok(())
+    }
+
+    async fn list_objects(&self, bucket: BlockServiceId, page: String) -> Result<pb::ListObjectsReply> {
+        let shared = &self.client.shared;
+        let peer = shared
+            .map()
+            .service(bucket)
+            .cloned()
+            .ok_or_else(|| unreachable(format!("{bucket} is not in the cluster map")))?;
+        let request = pb::ListObjectsRequest { header: Some(shared.header()), block_service: bucket.0, page };
+        let reply = blocks::client(peer.bulk)
+            .list(request)
+            .await
+            .map_err(|status| unreachable(eggs_wire::reason(&status)))?;
+        let mut reply = reply.into_inner();
+        reply.error.take().map_or(Ok(reply), |error| Err(unreachable(block_error_words(&error))))
+    }
+
+    /// The garbage comes last, because blocks of files become garbage, and never the reverse.
+    async fn objects_of_shard(&self, shard: ShardId, bucket: BlockServiceId) -> Result<BTreeSet<u64>> {
+        let (mut after, mut known) = (Some(InodeId::NULL), BTreeSet::new());
+        while let Some(from) = after {
+            let page = self.files_of_service(shard, bucket.0, from, PAGE_ENTRIES_MAX).await?;
+            after = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
+            for file in page.files {
+                let spans = if_found(self.spans_in_writing(InodeId(file.file)).await)?.unwrap_or_default();
+                known.extend(spans.iter().flat_map(Span::all_blocks).map(|block| block.block));
+            }
+        }
+        let mut list = pb::ListGarbage::default();
+        loop {
+            let page = self.garbage_of_shard(shard, list).await?;
+            known.extend(page.blocks.iter().map(|garbage| garbage.block));
+            let Some(last) = page.blocks.last().filter(|_| page.more) else { return Ok(known) };
+            list.after_file = last.file;
+        }
+    }
+}
+
+fn unreachable(tried: String) -> ClientError {
+    ClientError::Unreachable { tried, after: std::time::Duration::ZERO }
+}

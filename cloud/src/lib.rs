@@ -1,0 +1,18 @@
+//! Buckets of S3, Azure and Google Cloud Storage. This is the only crate that sees `object_store` (ADR 0050).
+//!
+//! Reading order: [`Address`], [`Settings`] (credentials and patience), [`Bucket`] (requests and their retries), `upload`, `listing`,
+//! [`Error`].
+
+mod address;
+mod bucket;
+mod error;
+mod listing;
+mod settings;
+mod upload;
+
+pub use address::{Address, Provider};
+pub use bucket::{Bucket, Download, Metadata, Object};
+pub use error::{Error, ErrorKind, Result};
+pub use listing::{Listed, Page};
+pub use settings::Settings;
+pub use upload::Upload;

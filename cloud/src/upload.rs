@@ -1,0 +1,126 @@
+//! Stores an object of any size in parts, several at a time. It appears whole or not at all.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use object_store::{MultipartUpload, PutMultipartOptions, PutPayload};
+use tokio::task::JoinSet;
+
+use crate::bucket::attributes;
+use crate::{Bucket, Error, ErrorKind, Metadata, Result};
+
+/// An object up to this size needs one request. Parts are longer only if there would be more than [`PARTS_MAX`].
+const PART_BYTES: u64 = 8 << 20;
+const PARTS_MAX: u64 = 10_000;
+/// Parts that are sent while another one is filled.
+const PARTS_IN_FLIGHT: usize = 4;
+
+/// An object that is being stored. If this is dropped before [`Upload::finish`], the bucket is as it was.
+#[derive(Debug)]
+pub struct Upload {
+    bucket: Bucket,
+    path: String,
+    size: u64,
+    metadata: Metadata,
+    filling: Vec<Bytes>,
+    filled: u64,
+    multipart: Option<Box<dyn MultipartUpload>>,
+    sending: JoinSet<object_store::Result<()>>,
+}
+
+impl Bucket {
+    /// `metadata` must tell this object from others of the same path and size: it shows whether an unanswered upload has ended.
+    pub fn upload(&self, path: &str, size: u64, metadata: Metadata) -> Result<Upload> {
+        self.address.path(path)?;
+        let (bucket, path, sending) = (self.clone(), path.to_owned(), JoinSet::new());
+        Ok(Upload { bucket, path, size, metadata, filling: Vec::new(), filled: 0, multipart: None, sending })
+    }
+}
+
+fn part_bytes(size: u64) -> u64 {
+    size.div_ceil(PARTS_MAX).max(PART_BYTES)
+}
+
+impl Upload {
+    /// The most bytes that the upload of an object holds.
+    pub fn memory(size: u64) -> u64 {
+        size.min(part_bytes(size) * (PARTS_IN_FLIGHT as u64 + 1))
+    }
+
+    pub fn write(&mut self, mut bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            while !bytes.is_empty() {
+                if self.filled == part_bytes(self.size) {
+                    self.send_part().await?;
+                }
+                let room = usize::try_from(part_bytes(self.size) - self.filled).unwrap_or(usize::MAX);
+                let piece = bytes.split_to(bytes.len().min(room));
+                self.filled += piece.len() as u64;
+                self.filling.push(piece);
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns once the object is durable.
+    pub fn finish(mut self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            if self.multipart.is_none() {
+                return self.bucket.put(&self.path, std::mem::take(&mut self.filling), &self.metadata).await;
+            }
+            self.send_part().await?;
+            self.wait_until_at_most(0).await?;
+            let Some(multipart) = &mut self.multipart else { return Ok(()) };
+            if let Err(error) = multipart.complete().await {
+                // If the answer was lost, the repetition finds no such upload.
+                let found = self.bucket.head(&self.path).await?;
+                if found.is_none_or(|found| (found.size, &found.metadata) != (self.size, &self.metadata)) {
+                    return Err(error.into());
+                }
+            }
+            drop(self.multipart.take());
+            Ok(())
+        })
+    }
+
+    async fn send_part(&mut self) -> Result<()> {
+        self.wait_until_at_most(PARTS_IN_FLIGHT - 1).await?;
+        let multipart = match &mut self.multipart {
+            Some(multipart) => multipart,
+            none => {
+                let (bucket, path) = (&self.bucket, self.bucket.address.path(&self.path)?);
+                let options =
+                    PutMultipartOptions { attributes: attributes(&self.metadata), ..Default::default() };
+                none.insert(
+                    bucket
+                        .retrying(|| async {
+                            Ok(bucket.store.put_multipart_opts(&path, options.clone()).await?)
+                        })
+                        .await?,
+                )
+            }
+        };
+        self.sending.spawn(multipart.put_part(PutPayload::from_iter(self.filling.drain(..))));
+        self.filled = 0;
+        Ok(())
+    }
+
+    async fn wait_until_at_most(&mut self, parts: usize) -> Result<()> {
+        while self.sending.len() > parts
+            && let Some(sent) = self.sending.join_next().await
+        {
+            sent.map_err(|error| Error::new(ErrorKind::Away, error.to_string()))??;
+        }
+        Ok(())
+    }
+}
+
+/// A cloud charges for the parts of an upload until it is aborted.
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let (Some(mut multipart), Ok(runtime)) =
+            (self.multipart.take(), tokio::runtime::Handle::try_current())
+        {
+            runtime.spawn(async move { multipart.abort().await });
+        }
+    }
+}

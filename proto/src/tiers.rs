@@ -1,0 +1,141 @@
+//! Spans in buckets, and the policies that move them there (ADR 0050).
+//!
+//! A span is on disks, in a bucket, or in both. In a bucket it is one block, its *object*. The object of a span on disks is
+//! [`pb::Blocks::copy`].
+
+use crate::limits::CLASS_CLOUD;
+use crate::pb::{self, Policies, Retention, Tiers};
+use crate::retention;
+
+/// The value of `cloud` that copies nothing, and of `local` that drops nothing.
+pub const NEVER: u64 = u64::MAX;
+
+/// Whether a block service is a bucket. Earlier releases allowed disks of the same class.
+pub fn is_bucket(storage_class: u32, path: &str) -> bool {
+    storage_class == u32::from(CLASS_CLOUD) && path.contains("://")
+}
+
+/// Whether the addresses of two buckets name the same objects, or one those of the other.
+pub fn overlap(one: &str, other: &str) -> bool {
+    let is_in = |inner: &str, outer| {
+        inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    is_in(one, other) || is_in(other, one)
+}
+
+impl pb::Span {
+    /// Whether it is in a bucket, and not on disks.
+    pub fn is_object(&self) -> bool {
+        self.storage_class == u32::from(CLASS_CLOUD)
+            && self.blocks.as_ref().is_some_and(|blocks| (blocks.data, blocks.parity) == (1, 0))
+    }
+
+    /// The span as it would be without its blocks on disks. `None`: it has no copy in a bucket.
+    pub fn copy(&self) -> Option<pb::Span> {
+        let (&pb::Span { offset, size, crc, .. }, copy) = (self, self.blocks.as_ref()?.copy.as_deref()?);
+        let (storage_class, blocks) = (CLASS_CLOUD.into(), Some(copy.clone()));
+        Some(pb::Span { offset, size, crc, storage_class, blocks, ..Default::default() })
+    }
+
+    /// The object of a span that is on disks, too.
+    pub fn copy_block(&self) -> Option<&pb::Block> {
+        self.blocks.as_ref()?.copy.as_ref()?.blocks.first()
+    }
+
+    /// Its blocks and that of its copy, each with its size.
+    pub fn sized_blocks(&self) -> impl Iterator<Item = (&pb::Block, u32)> {
+        let sets =
+            self.blocks.iter().flat_map(|blocks| std::iter::once(blocks).chain(blocks.copy.as_deref()));
+        sets.flat_map(|set| set.blocks.iter().map(|block| (block, set.stripes.saturating_mul(set.cell_size))))
+    }
+
+    /// Its blocks and that of its copy.
+    pub fn all_blocks(&self) -> impl Iterator<Item = &pb::Block> {
+        self.sized_blocks().map(|(block, _)| block)
+    }
+}
+
+impl Tiers {
+    /// The words that are set among these policies.
+    pub fn of(policies: &Policies) -> Tiers {
+        policies.retention.as_ref().and_then(|retention| retention.tiers).unwrap_or_default()
+    }
+
+    /// These words where they are set, and those of `far` elsewhere.
+    #[must_use]
+    pub fn over(self, far: Tiers) -> Tiers {
+        Tiers {
+            cloud_ns: self.cloud_ns.or(far.cloud_ns),
+            local_ns: self.local_ns.or(far.local_ns),
+            spill: self.spill.or(far.spill),
+        }
+    }
+
+    /// `None` if no word is set.
+    pub fn if_set(self) -> Option<Tiers> {
+        (self != Tiers::default()).then_some(self)
+    }
+
+    /// The age at which spans leave the disks.
+    pub fn drops_at(&self) -> Option<u64> {
+        self.local_ns.filter(|&age| age != NEVER)
+    }
+
+    /// The age at which spans are copied to a bucket, also if they stay on the disks.
+    pub fn copies_at(&self) -> Option<u64> {
+        self.cloud_ns.filter(|&age| age != NEVER)
+    }
+}
+
+impl pb::Export {
+    /// The name of its snapshot of an instant.
+    pub fn pin_name(&self, instant: u64) -> String {
+        format!("export-{}-{instant}", self.id)
+    }
+
+    pub fn has_pin(&self, pin: &pb::Pin) -> bool {
+        pin.directory == self.directory && pin.name == self.pin_name(pin.instant)
+    }
+}
+
+/// Changes the words of a directory. Those that have a value in `unset` are inherited again.
+pub fn change(own: &mut Policies, set: Tiers, unset: Tiers) {
+    let Tiers { cloud_ns, local_ns, spill } = set.over(Tiers::of(own));
+    let tiers = Tiers {
+        cloud_ns: cloud_ns.filter(|_| unset.cloud_ns.is_none()),
+        local_ns: local_ns.filter(|_| unset.local_ns.is_none()),
+        spill: spill.filter(|_| unset.spill.is_none()),
+    };
+    if tiers != Tiers::of(own) {
+        let retention = Retention { tiers: tiers.if_set(), ..retention::own(own).unwrap_or_default() };
+        own.retention = (retention != Retention::default()).then_some(retention);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::inherit;
+
+    #[test]
+    fn each_word_is_set_and_inherited_by_itself() {
+        let (mut above, mut below, none) = (Policies::default(), Policies::default(), Tiers::default());
+        change(&mut above, Tiers { cloud_ns: Some(5), local_ns: Some(9), spill: None }, none);
+        change(&mut below, Tiers { cloud_ns: Some(NEVER), ..none }, none);
+        let both = Tiers::of(&inherit(below.clone(), &above));
+        assert_eq!((both.copies_at(), both.drops_at()), (None, Some(9)));
+        change(&mut below, none, Tiers { cloud_ns: Some(0), ..none });
+        assert_eq!(below, Policies::default());
+        assert_eq!(Tiers::of(&inherit(below, &above)).copies_at(), Some(5));
+    }
+
+    #[test]
+    fn prefixes_overlap_by_whole_names() {
+        assert!(
+            overlap("s3://b/x", "s3://b/x")
+                && overlap("s3://b", "s3://b/x")
+                && overlap("s3://b/x/y", "s3://b/x")
+        );
+        assert!(!overlap("s3://b/x", "s3://b/xy") && !overlap("s3://b", "az://b"));
+    }
+}

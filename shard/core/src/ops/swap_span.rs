@@ -1,0 +1,77 @@
+//! SwapSpan: a span on disks gets a copy in a bucket, or a span that is in both loses one of them. What it loses becomes the garbage of an
+//! eden file. It never loses its last set of blocks, and a copy is added only with its proof (TI-1).
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::pb::swap_span::Change;
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
+
+use crate::context::{Answer, Context, Stop, done};
+use crate::eden::garbage;
+use crate::{counts, read, schema};
+
+pub(crate) fn apply<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    op: &pb::SwapSpan,
+    choices: &pb::ChosenOp,
+) -> Answer {
+    let file = context.local(op.file)?;
+    read::file_row(&*context.tx, file)?;
+    let changed = || ShardError::Changed.with(format_args!("span at {} of {file}", op.offset));
+    let old = read::span_at(&*context.tx, file, op.offset)?.ok_or_else(changed)?;
+    let on_disks = old.blocks.clone().filter(|_| !old.is_object()).ok_or_else(changed)?;
+    let with_copy = |copy| pb::Span { blocks: Some(pb::Blocks { copy, ..on_disks }), ..old.clone() };
+    let object = old.copy_block();
+    match (&op.change, old.copy()) {
+        (Some(Change::Add(add)), None) => {
+            let (eden, row, copy) = proven_copy(context, add, choices)?;
+            if (copy.size, copy.crc) != (old.size, old.crc) {
+                return Err(changed().into());
+            }
+            replace(context, file, &old, &with_copy(copy.blocks.map(Box::new)))?;
+            context.expire(eden, row)?;
+        }
+        (&Some(Change::DropDisks(id)), Some(copy)) if object.is_some_and(|object| object.block == id) => {
+            discard(context, counts::blocks(&old))?;
+            replace(context, file, &old, &copy)?;
+        }
+        (&Some(Change::DropCopy(id)), Some(copy)) if object.is_some_and(|object| object.block == id) => {
+            discard(context, counts::blocks(&copy))?;
+            replace(context, file, &old, &with_copy(None))?;
+        }
+        (None, _) => return Err(ShardError::Malformed.with("no change of the span").into()),
+        _ => return Err(changed().into()),
+    }
+    done()
+}
+
+/// Takes its only span from an eden file.
+fn proven_copy<T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    add: &pb::AddCopy,
+    choices: &pb::ChosenOp,
+) -> Result<(InodeId, pb::EdenRow, pb::Span), Stop> {
+    let (eden, mut row) = context.writing(add.eden, add.cookie)?;
+    let copy = context.certified(eden, &mut row, add.certify.as_ref(), &choices.proven_blocks)?;
+    match copy.filter(|copy| copy.is_object() && row.size == 0) {
+        Some(copy) => Ok((eden, row, copy)),
+        None => Err(ShardError::BadSpan.with(format_args!("{eden} is not one object in progress")).into()),
+    }
+}
+
+fn replace<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    file: InodeId,
+    old: &pb::Span,
+    new: &pb::Span,
+) -> Result<(), TableError> {
+    context.recount(file, old.all_blocks(), new.all_blocks())?;
+    context.count_span(file, Some(old), new)?;
+    context.put(schema::span_key(file, new.offset + u64::from(new.size).saturating_sub(1)), new)
+}
+
+fn discard<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, blocks: &[pb::Block]) -> Result<(), Stop> {
+    let eden = context.new_inode(InodeType::File)?;
+    let garbage = blocks.iter().map(garbage).collect();
+    let row = pb::EdenRow { created_at: context.time.0, garbage, ..Default::default() };
+    Ok(context.expire(eden, row)?)
+}

@@ -1,0 +1,84 @@
+//! Buckets as block services. A bucket has no state on a host, so several hosts may serve it: the exception to RG-3.
+//!
+//! The map has the address of one host that reaches it, as for a disk, and lists the others beside it.
+
+use std::collections::BTreeMap;
+
+use eggs_machine::Table;
+use eggs_proto::limits::{CLASS_CLOUD, LEVEL_TIERS, STALE_AFTER};
+use eggs_proto::tiers::{is_bucket, overlap};
+use eggs_proto::{BlockServiceId, Time, pb};
+
+use crate::health::Health;
+use crate::machine::{Stop, conflict};
+use crate::{level, schema};
+
+/// Hosts that are listed for one bucket.
+const HOSTS_MAX: usize = 256;
+
+/// For each bucket, the addresses that reach it, and when each has said so.
+#[derive(Debug, Default)]
+pub(crate) struct BucketHosts(BTreeMap<BlockServiceId, BTreeMap<String, Time>>);
+
+impl BucketHosts {
+    /// Those beside `listed`.
+    pub fn others(&self, id: BlockServiceId, listed: &str, now: Time) -> Vec<String> {
+        let hosts = self.0.get(&id).into_iter().flatten();
+        let others = hosts.filter(|&(address, &seen)| address != listed && Health::fresh(seen, now));
+        others.map(|(address, _)| address.clone()).collect()
+    }
+
+    pub fn forget(&mut self, id: BlockServiceId) {
+        self.0.remove(&id);
+    }
+}
+
+impl Health {
+    /// Notes a host's report about a bucket. Returns whether it is the one that the map shows.
+    pub(crate) fn speaks_for_bucket(
+        &mut self,
+        address: &str,
+        report: &pb::BlockServiceReport,
+        now: Time,
+    ) -> bool {
+        let (id, works) = (BlockServiceId(report.id), report.problem.is_empty());
+        let hosts = self.bucket_hosts.0.entry(id).or_default();
+        hosts.retain(|other, seen| other != address && Health::fresh(*seen, now));
+        if works && hosts.len() < HOSTS_MAX {
+            hosts.insert(address.to_owned(), now);
+        }
+        // Another host takes over before the bucket is stale.
+        let is_followed = |last_seen| now.since(last_seen) > STALE_AFTER / 2;
+        self.services.get(&id).is_none_or(|shown| {
+            shown.address == address
+                || is_followed(shown.last_seen)
+                || works && !shown.report.problem.is_empty()
+        })
+    }
+}
+
+/// Refuses a new block service that does not fit the others. Spans in a bucket have no parity, so no disk may have its class.
+pub(crate) fn admit<T: Table + ?Sized>(view: &T, new: &pb::BlockServiceReport) -> Result<(), Stop> {
+    if new.storage_class != u32::from(CLASS_CLOUD) {
+        return Ok(());
+    }
+    let is_new_bucket = is_bucket(new.storage_class, &new.path);
+    if is_new_bucket {
+        level::reached(view, LEVEL_TIERS, "buckets are")?;
+        if let Some(export) = schema::exports(view)?.iter().find(|export| overlap(&export.bucket, &new.path))
+        {
+            return Err(conflict(format!("{} overlaps with the export of {}", new.path, export.path)).into());
+        }
+    }
+    let is_other_kind = |row: &pb::BlockServiceRow| {
+        row.storage_class == new.storage_class && is_bucket(row.storage_class, &row.path) != is_new_bucket
+    };
+    match schema::block_services(view)?.into_iter().find(|(_, row)| is_other_kind(row)) {
+        Some((_, row)) => {
+            let why =
+                format!("{} and {} cannot both have the storage class {CLASS_CLOUD}", row.path, new.path);
+            Err(conflict(why).into())
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,71 @@
+//! The caches that hosts serve to their peers. They are known only from their heartbeats, and a caller sees those of its own login (CA-4).
+
+use std::collections::BTreeMap;
+
+use eggs_machine::Table;
+use eggs_proto::access::{Caller, Role};
+use eggs_proto::{RegistryError, ServiceError, Time, names, pb};
+use pb::registry_reply::Result as Reply;
+
+use crate::health::{Health, Step};
+use crate::machine::{Stop, founding};
+use crate::{schema, validate};
+
+/// The most caches of all logins, and of one.
+const CACHES_MAX: usize = 16_384;
+const OF_GROUP_MAX: usize = 4096;
+/// The group of everybody in an open cluster. It must not be that of the operators after the cluster is closed.
+const OPEN: u64 = u64::MAX;
+/// The group of those who have the cluster secret, or run its daemons. The numbers of users begin with 1.
+const OPERATORS: u64 = 0;
+
+/// By group and address, with the time of the last heartbeat.
+#[derive(Debug, Default)]
+pub(crate) struct Caches(BTreeMap<(u64, String), (pb::PeerCache, Time)>);
+
+/// Replaces what the caller says of itself by what its port knows.
+pub(crate) fn bind(op: &mut pb::ListCaches, caller: &Caller) {
+    op.user = match caller {
+        Caller::Known { name, role } if *role != Role::Daemon && names::user_name(name) => name.to_string(),
+        _ => String::new(),
+    };
+}
+
+/// What the caches of a group know of each other. It says nothing of the cluster secret.
+pub fn group_secret(cluster_secret: &[u8], group: u64) -> [u8; 32] {
+    blake3::derive_key("EggsFS 2026-12-28 secret of peers", &[cluster_secret, &group.to_le_bytes()].concat())
+}
+
+impl Health {
+    pub(crate) fn list_caches<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        op: &pb::ListCaches,
+        now: Time,
+    ) -> Result<Step, Stop> {
+        let group = match &op.user[..] {
+            "" if schema::meta(view)?.ok_or_else(founding)?.closed => OPERATORS,
+            "" => OPEN,
+            user => schema::user(view, user)?.ok_or_else(|| RegistryError::Unauthorized.bare())?.number,
+        };
+        let caches = &mut self.caches.0;
+        caches.retain(|_, (_, seen)| Health::fresh(*seen, now));
+        if let Some(cache) = &op.register {
+            validate::host(&cache.host)?;
+            validate::address(&cache.address)?;
+            let key = (group, cache.address.clone());
+            caches.remove(&key);
+            if caches.len() >= CACHES_MAX
+                || caches.keys().filter(|(of, _)| *of == group).count() >= OF_GROUP_MAX
+            {
+                return Err(RegistryError::Malformed.with("the list has no room for more caches").into());
+            }
+            if !op.has_ended {
+                caches.insert(key, (cache.clone(), now));
+            }
+        }
+        let listed = caches.iter().filter(|((of, _), _)| op.all || *of == group);
+        let caches = listed.map(|(_, (cache, _))| cache.clone()).collect();
+        Ok(Step::Answer(Reply::Caches(pb::Caches { caches, group, ..Default::default() })))
+    }
+}

@@ -1,0 +1,84 @@
+//! Exports: directories that the janitor mirrors to buckets, each with the instant up to which its bucket is complete.
+
+use eggs_machine::{Table, Tx};
+use eggs_proto::limits::{LEVEL_TIERS, PATH_BYTES_MAX};
+use eggs_proto::tiers::overlap;
+use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
+use pb::change_export::Change;
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use crate::health::{Step, log};
+use crate::machine::{Stop, conflict};
+use crate::validate::{PROBLEM_BYTES_MAX, text};
+use crate::{level, schema};
+
+/// Each has up to two snapshots with instants of their own.
+const EXPORTS_MAX: usize = 64;
+
+pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeExport) -> Result<Step, Stop> {
+    level::reached(view, LEVEL_TIERS, "exports are")?;
+    match &op.change {
+        Some(Change::Add(export))
+            if !InodeId(export.directory).is_directory() || !export.bucket.contains("://") =>
+        {
+            return Err(RegistryError::Malformed.with("an export needs a directory and a bucket").into());
+        }
+        Some(Change::Add(export) | Change::Report(export)) => {
+            text("path", &export.path, PATH_BYTES_MAX)?;
+            text("bucket", &export.bucket, PATH_BYTES_MAX)?;
+            text("problem", &export.problem, PROBLEM_BYTES_MAX)?;
+        }
+        Some(Change::Remove(_)) | None => {}
+    }
+    Ok(log(Command::ChangeExport(op.clone())))
+}
+
+pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<Reply, Stop> {
+    Ok(Reply::Exports(pb::Exports { exports: schema::exports(view)? }))
+}
+
+/// Answers the export that it is about.
+pub(crate) fn change<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    now: Time,
+    op: pb::ChangeExport,
+) -> Result<Reply, Stop> {
+    let all = schema::exports(tx)?;
+    let find = |id: u64| {
+        let missing =
+            || pb::Error { message: "there is no such export".to_owned(), ..RegistryError::NotFound.bare() };
+        all.iter().find(|export| export.id == id).cloned().ok_or_else(missing)
+    };
+    let export = match op.change {
+        Some(Change::Add(pb::Export { directory, path, bucket, .. })) => {
+            let services = schema::block_services(tx)?.into_iter().map(|(_, row)| row.path);
+            let mut taken = all.iter().map(|export| export.bucket.clone()).chain(services);
+            if let Some(taken) = taken.find(|taken| overlap(taken, &bucket)) {
+                return Err(conflict(format!("the cluster writes to {taken} already")).into());
+            }
+            if all.len() >= EXPORTS_MAX {
+                return Err(conflict(format!("there are {EXPORTS_MAX} exports already")).into());
+            }
+            let id = all.last().map_or(now.0, |last| now.0.max(last.id.saturating_add(1)));
+            pb::Export { id, directory, path, bucket, ..Default::default() }
+        }
+        Some(Change::Report(report)) => {
+            let known = find(report.id)?;
+            // A janitor that was replaced may report late.
+            let complete_at = known.complete_at.max(report.complete_at);
+            pb::Export { complete_at, problem: report.problem, ..known }
+        }
+        Some(Change::Remove(id)) => {
+            let export = find(id)?;
+            tx.delete(schema::export_key(id))?;
+            for pin in schema::pins(tx)?.iter().filter(|pin| export.has_pin(pin)) {
+                tx.delete(schema::pin_key(pin.directory, &pin.name))?;
+            }
+            return Ok(Reply::Exports(pb::Exports { exports: vec![export] }));
+        }
+        None => return Err(RegistryError::Malformed.with("no change of an export").into()),
+    };
+    tx.put(schema::export_key(export.id), export.encode_to_vec())?;
+    Ok(Reply::Exports(pb::Exports { exports: vec![export] }))
+}
