@@ -28,7 +28,8 @@ pub fn program(name: &str) -> Command {
 pub(crate) fn program_in(folder: Option<&Path>, name: &str) -> Command {
     let mut command = Command::new(folder.map_or_else(|| binary(name), |folder| folder.join(name)));
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("EGGS") {
+        if ["EGGS", "AWS_", "AZURE_", "GCP_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
             command.env_remove(name);
         }
     }
@@ -172,6 +173,7 @@ pub struct Ctl {
     programs: Option<PathBuf>,
     /// The folder of another user who runs it.
     user: Option<PathBuf>,
+    variables: Vec<(&'static str, String)>,
 }
 
 impl Ctl {
@@ -183,6 +185,7 @@ impl Ctl {
             login: None,
             programs: None,
             user: None,
+            variables: Vec::new(),
         }
     }
 
@@ -211,6 +214,12 @@ impl Ctl {
         Ctl { programs: Some(folder.into()), ..self.clone() }
     }
 
+    /// The same, with more variables in its environment.
+    #[must_use]
+    pub fn with_variables(&self, more: &[(&'static str, String)]) -> Ctl {
+        Ctl { variables: [&self.variables, more].concat(), ..self.clone() }
+    }
+
     /// The same, with another working directory.
     #[must_use]
     pub fn in_folder(&self, folder: impl Into<PathBuf>) -> Ctl {
@@ -230,6 +239,7 @@ impl Ctl {
     pub fn command(&self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = program_in(self.programs.as_deref(), "eggsctl");
         command.current_dir(&self.folder).env("EGGS_SHUCKLE", &self.address).args(arguments);
+        command.envs(self.variables.iter().cloned());
         if let Some(secret) = &self.secret {
             command.env("EGGS_SECRET_FILE", secret);
         }

@@ -81,7 +81,8 @@ impl Up {
         Process::spawn("up", &mut Up::command(data, options))
     }
 
-    fn command(data: &Path, options: &[&str]) -> Command {
+    /// What starts it.
+    pub fn command(data: &Path, options: &[&str]) -> Command {
         let mut command = program("eggsctl");
         let first = reserve_ports(Ipv4Addr::LOCALHOST, HOSTS_MAX).to_string();
         command.arg("up").arg("--data").arg(data).args(["--listen", &first]).args(options);

@@ -7,6 +7,7 @@ mod access;
 mod addresses;
 mod chaos;
 mod clocks;
+mod cloud;
 mod collect;
 mod compat;
 mod completion;

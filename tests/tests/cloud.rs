@@ -1,0 +1,132 @@
+//! Buckets and the caches of peers, against real servers behind a proxy that delays and fails.
+
+mod export;
+mod peers;
+mod rest;
+mod sync;
+mod tiers;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use eggs_testkit::{BucketServer, Fault, Proxy, Software, skip};
+use eggs_tests::{Ctl, Outcome, Process, TOO_LONG, Up, bytes, rng, run, scratch};
+use rand::Rng as _;
+
+const MIB: usize = 1 << 20;
+/// The janitor and the collector look often.
+const QUICK: [&str; 4] =
+    ["--tier-interval=200ms", "--export-interval=300ms", "--collect-interval=200ms", "--garbage-interval=1s"];
+
+/// A bucket, and a folder for all that a test has.
+struct Cloud {
+    server: BucketServer,
+    proxy: Proxy,
+    folder: tempfile::TempDir,
+}
+
+impl Cloud {
+    fn start(software: Software) -> Option<Cloud> {
+        if let Some(program) = software.missing() {
+            skip(format_args!("{program} is not installed"));
+            return None;
+        }
+        let folder = scratch();
+        let server = BucketServer::start(software, &folder.path().join("server"));
+        Some(Cloud { proxy: Proxy::start(server.address()), server, folder })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn variables(&self) -> Vec<(&'static str, String)> {
+        self.server.variables(self.proxy.address())
+    }
+
+    /// The option that makes a part of the bucket a disk.
+    fn disk(&self) -> String {
+        format!("--disk={}:CLOUD", self.server.url("flat"))
+    }
+
+    /// Starts the cluster, or starts it again.
+    fn spawn_up(&self, options: &[&str], variables: &[(&'static str, String)]) -> Process {
+        let mut command = Up::command(&self.path("data"), &[&QUICK, options].concat());
+        Process::spawn(
+            "up",
+            command
+                .envs(self.variables())
+                .envs(variables.iter().cloned())
+                .env("EGGS_TEST_GRACE_SECONDS", "2"),
+        )
+    }
+
+    fn up_with(&self, options: &[&str], variables: &[(&'static str, String)]) -> (Up, Ctl) {
+        let up = Up::ready(self.spawn_up(options, variables), &self.path("data"));
+        let ctl = self.ctl(&up.ctl().with_secret(up.data().join("secret")));
+        (up, ctl)
+    }
+
+    /// A cluster that has the bucket as a disk.
+    fn up(&self) -> (Up, Ctl) {
+        self.up_with(&[&self.disk()], &[])
+    }
+
+    /// With the credentials, and without the cache of whoever runs the tests.
+    fn ctl(&self, ctl: &Ctl) -> Ctl {
+        let no_cache = [("EGGS_CACHE_DIR", self.path("no-cache").display().to_string())];
+        ctl.in_folder(self.folder.path()).with_variables(&self.variables()).with_variables(&no_cache)
+    }
+
+    /// It goes past the proxy. A word that begins with `:` is a path in the bucket.
+    fn rclone(&self, words: &str) -> Outcome {
+        let words = words
+            .split(' ')
+            .map(|word| word.strip_prefix(':').map_or_else(|| word.to_owned(), BucketServer::remote));
+        run(self.server.rclone().current_dir(self.folder.path()).args(words), b"", TOO_LONG)
+    }
+
+    /// The keys below a prefix, in order.
+    fn keys(&self, prefix: &str) -> Vec<String> {
+        let mut keys = Vec::from_iter(
+            self.rclone(&format!("lsf -R --files-only :{prefix}")).text().lines().map(str::to_owned),
+        );
+        keys.sort();
+        keys
+    }
+
+    /// Compares every byte.
+    fn assert_has(&self, prefix: &str, folder: &str) {
+        drop(self.rclone(&format!("check --download {folder} :{prefix}")).code(0));
+    }
+
+    /// From now on, three requests in ten meet a fault.
+    fn misbehave(&self) {
+        let mut rng = rng("faults");
+        let late = Fault::Late(std::time::Duration::from_millis(300));
+        let faults =
+            [Fault::Status(503), Fault::Status(429), Fault::Dropped, Fault::Unanswered, Fault::Cut, late];
+        self.proxy.set_rule(move |_| faults.get(rng.random_range(0..20)).copied().unwrap_or(Fault::None));
+    }
+
+    fn behave(&self) {
+        self.proxy.set_rule(|_| Fault::None);
+    }
+}
+
+/// Writes a file, and makes its folders.
+fn write(path: &Path, contents: impl AsRef<[u8]>) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, contents).unwrap();
+}
+
+/// Files that are empty, inline, mirrored, coded, and of several parts.
+fn make_files(folder: &Path) {
+    for (n, size) in [0, 1, 4097, 300_000, 2 * MIB, 17 * MIB + 5].into_iter().enumerate() {
+        write(&folder.join(format!("d{}/size-{size}", n % 2)), bytes(size, n as u64));
+    }
+}
+
+fn assert_no_secret(text: &str) {
+    assert!(!text.contains(&BucketServer::SECRET[..24]), "{text}");
+}

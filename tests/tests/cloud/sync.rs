@@ -1,0 +1,154 @@
+//! `eggsctl sync` with a bucket at one end.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+use eggs_testkit::{Fault, Software};
+use eggs_tests::{files_below, reserve_port};
+
+use super::{Cloud, assert_no_secret, make_files, write};
+
+const NAMES: [&str; 8] = ["with blank", "grün/日本語", "a+b=c&d", "100%25", "<&>\"'", "#?[*]", "-", "~/x:y"];
+
+fn both_ways_through_faults(software: Software) {
+    let Some(cloud) = Cloud::start(software) else { return };
+    let ((up, ctl), url, tree) = (cloud.up_with(&[], &[]), cloud.server.url("p/q"), cloud.path("tree"));
+    make_files(&tree);
+    for name in NAMES {
+        write(&tree.join(name), name);
+    }
+    fs::set_permissions(tree.join("-"), fs::Permissions::from_mode(0o751)).unwrap();
+    ctl.ok("sync tree eggs:/a");
+
+    cloud.misbehave();
+    ctl.ok(&format!("sync eggs:/a {url}"));
+    cloud.assert_has("p/q", "tree");
+    ctl.ok(&format!("sync {url} eggs:/b"));
+    ctl.ok("sync eggs:/b back");
+    let files = |folder: &str| {
+        let (root, described) =
+            (cloud.path(folder), |found: fs::Metadata| (found.mode(), found.modified().unwrap()));
+        let file = |path: std::path::PathBuf| {
+            (
+                path.strip_prefix(&root).unwrap().to_owned(),
+                described(path.metadata().unwrap()),
+                crc32fast::hash(&fs::read(path).unwrap()),
+            )
+        };
+        Vec::from_iter(files_below(&root).into_iter().map(file))
+    };
+    assert_eq!(files("back"), files("tree"));
+
+    cloud.behave();
+    for ends in [format!("eggs:/a {url}"), format!("{url} eggs:/b"), format!("eggs:/b {url}")] {
+        let plan = ctl.ok(&format!("sync --dry-run --delete {ends}")).text();
+        assert!(!plan.lines().any(|line| line.starts_with(['+', '~', '-'])), "{ends}: {plan}");
+    }
+    write(&tree.join("with blank"), "WITH BLANK");
+    fs::remove_dir_all(tree.join("d0")).unwrap();
+    ctl.ok("sync --delete tree eggs:/a");
+    cloud.misbehave();
+    ctl.ok(&format!("sync --delete eggs:/a {url}"));
+    cloud.assert_has("p/q", "tree");
+    ctl.ok(&format!("sync --delete {url} eggs:/b"));
+    ctl.ok("sync --delete eggs:/b back");
+    assert_eq!(files("back"), files("tree"));
+    up.stop();
+}
+
+#[test]
+fn both_ways_with_minio() {
+    both_ways_through_faults(Software::Minio);
+}
+
+#[test]
+fn both_ways_with_garage() {
+    both_ways_through_faults(Software::Garage);
+}
+
+#[test]
+fn both_ways_with_azurite() {
+    both_ways_through_faults(Software::Azurite);
+}
+
+#[test]
+fn a_listing_has_pages_may_lag_and_erases_nothing() {
+    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let ((up, ctl), url) = (cloud.up_with(&[], &[]), cloud.server.url("many"));
+    for n in 0..1100 {
+        write(&cloud.path(&format!("tree/{n:04}")), n.to_string());
+    }
+    drop(cloud.rclone("copy --transfers=16 tree :many").code(0));
+    ctl.ok(&format!("sync {url} eggs:/a"));
+    assert_eq!(ctl.names("/a").len(), 1100);
+
+    let without_first = |text: &str| match text.find("<Contents>").zip(text.split_once("</Contents>")) {
+        Some((start, (_, rest))) => [&text[..start], rest].concat(),
+        None => text.to_owned(),
+    };
+    cloud
+        .proxy
+        .set_rule(move |asked| if asked.is_listing() { Fault::Edited(without_first) } else { Fault::None });
+    drop(cloud.rclone("deletefile :many/0500").code(0));
+    ctl.ok(&format!("sync --delete {url} eggs:/a"));
+    assert_eq!(ctl.names("/a"), cloud.keys("many"));
+    up.stop();
+}
+
+#[test]
+fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
+    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let ((up, ctl), variables) = (cloud.up_with(&[], &[]), cloud.variables());
+    let (user, long) = (format!("{}:{}", variables[0].1, variables[1].1), "x".repeat(300));
+    for key in ["good", "d/good", "d//twice", "marker/", "line%0Abreak", &long] {
+        let mut curl = std::process::Command::new("curl");
+        curl.args([
+            "-sSf",
+            "--noproxy",
+            "*",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "-u",
+            &user,
+            "-X",
+            "PUT",
+            "-H",
+            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+        ]);
+        curl.args(["--data-binary", if key.ends_with('/') { "" } else { "text" }])
+            .arg(format!("http://{}/eggs/odd/{key}", cloud.server.address()));
+        drop(eggs_tests::run(&mut curl, b"", eggs_tests::TOO_LONG).code(0));
+    }
+    let said = ctl.run(["sync", "s3://eggs/odd", "eggs:/a"]).code(1).stderr;
+    assert_eq!(said.matches("its key is not a valid path").count(), 3, "{said}");
+    assert_eq!(ctl.names("/a"), ["d", "good", "marker"]);
+    assert_eq!(ctl.ok("cat /a/good /a/d/good").text(), "texttext");
+    up.stop();
+}
+
+#[test]
+fn wrong_settings_get_one_message_without_the_credentials() {
+    for software in [Software::Minio, Software::Azurite] {
+        let Some(cloud) = Cloud::start(software) else { return };
+        let ((up, ctl), url, variables) = (cloud.up_with(&[], &[]), cloud.server.url("p"), cloud.variables());
+        write(&cloud.path("tree/f"), "f");
+        ctl.ok("sync tree eggs:/a");
+        let with = |index: usize, value: String| ctl.with_variables(&[(variables[index].0, value)]);
+        for (ctl, url, why) in [
+            (with(1, variables[1].1.replace("0123", "3210")), url.clone(), "credentials"),
+            (with(1, String::new()), url.clone(), variables[1].0),
+            (with(2, format!("http://{}", reserve_port())), url.clone(), "refused"),
+            (ctl.clone(), url.replace("eggs", "other"), "no such bucket"),
+        ] {
+            for ends in [format!("eggs:/a {url}"), format!("{url} eggs:/a")] {
+                assert_no_secret(
+                    &ctl.refused(&format!("sync --delete --cloud-timeout=2s {ends}"), &[why]).stderr,
+                );
+            }
+        }
+        assert_eq!(ctl.names("/a"), ["f"]);
+        let logged = ctl.run(["-vvv", "sync", "--json", "eggs:/a", &url]).code(0);
+        assert_no_secret(&(logged.text() + &logged.stderr));
+        up.stop();
+    }
+}

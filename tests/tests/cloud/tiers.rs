@@ -1,0 +1,283 @@
+//! A bucket as a block service, and the policies that move spans there.
+
+use std::fs;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use eggs_testkit::{Fault, Software};
+use eggs_tests::{
+    Ctl, Daemons, MountedDirectory, Process, TOO_LONG, assert_same_tree, bytes, can_mount, files_below,
+    program, remove_folder, reserve_port, until,
+};
+
+use super::{Cloud, MIB, assert_no_secret, make_files, write};
+
+/// Where the spans of a file are: `disks`, `both` or `bucket` for each.
+fn places(ctl: &Ctl, path: &str) -> Vec<&'static str> {
+    let place = |span: &serde_json::Value| match (span["class"] == "CLOUD", span["copy"].is_null()) {
+        (true, _) => "bucket",
+        (false, true) => "disks",
+        (false, false) => "both",
+    };
+    ctl.ok(&format!("stat --json {path}")).json()["spans"].as_array().unwrap().iter().map(place).collect()
+}
+
+fn until_all_in(place: &str, ctl: &Ctl, path: &str) {
+    until(&format!("{path} is in {place}"), TOO_LONG, || {
+        places(ctl, path).iter().all(|found| *found == place).then_some(())
+    });
+}
+
+fn assert_reads(cloud: &Cloud, ctl: &Ctl, directory: &str) {
+    ctl.ok(&format!("sync eggs:{directory} back"));
+    assert_same_tree(&cloud.path("tree"), &cloud.path("back"));
+    remove_folder(cloud.path("back"));
+}
+
+fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
+    ctl.run_with(["put", "-", path], contents).ok();
+}
+
+const LARGE: &str = "d1/size-17825797";
+
+fn files_live_in_the_bucket(software: Software) {
+    let Some(cloud) = Cloud::start(software) else { return };
+    let (up, ctl) = cloud.up();
+    make_files(&cloud.path("tree"));
+    ctl.ok("mkdir /c");
+    ctl.ok("policy set /c block=CLOUD keep=0");
+    cloud.misbehave();
+    ctl.ok("sync tree eggs:/c");
+    assert!(places(&ctl, &format!("/c/{LARGE}")).iter().all(|place| *place == "bucket"));
+    up.kill();
+
+    let (mut up, ctl) = cloud.up();
+    assert_reads(&cloud, &ctl, "/c");
+    cloud.behave();
+    ctl.ok("verify -r /c");
+    let shown = ["status --json", "df --json", "disk ls --json", "doctor --json"]
+        .map(|words| ctl.run(words.split(' ')).text());
+    assert_no_secret(
+        &(shown.concat()
+            + &up.process().said()
+            + &fs::read_to_string(format!("/proc/{}/cmdline", up.process().id())).unwrap()),
+    );
+    assert_eq!(eggs_tests::problems(&eggs_tests::json(up.address(), "/api/v1/status")), [""; 0]);
+
+    write(&cloud.path("foreign"), "not ours");
+    drop(cloud.rclone("copyto foreign :flat/blocks/00000000000000aa").code(0));
+    ctl.ok("rm -r /c/d0 /c/d1");
+    ctl.ok("purge /c --yes");
+    until("the objects are erased", TOO_LONG, || {
+        (cloud.keys("flat") == ["blocks/00000000000000aa", "identity"]).then_some(())
+    });
+    let report = ctl.run(["fsck", "--buckets"]).code(1).text();
+    assert!(report.contains("00000000000000aa") && report.contains("belongs to no file"), "{report}");
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn files_live_in_minio() {
+    files_live_in_the_bucket(Software::Minio);
+}
+
+#[test]
+fn files_live_in_garage() {
+    files_live_in_the_bucket(Software::Garage);
+}
+
+#[test]
+fn files_live_in_azurite() {
+    files_live_in_the_bucket(Software::Azurite);
+}
+
+#[test]
+fn spans_are_copied_leave_the_disks_and_come_back() {
+    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let ((up, ctl), large) = (cloud.up(), format!("/a/{LARGE}"));
+    make_files(&cloud.path("tree"));
+    ctl.ok("sync tree eggs:/a");
+    put(&ctl, "/elsewhere", &bytes(2 * MIB, 1));
+    let mount =
+        can_mount().then(|| MountedDirectory::start(up.address(), &cloud.path("mount"), &["--no-cache"]));
+    let open = mount.as_ref().map(|mount| fs::File::open(mount.path().join(&large[1..])).unwrap());
+
+    cloud.misbehave();
+    ctl.ok("policy set /a cloud=1s");
+    until_all_in("both", &ctl, &large);
+    until_all_in("both", &ctl, "/a/d1/size-300000");
+    ctl.ok("policy set /a local=1s");
+    until_all_in("bucket", &ctl, &large);
+    until_all_in("bucket", &ctl, "/a/d0/size-2097152");
+    assert_eq!([places(&ctl, "/a/d1/size-300000"), places(&ctl, "/elsewhere")], [["both"], ["disks"]]);
+    assert_reads(&cloud, &ctl, "/a");
+    if let Some(mut file) = open {
+        let mut read = Vec::new();
+        std::io::Read::read_to_end(&mut file, &mut read).unwrap();
+        assert!(read == fs::read(cloud.path("tree").join(LARGE)).unwrap());
+    }
+    drop(mount);
+
+    cloud.behave();
+    ctl.ok("policy unset /a local");
+    ctl.ok("restripe --wait /a");
+    until_all_in("both", &ctl, &large);
+    cloud.proxy.set_rule(|_| Fault::Dropped);
+    assert_reads(&cloud, &ctl, "/a");
+    ctl.assert_clean();
+    up.stop();
+}
+
+/// TI-1.
+#[test]
+fn a_kill_between_the_object_and_its_proof_loses_nothing() {
+    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
+    ctl.ok("mkdir /a");
+    put(&ctl, "/a/f", &contents);
+    let (sender, is_sent) = mpsc::channel();
+    cloud.proxy.set_rule(move |asked| {
+        match asked.method == "PUT" && asked.target.contains("/blocks/") && sender.send(()).is_ok() {
+            true => Fault::Late(TOO_LONG),
+            false => Fault::None,
+        }
+    });
+    ctl.ok("policy set /a cloud=1s local=1s");
+    is_sent.recv_timeout(TOO_LONG).unwrap();
+    let unproven = until("the object is there", TOO_LONG, || cloud.keys("flat/blocks").pop());
+    assert_eq!(places(&ctl, "/a/f"), ["disks"]);
+    up.kill();
+
+    // The cloud loses what it has never acknowledged.
+    drop(cloud.rclone(&format!("deletefile :flat/blocks/{unproven}")).code(0));
+    cloud.behave();
+    let (up, ctl) = cloud.up();
+    until_all_in("bucket", &ctl, "/a/f");
+    assert!(ctl.ok("cat /a/f").stdout == contents);
+    ctl.ok("fsck --buckets");
+    up.stop();
+}
+
+/// TI-1.
+#[test]
+fn either_tier_makes_up_for_what_the_other_has_lost() {
+    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
+    ctl.ok("mkdir /a /b");
+    ctl.ok("policy set /a cloud=1s");
+    ctl.ok("policy set /b cloud=1s");
+    put(&ctl, "/a/f", &contents);
+    until_all_in("both", &ctl, "/a/f");
+    drop(cloud.rclone("delete :flat/blocks").code(0));
+    ctl.ok("policy set /a local=1s");
+    until_all_in("bucket", &ctl, "/a/f");
+    assert!(ctl.ok("cat /a/f").stdout == contents);
+
+    put(&ctl, "/b/f", &contents);
+    until_all_in("both", &ctl, "/b/f");
+    up.stop();
+    for segment in
+        files_below(&cloud.path("data")).iter().filter(|path| path.iter().any(|name| name == "segments"))
+    {
+        let stored = fs::read(segment).unwrap();
+        let damaged = stored
+            .iter()
+            .enumerate()
+            .map(|(at, byte)| if at > 8192 && at % 50_000 == 0 { !byte } else { *byte });
+        fs::write(segment, Vec::from_iter(damaged)).unwrap();
+    }
+    let (up, ctl) = cloud.up();
+    assert!(ctl.run(["cat", "/b/f"]).code(0).stdout == contents);
+    up.stop();
+}
+
+#[test]
+fn what_does_not_fit_on_the_disks_spills() {
+    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let (up, ctl) = cloud.up_with(&[&cloud.disk()], &[("EGGS_TEST_DISK_BYTES", (4 * MIB).to_string())]);
+    ctl.ok("mkdir /a");
+    let contents = bytes(80 * MIB, 1);
+    fs::write(cloud.path("large"), &contents).unwrap();
+    drop(ctl.run(["put", "large", "/a/f"]).code(1));
+    ctl.ok("policy set /a spill=CLOUD");
+    ctl.ok("put large /a/f");
+    assert!(places(&ctl, "/a/f").contains(&"bucket"));
+    assert!(ctl.ok("cat /a/f").stdout == contents);
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
+    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let (options, contents) = ([&cloud.disk(), "--cloud-timeout=2s", "--lost-after=1s"], bytes(MIB, 1));
+    let wrong = [("AWS_SECRET_ACCESS_KEY", "wrong".to_owned())];
+    let mut refused = cloud.spawn_up(&options, &wrong);
+    assert!(
+        !refused.wait(TOO_LONG).success() && refused.said().contains("credentials"),
+        "{}",
+        refused.said()
+    );
+
+    let (up, ctl) = cloud.up_with(&options, &[]);
+    ctl.ok("mkdir /c");
+    ctl.ok("policy set /c block=CLOUD");
+    put(&ctl, "/c/f", &contents);
+    put(&ctl, "/c/gone", &contents);
+    up.stop();
+
+    cloud.proxy.set_rule(|_| Fault::Status(503));
+    let (up, ctl) = cloud.up_with(&options, &[]);
+    let names_it = || {
+        eggs_tests::problems(&eggs_tests::json(up.address(), "/api/v1/status"))
+            .concat()
+            .contains("s3://eggs/flat")
+    };
+    until("the status names the bucket", TOO_LONG, || names_it().then_some(()));
+    put(&ctl, "/on-disks", &contents);
+    ctl.ok("rm /c/gone");
+    ctl.ok("purge /c --yes");
+    std::thread::scope(|threads| {
+        let reader = threads.spawn(|| ctl.run(["cat", "/c/f"]));
+        // Longer than the janitor waits for a disk.
+        std::thread::sleep(Duration::from_secs(4));
+        cloud.behave();
+        assert!(reader.join().unwrap().code(0).stdout == contents);
+    });
+    until("its garbage is erased", TOO_LONG, || (cloud.keys("flat/blocks").len() == 1).then_some(()));
+    until("it is back", TOO_LONG, || (!names_it()).then_some(()));
+    up.stop();
+}
+
+#[test]
+fn one_of_two_hosts_serves_a_bucket_and_another_cluster_is_refused_it() {
+    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let daemons = Daemons::start(&cloud.path("daemons"));
+    let (ctl, contents) = (cloud.ctl(&daemons.ctl()), bytes(5 * MIB, 1));
+    let start = |host: &str| {
+        let mut command = program("eggs-blockd");
+        command.args([
+            format!("--listen={}", reserve_port()),
+            format!("--shuckle={}", daemons.shuckle()),
+            format!("--host={host}"),
+            cloud.disk(),
+        ]);
+        Process::spawn(host, command.arg("--secret-file").arg(daemons.secret()).envs(cloud.variables()))
+    };
+    let mut first = start("first");
+    ctl.ok("mkdir /c");
+    until("the bucket is known", TOO_LONG, || {
+        ctl.run(["disk", "ls"]).text().contains("s3://eggs/flat").then_some(())
+    });
+    drop(ctl.run(["policy", "set", "/c", "block=CLOUD"]).code(0));
+    put(&ctl, "/c/f", &contents);
+    let _second = start("second");
+    first.kill();
+    assert!(ctl.run(["cat", "/c/f"]).code(0).stdout == contents);
+    drop(ctl.run_with(["put", "-", "/c/g"], &contents).code(0));
+    assert_eq!(ctl.ok("disk ls").text().matches("s3://eggs/flat").count(), 1);
+
+    let mut other = cloud.spawn_up(&[&cloud.disk()], &[]);
+    assert!(!other.wait(TOO_LONG).success() && other.said().contains("another cluster"), "{}", other.said());
+}
