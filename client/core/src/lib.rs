@@ -47,9 +47,10 @@
 //! - **CL-32** The pieces of a file, its lenders and the length of its chain are bounded, however many versions came before it.
 //! - **CL-33** A writer lists a lender of another shard before it asks for the loan, and has the loan before a piece names the lender.
 //! - **CL-34** Part of a cell is returned only if its CRC, with those that came for the rest of the cell, gives the CRC of the metadata.
-//! - **CA-1** Bytes of the host's cache are used only if they pass the same CRCs as those of a disk.
-//! - **CA-2** A slow, full or broken cache costs a read one hedge, never an error.
+//! - **CA-1** Bytes of the host's cache or of a peer are used only if they pass the same CRCs as those of a disk.
+//! - **CA-2** A slow, full or broken cache or peer costs a read one hedge, never an error.
 //! - **CA-3** The cache exceeds its size by at most 4 MiB for each program that fills it.
+//! - **CA-4** A cache serves only its own login, and sees no pass of the cluster.
 //! - **HO-3** A client answers from a hold only while it trusts the lease, and every other request waits for the queued changes that it
 //!   could see.
 //! - **HO-4** While its lease lasts, a directory has a prefix of its queue. After that the rest is applied on conditions, and contents whose

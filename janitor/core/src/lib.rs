@@ -39,6 +39,12 @@
 //! - **JA-12** Garbage forgets a loan only after the lender's shard has ended it.
 //! - **JA-13** The janitor restripes a marked version that is dead only if others borrow from it and it is the last marked one of its file.
 //!
+//! Spans move to buckets, and trees are exported there:
+//!
+//! - **TI-1** A span loses its blocks on disks only after its object was proven, and never loses its last set of blocks.
+//! - **TI-2** An object of a block service is erased only with a certificate, and never while a span names it.
+//! - **TI-4** A finished round of an export leaves the bucket with the tree as it was at the round's instant.
+//!
 //! Collection removes deleted files and old versions that no policy and no snapshot keeps any more:
 //!
 //! - **GC-1** A dead entry is removed only when no instant at which it was visible is kept: not by the policy of its

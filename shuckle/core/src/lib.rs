@@ -16,7 +16,7 @@
 //! - **RG-3** The id of a block service belongs to one key until it is forgotten (RG-20), so a second disk with the
 //!   same id is refused (Conflict). The same disk from a second process is refused, too, while the first process serves
 //!   it and it works. A disk that comes from another address must wait (MayStillRun) until the process at the old
-//!   address speaks again or has been silent for 5 s.
+//!   address speaks again or has been silent for 5 s. A bucket is the exception: several processes may serve it.
 //! - **RG-4** The flags NO_READ, NO_WRITE and DECOMMISSIONED of block services are set and cleared only by people.
 //!   STALE and LOST follow from heartbeats and are never stored.
 //! - **RG-5** A store has the same kind forever, and one process at a time. While that process sends heartbeats, one at
