@@ -6,6 +6,7 @@ mod leases;
 mod links;
 pub(crate) mod loans;
 mod local;
+mod tiers;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -246,6 +247,14 @@ bugs! {
     KeyNumberRestarts = "key-number-restarts", seed 1 of Leases;
     /// A key is put whatever number it has.
     KeyIgnoresCondition = "key-ignores-condition", seed 1 of Leases;
+    /// A host proves an object before the bucket has it.
+    ProofBeforePut = "proof-before-put", seed 1 of Tiers;
+    /// The eden file of a repair also lists the copy of its span, which is erased if the repair is given up.
+    RepairTakesCopy = "repair-takes-copy", seed 1 of Tiers;
+    /// A copy that was dropped is not listed to be erased.
+    DropForgetsCopy = "drop-forgets-copy", seed 1 of Tiers;
+    /// What a span had on disks before it spilled is not listed to be erased.
+    SpillForgetsBlocks = "spill-forgets-blocks", seed 1 of Tiers;
 }
 
 impl Bug {
@@ -340,6 +349,7 @@ impl Machine for BuggyShard {
                 local::spoil(bug, tx, Time(at), &op)?;
                 leases::spoil(bug, tx, Time(at), &op)?;
                 holds::spoil(bug, tx, &op)?;
+                tiers::spoil(bug, tx, &op)?;
                 spoil_after(bug, tx, time, &op)?;
             }
         }

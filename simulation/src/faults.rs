@@ -7,6 +7,7 @@ mod crashes;
 mod network;
 mod operator;
 mod stores;
+mod tiers;
 
 use eggs_consensus_core::GroupId;
 use eggs_proto::pb;
@@ -45,6 +46,8 @@ pub(crate) enum Fault {
     /// A host is drained no more.
     Undrain(usize),
     Calm,
+    /// The next fault of a world with a bucket.
+    Tiers,
 }
 
 impl World {
@@ -93,6 +96,7 @@ impl World {
                 self.drained.remove(&machine);
                 self.operator(Op::DrainHost(pb::DrainHost { host: format!("host{machine}"), undo: true }));
             }
+            Fault::Tiers => self.spoil_tiers(),
             Fault::Calm => self.kernel.weather = FAIR,
         }
         Ok(())

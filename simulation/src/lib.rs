@@ -52,9 +52,15 @@ pub enum WorkloadKind {
     Locks,
     /// Held directories and their queues
     Holds,
+    /// Names and loans, with spans that move between the disks and a bucket
+    Tiers,
 }
 
 impl WorkloadKind {
+    fn has_loans(self) -> bool {
+        matches!(self, WorkloadKind::Loans | WorkloadKind::Tiers)
+    }
+
     /// Its clients do not record names in the history.
     fn has_own_checks(self) -> bool {
         matches!(self, WorkloadKind::Links | WorkloadKind::Holds)

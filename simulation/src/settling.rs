@@ -23,6 +23,7 @@ impl World {
         self.kernel.peers_cut.clear();
         self.kernel.slow_disks.clear();
         self.kernel.note(format_args!("quiet"));
+        self.common.bucket.iter().for_each(|bucket| bucket.borrow_mut().is_away = false);
         // Clocks that jumped were set right; those that are far off stay so.
         for machine in 0..self.clocks.len() {
             self.set_skew(machine, self.skews[machine]);

@@ -318,7 +318,12 @@ impl World {
 
     /// Until every client has done its part.
     pub fn run_clients(&mut self) -> Result<(), String> {
+        let mut watch_at = 0;
         loop {
+            if self.kernel.now >= watch_at {
+                watch_at = self.kernel.now + 100 * MILLISECOND;
+                crate::check::tiers::watch(self)?;
+            }
             let done = |(at, (node, up)): (usize, (&Node, &bool))| match node {
                 Node::Client(client) => self.janitors.contains(&NodeId(at)) || (*up && client.is_done()),
                 _ => true,

@@ -30,8 +30,10 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 
 #[test]
 fn seeds_run_and_nothing_is_wrong() {
-    use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names};
-    for (workload, count) in [(Names, 8), (Loans, 8), (Links, 2), (Leases, 2), (Locks, 2), (Holds, 3)] {
+    use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Tiers};
+    for (workload, count) in
+        [(Names, 8), (Loans, 8), (Links, 2), (Leases, 2), (Locks, 2), (Holds, 3), (Tiers, 3)]
+    {
         run_seeds(workload, count);
     }
 }

@@ -17,13 +17,14 @@ use crate::steps::{Steps, cargo, cargo_has, run};
 use crate::test::{self, Test};
 
 /// Seeds of the simulation that every change must pass, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 6] = [
+const SEEDS: [(&str, &str); 7] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
     ("leases", "3..9"),
     ("locks", "3..9"),
     ("holds", "4..12"),
+    ("tiers", "4..12"),
 ];
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.

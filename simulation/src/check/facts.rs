@@ -74,8 +74,10 @@ pub(crate) struct Facts {
     pub loans: Loans,
     /// Edges that are locked, and by which transaction.
     pub locked: Vec<(Edge, u64)>,
-    /// Blocks of published files.
+    /// Blocks of published files on disks.
     pub blocks: Vec<(InodeId, pb::Block)>,
+    /// Spans in the bucket, and copies of spans.
+    pub objects: Vec<(InodeId, pb::Span)>,
     /// Files in writing, and whether they lost their writer.
     pub eden: Vec<(InodeId, bool)>,
     /// Outcomes of coordinator's steps that are still remembered.
@@ -238,9 +240,15 @@ impl Facts {
                 self.loans.made.insert((lender, borrower));
             }
             Some(Key::Span(file, _)) => {
-                let blocks = pb::Span::decode(value)?.blocks.map(|blocks| blocks.blocks).unwrap_or_default();
-                self.known_blocks.extend(blocks.iter().map(|block| (block.block_service, block.block)));
-                self.blocks.extend(blocks.into_iter().map(|block| (file, block)));
+                let span = pb::Span::decode(value)?;
+                self.known_blocks.extend(span.all_blocks().map(|block| (block.block_service, block.block)));
+                if span.is_object() {
+                    self.objects.push((file, span));
+                } else {
+                    self.objects.extend(span.copy().map(|copy| (file, copy)));
+                    let blocks = span.blocks.into_iter().flat_map(|blocks| blocks.blocks);
+                    self.blocks.extend(blocks.map(|block| (file, block)));
+                }
             }
             Some(Key::Eden(file)) => {
                 let row = pb::EdenRow::decode(value)?;

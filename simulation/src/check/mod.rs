@@ -15,7 +15,8 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
-//! [`loans`] at shared contents, [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
+//! [`loans`] at shared contents, [`tiers`] at the bucket,
+//! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
 //! with half a network; [`run`] adds the audit of every file and the rebuilding of every state.
@@ -39,6 +40,7 @@ pub(crate) mod replicas;
 pub(crate) mod rest;
 pub(crate) mod safety;
 pub(crate) mod silence;
+pub(crate) mod tiers;
 pub(crate) mod tree;
 
 use std::time::Duration;

@@ -53,6 +53,7 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     for disk in disks.values() {
         unknown(disk, facts, wrong);
     }
+    super::tiers::check(world, facts, wrong);
     for (file, service, block) in world.common.missing.borrow().iter() {
         let disk = world.disks().find(|disk| disk.identity.service == *service);
         if !disk.is_some_and(|disk| disk.damaged.contains(block)) {

@@ -31,7 +31,8 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
                     garbage.insert(file);
                 }
                 Some(Key::Span(file, _)) if !garbage.contains(&file) => {
-                    spans.extend(pb::Span::decode(value).ok().and_then(|span| Some((file, span.blocks?))));
+                    let on_disks = pb::Span::decode(value).ok().filter(|span| !span.is_object());
+                    spans.extend(on_disks.and_then(|span| Some((file, span.blocks?))));
                 }
                 _ => {}
             }

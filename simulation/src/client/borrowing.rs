@@ -161,7 +161,12 @@ impl Calls {
         Ok(contents.concat().concat())
     }
 
-    async fn answer(&self, shard: ShardId, op: Op, until: u64) -> Result<Option<WriteAnswer>, FileError> {
+    pub(super) async fn answer(
+        &self,
+        shard: ShardId,
+        op: Op,
+        until: u64,
+    ) -> Result<Option<WriteAnswer>, FileError> {
         let result = one(self.write(shard, vec![op], until).await?)?;
         refusal(&result).map_or(Ok(result.result), |error| Err(FileError::Refused(error, result.time)))
     }

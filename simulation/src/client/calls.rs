@@ -123,6 +123,8 @@ pub(crate) struct Calls {
     pub waits: Rc<RefCell<Vec<(u64, bool)>>>,
     /// It has the cluster's secret, as the janitor does.
     pub secret: bool,
+    /// Its files have the policy `spill`, and some have `block=CLOUD`.
+    pub writes_to_bucket: bool,
     /// The pass that it shows, if it has a login.
     pass: Option<Bytes>,
     /// The renewal of the map that runs beside the requests.
@@ -138,6 +140,7 @@ impl Calls {
             probes: Rc::default(),
             waits: Rc::default(),
             secret: false,
+            writes_to_bucket: false,
             pass: None,
             renewing: Rc::default(),
         }

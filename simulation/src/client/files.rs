@@ -4,24 +4,30 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use eggs_client_core::encode::{Encoded, encode as encode_span, is_zero};
-use eggs_client_core::layout::{Rules, Storage};
+use eggs_client_core::layout::{LayoutError, Rules, Storage};
 use eggs_client_core::pieces::Catalog;
 use eggs_client_core::read::{Damage, Fetch, FetchFailure, ReadSpan, ReadStep};
 use eggs_client_core::silence::{LOOK_EVERY, Silences};
 use eggs_client_core::span::{Body, StoredSpan, check_page};
 use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
+use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as WriteAnswer;
 use eggs_proto::{BlockError, InodeId, ServiceError, ShardError, pb};
 
 use super::calls::{Calls, GaveUp, refusal};
+use super::tiering::in_cloud;
 use crate::bug::Bug;
-use crate::kernel::{Rpc, SECOND};
+use crate::kernel::{MILLISECOND, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
 
 /// In percent: spans of which a block is moved to another disk before their writer has certified them.
 const MOVED: u32 = 10;
+/// In percent: files that go to the bucket at once, if their writer uses one.
+const IN_CLOUD: u32 = 15;
+/// A writer that can spill waits this long for other disks.
+const SPILL_AFTER: u64 = 1500 * MILLISECOND;
 /// A block that is not written in this time has failed.
 pub(crate) const BLOCK_TIMEOUT: u64 = 3 * SECOND;
 
@@ -91,14 +97,19 @@ enum Prepared {
 }
 
 impl Prepared {
-    fn new(calls: &Calls, rules: &Rules, offset: u64, bytes: &[u8]) -> Result<Prepared, FileError> {
+    fn new(
+        calls: &Calls,
+        storage: Result<Storage, LayoutError>,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<Prepared, FileError> {
         let wrong = |error: &dyn std::fmt::Display| FileError::Wrong(format!("a span to write: {error}"));
         let (size, crc) = (bytes.len() as u32, crc32fast::hash(bytes));
         let span = |body| pb::NewSpan { offset, size, crc, body: Some(body) };
         if is_zero(bytes) {
             return Ok(Prepared::Plain(span(pb::new_span::Body::Zeros(pb::Done {}))));
         }
-        match rules.storage(size).map_err(|error| wrong(&error))? {
+        match storage.map_err(|error| wrong(&error))? {
             Storage::Inline => {
                 Ok(Prepared::Plain(span(pb::new_span::Body::Inline(Bytes::copy_from_slice(bytes)))))
             }
@@ -116,6 +127,7 @@ impl Prepared {
                     calls.probes.borrow_mut().silences = Silences::default();
                 }
                 blocks.avoid.extend(calls.avoided(blocks.blocks.len()));
+                blocks.spills = calls.writes_to_bucket && storage_class != CLASS_CLOUD && calls.has_bucket();
                 let span = span(pb::new_span::Body::Blocks(blocks.clone()));
                 Ok(Prepared::Blocks(span, blocks, Box::new(encoded)))
             }
@@ -192,13 +204,15 @@ impl Calls {
         abandon_after: Option<usize>,
         until: u64,
     ) -> Result<Option<Written>, FileError> {
-        let rules = Rules::new(policies).map_err(|error| FileError::Wrong(error.to_string()))?;
+        let is_in_cloud = self.writes_to_bucket && self.has_bucket() && self.port.chance(IN_CLOUD);
+        let rules = if is_in_cloud { Rules::new(&in_cloud(policies)) } else { Rules::new(policies) };
+        let rules = rules.map_err(|error| FileError::Wrong(error.to_string()))?;
         let step = rules.span_bytes_max() as usize;
         let mut eden: Option<pb::EdenReply> = None;
         let mut certify = None;
         let mut offset = 0u64;
         for (n, bytes) in contents.chunks(step).enumerate() {
-            let prepared = Prepared::new(self, &rules, offset, bytes)?;
+            let prepared = Prepared::new(self, rules.storage(bytes.len() as u32), offset, bytes)?;
             let span = Some(prepared.span());
             let op = match &eden {
                 None => Op::StartEden(pb::StartEden {
@@ -220,7 +234,12 @@ impl Calls {
                 }
             };
             let placed = self.eden(beside, op, until).await?;
-            let proofs = self.write_blocks(beside, &prepared, &placed, until).await?;
+            let proofs = match &prepared {
+                Prepared::Blocks(_, blocks, _) if blocks.spills => {
+                    self.write_or_spill(&prepared, bytes, &placed, until).await?
+                }
+                _ => self.write_blocks(beside, &prepared, &placed, until).await?,
+            };
             if self.port.chance(MOVED) {
                 // Calls may come back to here: a future of known size.
                 Box::pin(self.move_written(&placed, until)).await?;
@@ -261,6 +280,31 @@ impl Calls {
             self.write(InodeId(eden.file).shard(), vec![op], until).await?;
         }
         Ok(())
+    }
+
+    /// Writes a span to the disks, or to the bucket if they do not take it.
+    async fn write_or_spill(
+        &self,
+        prepared: &Prepared,
+        bytes: &[u8],
+        eden: &pb::EdenReply,
+        until: u64,
+    ) -> Result<Vec<Bytes>, FileError> {
+        let (&pb::EdenReply { file, cookie, .. }, pb::NewSpan { offset, size, .. }) = (eden, prepared.span());
+        match self.write_blocks(InodeId(file), prepared, eden, until.min(self.port.now() + SPILL_AFTER)).await
+        {
+            Err(FileError::Blocks(_) | FileError::Refused(ShardError::NoBlockServices, _)) => {}
+            written => return written,
+        }
+        let object = Prepared::new(self, Storage::object(size), offset, bytes)?;
+        let op =
+            pb::ExtendEden { file, cookie, span: Some(object.span()), instead: true, ..Default::default() };
+        match self.eden(InodeId(file), Op::ExtendEden(op), until).await {
+            Err(FileError::Refused(ShardError::UnsupportedVersion, _)) => {
+                Err(FileError::Blocks("the shard cannot spill yet".to_owned()))
+            }
+            placed => self.write_blocks(InodeId(file), &object, &placed?, until).await,
+        }
     }
 
     async fn write_blocks(
@@ -372,15 +416,20 @@ impl Calls {
         Ok(contents)
     }
 
-    async fn read_span(&self, span: StoredSpan) -> Result<Vec<u8>, String> {
+    pub(super) async fn read_span(&self, span: StoredSpan) -> Result<Vec<u8>, String> {
         if self.port.cluster.bug == Some(Bug::IgnoreCellCrc)
             && let Some(bytes) = self.read_blindly(&span).await
         {
             return Ok(bytes);
         }
-        let size = span.size;
-        let mut read = ReadSpan::new(Arc::new(span), 0..size, |id| self.readable(id), self.port.below(16));
-        self.drive(&mut read).await
+        let read = async |span: Arc<StoredSpan>| {
+            let all = 0..span.size;
+            self.drive(&mut ReadSpan::new(span, all, |id| self.readable(id), self.port.below(16))).await
+        };
+        match (span.copy.clone(), read(Arc::new(span)).await) {
+            (Some(copy), Err(_)) => read(copy).await,
+            (_, bytes) => bytes,
+        }
     }
 
     pub(super) async fn drive(&self, read: &mut ReadSpan) -> Result<Vec<u8>, String> {

@@ -19,6 +19,7 @@ use eggs_janitor_core::lost::{Limits, Watch};
 use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey, garbage};
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
+use eggs_proto::pb::swap_span::Change;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardId, flags, pb};
 
@@ -225,7 +226,7 @@ impl Janitor {
                 opened.iter().flat_map(|(file, spans)| spans.iter().map(move |span| (*file, span)))
             {
                 self.common.witnessed.note(InodeId(file), span);
-                living.extend(blocks_of(span).map(place));
+                living.extend(span.all_blocks().map(place));
                 let need = Need::of(span, &places.disks, &bad);
                 if need.any() {
                     let key = SpanKey { file: InodeId(file), offset: span.offset };
@@ -271,32 +272,16 @@ impl Janitor {
     async fn check(&mut self, opened: &[(u64, Vec<pb::Span>)]) -> (Vec<u64>, usize) {
         let mut by_host: BTreeMap<NodeId, Vec<pb::ExpectedBlock>> = BTreeMap::new();
         let mut unseen: BTreeSet<BlockOnDisk> = BTreeSet::new();
-        for span in opened.iter().flat_map(|(_, spans)| spans) {
-            let Some(blocks) = &span.blocks else { continue };
-            for block in &blocks.blocks {
-                let expected = pb::ExpectedBlock {
-                    block_service: block.block_service,
-                    block: block.block,
-                    size: blocks.stripes * blocks.cell_size,
-                    crc: block.crc,
-                };
-                unseen.insert(place(block));
-                if let Some(host) = self.host_of(block.block_service) {
-                    by_host.entry(host).or_default().push(expected);
-                }
+        for block in opened.iter().flat_map(|(_, spans)| spans).flat_map(expected) {
+            unseen.insert((BlockServiceId(block.block_service), BlockId(block.block)));
+            if let Some(host) = self.calls.host_of(block.block_service) {
+                by_host.entry(host).or_default().push(block);
             }
         }
         for (host, blocks) in by_host {
-            let header = Some(request_header(&self.calls.port.cluster, self.calls.port.heard(), true));
-            let request = pb::CheckBlocksRequest { header, blocks: blocks.clone() };
-            let parts = vec![encode(&request)];
-            let reply = self.calls.port.call(host, Rpc::CheckBlocks, parts, BLOCKS_TIMEOUT).await;
-            let Some(reply) = reply.and_then(|parts| decode::<pb::CheckBlocksReply>(&parts)) else {
-                continue;
-            };
-            for (block, checked) in blocks.iter().zip(reply.results) {
+            for (block, error) in blocks.iter().zip(self.calls.check_blocks(host, blocks.clone()).await) {
                 let place = (BlockServiceId(block.block_service), BlockId(block.block));
-                match checked.error.and_then(|error| BlockError::from_code(error.code)) {
+                match error {
                     None => {
                         unseen.remove(&place);
                         self.bad.remove(&place);
@@ -311,14 +296,11 @@ impl Janitor {
                 }
             }
         }
-        let is_right =
-            |spans: &[pb::Span]| !spans.iter().flat_map(blocks_of).any(|b| unseen.contains(&place(b)));
+        let is_right = |spans: &[pb::Span]| {
+            !spans.iter().flat_map(pb::Span::all_blocks).any(|b| unseen.contains(&place(b)))
+        };
         let right = opened.iter().filter(|(_, spans)| is_right(spans)).map(|(file, _)| *file).collect();
         (right, unseen.iter().filter(|place| !self.bad.contains_key(place)).count())
-    }
-
-    fn host_of(&self, service: u64) -> Option<NodeId> {
-        self.calls.map.borrow().services.get(&BlockServiceId(service)).map(|(host, _)| *host)
     }
 
     /// Looks at the span again, and replaces what it must not keep.
@@ -340,8 +322,12 @@ impl Janitor {
         if !need.any() || need.lost() {
             return Ok(());
         }
+        if let Some(object) = span.copy_block().filter(|_| need.drops_copy) {
+            return self.calls.swap_span(file, &span, Change::DropCopy(object.block), self.until()).await;
+        }
         let indexes: Vec<u32> = need.replace().collect();
-        let missing: Vec<BlockOnDisk> = blocks_of(&span)
+        let missing: Vec<BlockOnDisk> = span
+            .all_blocks()
             .map(place)
             .filter(|place| self.bad.get(place).is_some_and(|missing| *missing))
             .collect();
@@ -425,7 +411,7 @@ impl Janitor {
         let mut by_host: BTreeMap<NodeId, Vec<pb::GarbageBlock>> = BTreeMap::new();
         for block in garbage {
             let presence = self.calls.map.borrow().disks.presence(BlockServiceId(block.block_service));
-            match (presence, self.host_of(block.block_service)) {
+            match (presence, self.calls.host_of(block.block_service)) {
                 (Presence::Gone, _) => erased.push(forgotten(&block, Bytes::new())),
                 (_, Some(host)) => by_host.entry(host).or_default().push(block),
                 (_, None) => {}
@@ -454,8 +440,33 @@ impl Janitor {
     }
 }
 
-fn blocks_of(span: &pb::Span) -> impl Iterator<Item = &pb::Block> {
-    span.blocks.iter().flat_map(|blocks| &blocks.blocks)
+impl Calls {
+    pub(super) fn host_of(&self, service: u64) -> Option<NodeId> {
+        self.map.borrow().services.get(&BlockServiceId(service)).map(|(host, _)| *host)
+    }
+
+    /// What is wrong with each block. Empty if the host does not answer.
+    pub(super) async fn check_blocks(
+        &self,
+        host: NodeId,
+        blocks: Vec<pb::ExpectedBlock>,
+    ) -> Vec<Option<BlockError>> {
+        let header = Some(request_header(&self.port.cluster, self.port.heard(), true));
+        let parts = vec![encode(&pb::CheckBlocksRequest { header, blocks })];
+        let reply = self.port.call(host, Rpc::CheckBlocks, parts, BLOCKS_TIMEOUT).await;
+        let reply = reply.and_then(|parts| decode::<pb::CheckBlocksReply>(&parts)).unwrap_or_default();
+        reply.results.into_iter().map(|checked| BlockError::from_code(checked.error?.code)).collect()
+    }
+}
+
+/// The blocks of a span, and last its copy.
+pub(super) fn expected(span: &pb::Span) -> impl Iterator<Item = pb::ExpectedBlock> {
+    span.sized_blocks().map(|(&pb::Block { block_service, block, crc, .. }, size)| pb::ExpectedBlock {
+        block_service,
+        block,
+        size,
+        crc,
+    })
 }
 
 fn place(block: &pb::Block) -> BlockOnDisk {

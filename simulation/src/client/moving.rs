@@ -16,7 +16,6 @@ use rand::RngCore;
 use super::calls::{Calls, refusal};
 use super::files::{FileError, one, other_policies, policies, proof};
 use super::workload::Workload;
-use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
@@ -105,7 +104,7 @@ impl Calls {
     pub(super) async fn replace_contents(&self, file: &pb::StoredFile, until: u64) -> Result<(), FileError> {
         let (inode, mut size, mut crc) = (InodeId(file.file), file.size, file.crc);
         // Those are the sums of its own spans.
-        if self.port.cluster.workload == WorkloadKind::Loans {
+        if self.port.cluster.workload.has_loans() {
             let attributes = self.open(inode, until).await?.attributes.unwrap_or_default();
             (size, crc) = (attributes.size, attributes.crc());
         }
@@ -202,7 +201,7 @@ impl Workload {
         self.end_moved(id, outcome);
     }
 
-    fn end_moved(&self, id: u32, outcome: Result<(), FileError>) {
+    pub(super) fn end_moved(&self, id: u32, outcome: Result<(), FileError>) {
         match outcome {
             Ok(()) => self.end(id, Outcome::Acknowledged, Vec::new()),
             Err(FileError::GaveUp | FileError::Blocks(_)) => self.gave_up(id),

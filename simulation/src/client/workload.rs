@@ -17,6 +17,7 @@ use super::traps::Trap;
 use crate::WorkloadKind;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 use crate::kernel::MILLISECOND;
+use crate::nodes::bucket::SharedBucket;
 
 /// Names everybody uses.
 pub(crate) const SHARED_NAMES: &[&str] = &["a", "b", "c", "d", "e"];
@@ -39,6 +40,8 @@ pub(crate) const MODE_BITS: u32 = 0o7777;
 pub(crate) struct Common {
     pub seed: u64,
     pub shards: usize,
+    /// Only the workload `tiers` has one.
+    pub bucket: Option<SharedBucket>,
     pub history: RefCell<History>,
     /// Directories somebody has heard of, removed ones for a while too.
     pub directories: RefCell<Vec<InodeId>>,
@@ -98,7 +101,8 @@ pub(super) struct Workload {
 
 /// The task of one life of a client.
 pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>) {
-    let calls = Calls::join(port).await;
+    let mut calls = Calls::join(port).await;
+    calls.writes_to_bucket = common.bucket.is_some();
     let workload = Workload::new(client, format!("c{client}.{life}-"), calls, common);
     while let Some(left) = workload.common.left.get().checked_sub(1) {
         workload.common.left.set(left);
@@ -148,6 +152,9 @@ impl Workload {
                 8 => self.restripe().await,
                 _ => self.read_file().await,
             };
+        }
+        if self.common.bucket.is_some() && self.port().chance(55) {
+            return self.one_of_tiers().await;
         }
         match self.port().below(132) {
             0..9 => self.mkdir().await,

@@ -1,4 +1,4 @@
-//! A host of disks, as `eggs-blockd` is: admission and layout are `blockd/core`'s, the disk is virtual.
+//! A host of disks, as `eggs-blockd` is: admission and layout are `blockd/core`'s, the disk is virtual. It may also serve a bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use eggs_proto::limits::{CLASS_FLASH, LEVEL};
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
 use rand::{Rng, RngCore};
 
+use super::bucket::SharedBucket;
 use super::segments::Segments;
 use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
@@ -21,9 +22,12 @@ pub(crate) struct BlockHost {
     pub me: Me,
     cluster: Cluster,
     pub disks: Vec<Disk>,
+    pub bucket: Option<SharedBucket>,
     line: RegistryLine,
     /// Writes on their way to the disk.
     writing: BTreeMap<u64, Writing>,
+    /// The same for the bucket.
+    putting: BTreeMap<u64, Putting>,
 }
 
 pub(crate) struct Disk {
@@ -47,28 +51,42 @@ struct Writing {
     place: Location,
 }
 
+struct Putting {
+    from: NodeId,
+    tag: u64,
+    bucket: SharedBucket,
+    admission: WriteAdmission,
+    bytes: Bytes,
+}
+
+pub(crate) fn new_identity(kernel: &mut Kernel, cluster: &Cluster, failure_domain: String) -> Identity {
+    let mut key = [0; 32];
+    kernel.rng.fill_bytes(&mut key);
+    let service = BlockServiceId(kernel.rng.next_u64() | 1);
+    Identity {
+        cluster: cluster.id,
+        service,
+        key,
+        formatted_at: Time(1),
+        storage_class: CLASS_FLASH,
+        failure_domain,
+    }
+}
+
 impl BlockHost {
     pub fn new(me: Me, cluster: Cluster, disks: usize, kernel: &mut Kernel) -> BlockHost {
         let line = RegistryLine::new(&me, &cluster);
-        let mut host = BlockHost { me, cluster, disks: Vec::new(), line, writing: BTreeMap::new() };
+        let (disks_of_host, writing, putting) = Default::default();
+        let mut host = BlockHost { me, cluster, disks: disks_of_host, bucket: None, line, writing, putting };
         (0..disks).for_each(|_| host.add_disk(kernel));
         host
     }
 
     /// An empty disk in a slot of its own.
     pub fn add_disk(&mut self, kernel: &mut Kernel) {
-        let mut key = [0; 32];
-        kernel.rng.fill_bytes(&mut key);
-        let identity = Identity {
-            cluster: self.cluster.id,
-            service: BlockServiceId(kernel.rng.next_u64() | 1),
-            key,
-            formatted_at: Time(1),
-            storage_class: CLASS_FLASH,
-            failure_domain: format!("rack{}-{}", self.me.id, self.disks.len()),
-        };
+        let failure_domain = format!("rack{}-{}", self.me.id, self.disks.len());
         self.disks.push(Disk {
-            identity,
+            identity: new_identity(kernel, &self.cluster, failure_domain),
             segments: Segments::new(DISK_BYTES),
             lost: false,
             full: false,
@@ -88,6 +106,10 @@ impl BlockHost {
         if self.disks[at].lost { Err(BlockError::DiskLost) } else { Ok(at) }
     }
 
+    fn bucket(&self, service: u64) -> Option<SharedBucket> {
+        self.bucket.clone().filter(|bucket| bucket.borrow().identity.service.0 == service)
+    }
+
     // ---- writes ----
 
     /// `Some`: the proof at once, of a block that is there.
@@ -99,6 +121,17 @@ impl BlockHost {
             return Err(BlockError::Malformed);
         };
         check_header(start.header.as_ref(), self.cluster.id)?;
+        if let Some(bucket) = self.bucket(start.block_service) {
+            bucket.borrow().answers()?;
+            let admission = WriteAdmission::decide(&bucket.borrow().identity, &start)?;
+            let (bytes, number) = (receive(parts, &admission)?.into(), kernel.tag());
+            let is_early = self.cluster.bug == Some(Bug::ProofBeforePut);
+            let proof = is_early.then(|| Bytes::copy_from_slice(&admission.proof));
+            self.putting
+                .insert(number, Putting { from: request.from, tag: request.tag, bucket, admission, bytes });
+            self.next_step(kernel, number);
+            return Ok(proof);
+        }
         let at = self.disk(start.block_service)?;
         let disk = &mut self.disks[at];
         let admission = WriteAdmission::decide(&disk.identity, &start)?;
@@ -117,16 +150,7 @@ impl BlockHost {
         }
         let free_bytes = if disk.full { 0 } else { DISK_BYTES - disk.segments.used_bytes() };
         Space { capacity_bytes: DISK_BYTES, free_bytes }.admit(admission.size, 0)?;
-        let mut receiving = Receiving::new(admission.size, admission.crc);
-        let mut bytes = Vec::with_capacity(admission.size as usize);
-        for part in parts {
-            let Some(pb::write_block_request::Part::Data(data)) = part.and_then(|part| part.part) else {
-                return Err(BlockError::Malformed);
-            };
-            receiving.push(&data)?;
-            bytes.extend_from_slice(&data);
-        }
-        receiving.finish()?;
+        let bytes = receive(parts, &admission)?;
         let number = kernel.tag();
         let place = disk.segments.append(&disk.identity, &admission, &bytes);
         let place = place.map_err(|_| BlockError::NoSpace)?;
@@ -152,6 +176,12 @@ impl BlockHost {
     }
 
     fn go_on(&mut self, kernel: &mut Kernel, number: u64) {
+        if let Some(Putting { from, tag, bucket, admission, bytes }) = self.putting.remove(&number) {
+            let stored = bucket.borrow_mut().put(admission.block, bytes);
+            let reply =
+                write_reply(self.now(kernel), stored.map(|()| Bytes::copy_from_slice(&admission.proof)));
+            return self.me.reply(kernel, from, tag, Rpc::WriteBlock, vec![encode(&reply)]);
+        }
         let Some(writing) = self.writing.remove(&number) else { return };
         let disk = &mut self.disks[writing.disk];
         let result = if disk.lost {
@@ -170,13 +200,16 @@ impl BlockHost {
     fn fetch(&self, request: &Envelope) -> Result<Bytes, BlockError> {
         let fetch: pb::FetchBlockRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
         check_header(fetch.header.as_ref(), self.cluster.id)?;
-        let disk = &self.disks[self.disk(fetch.block_service)?];
-        // Readers trust nobody: half of the hosts hand out what is damaged as if it were not.
         let block = BlockId(fetch.block);
-        let blind = self.me.id.0.is_multiple_of(2);
-        let (place, bytes) =
-            if blind { disk.segments.read_blindly(block)? } else { disk.segments.read(block)? };
-        check_range(place.size, fetch.offset, fetch.length)?;
+        let bytes = if let Some(bucket) = self.bucket(fetch.block_service) {
+            bucket.borrow().get(block)?
+        } else {
+            let segments = &self.disks[self.disk(fetch.block_service)?].segments;
+            // Readers trust nobody: half of the hosts hand out what is damaged as if it were not.
+            let blind = self.me.id.0.is_multiple_of(2);
+            if blind { segments.read_blindly(block)?.1 } else { segments.read(block)?.1 }
+        };
+        check_range(bytes.len() as u32, fetch.offset, fetch.length)?;
         Ok(bytes.slice(fetch.offset as usize..(fetch.offset + fetch.length) as usize))
     }
 
@@ -186,6 +219,9 @@ impl BlockHost {
         let erase: pb::EraseBlocksRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
         check_header(erase.header.as_ref(), self.cluster.id)?;
         let mut erase_one = |block: pb::EraseBlock| {
+            if let Some(bucket) = self.bucket(block.block_service) {
+                return Ok(Bytes::copy_from_slice(&bucket.borrow_mut().erase(&block)?));
+            }
             let at = self.disk(block.block_service)?;
             let disk = &mut self.disks[at];
             let proof = admit_erase(&disk.identity, &block)?;
@@ -207,6 +243,9 @@ impl BlockHost {
         let check: pb::CheckBlocksRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
         check_header(check.header.as_ref(), self.cluster.id)?;
         let check_one = |expected: pb::ExpectedBlock| {
+            if let Some(bucket) = self.bucket(expected.block_service) {
+                return bucket.borrow().get(BlockId(expected.block)).map(drop);
+            }
             let disk = &self.disks[self.disk(expected.block_service)?];
             let (place, _) = disk.segments.read(BlockId(expected.block))?;
             let right = (place.size, place.crc) == (expected.size, expected.crc);
@@ -242,10 +281,16 @@ impl BlockHost {
             level: LEVEL,
             ..Default::default()
         };
-        let op = pb::registry_request::Op::RegisterBlockServices(register);
-        let map = whole_map(false);
+        // The bucket has a request of its own, because the registry refuses it below its level.
+        let of_bucket = self.bucket.as_ref().map(|bucket| pb::RegisterBlockServices {
+            block_services: vec![bucket.borrow().report()],
+            ..register.clone()
+        });
+        let ops =
+            std::iter::once(register).chain(of_bucket).map(pb::registry_request::Op::RegisterBlockServices);
+        let ops = ops.chain([whole_map(false)]).collect();
         let now = self.now(kernel);
-        self.line.ask(kernel, &self.me, &self.cluster, now, vec![op, map]);
+        self.line.ask(kernel, &self.me, &self.cluster, now, ops);
         let delay = if kernel.now < SECOND { 50 * MILLISECOND } else { self.line.pause() };
         self.me.timer(kernel, delay, Timer::Heartbeat);
     }
@@ -261,6 +306,23 @@ impl Disk {
     pub fn has(&self, block: BlockId, crc: u32) -> bool {
         self.segments.read(block).is_ok_and(|(place, _)| place.crc == crc)
     }
+}
+
+fn receive(
+    parts: impl Iterator<Item = Option<pb::WriteBlockRequest>>,
+    admission: &WriteAdmission,
+) -> Result<Vec<u8>, BlockError> {
+    let mut receiving = Receiving::new(admission.size, admission.crc);
+    let mut bytes = Vec::with_capacity(admission.size as usize);
+    for part in parts {
+        let Some(pb::write_block_request::Part::Data(data)) = part.and_then(|part| part.part) else {
+            return Err(BlockError::Malformed);
+        };
+        receiving.push(&data)?;
+        bytes.extend_from_slice(&data);
+    }
+    receiving.finish()?;
+    Ok(bytes)
 }
 
 /// Results, or why there are none.
@@ -304,6 +366,10 @@ impl Process for BlockHost {
 
     fn crash(&mut self, kernel: &mut Kernel) {
         self.writing.clear();
+        // The bucket may finish what it has got, and then no proof follows.
+        for put in std::mem::take(&mut self.putting).into_values().filter(|_| kernel.chance(500)) {
+            let _ = put.bucket.borrow_mut().put(put.admission.block, put.bytes);
+        }
         for disk in &mut self.disks {
             disk.segments.crash(&mut kernel.rng);
         }

@@ -5,6 +5,7 @@
 //! asks of others goes through [`ask`], as in the daemon itself.
 
 pub(crate) mod blocks;
+pub(crate) mod bucket;
 pub(crate) mod coordinator;
 pub(crate) mod registry;
 pub(crate) mod relay;

@@ -15,7 +15,8 @@ use crate::client::workload::Common;
 use crate::client::{Client, Task, access, janitor, workload};
 use crate::faults::Fault;
 use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, SECOND};
-use crate::nodes::blocks::BlockHost;
+use crate::nodes::blocks::{BlockHost, new_identity};
+use crate::nodes::bucket::Bucket;
 use crate::nodes::coordinator::Coordinator;
 use crate::nodes::registry::Registry;
 use crate::nodes::shards::ShardStore;
@@ -27,6 +28,8 @@ use crate::{Options, Report, WorkloadKind};
 /// They share repair and scrub.
 const JANITORS: usize = 3;
 const BLOCK_HOSTS: usize = 5;
+/// The first of them also serve the bucket.
+const BUCKET_HOSTS: usize = 2;
 /// Disks on one host.
 const DISKS_PER_HOST: usize = 2;
 
@@ -86,8 +89,10 @@ impl World {
             workload: options.workload,
             founder,
         };
+        let has_bucket = options.workload == WorkloadKind::Tiers;
         let common = Rc::new(Common {
             seed,
+            bucket: has_bucket.then(|| Bucket::new(new_identity(&mut kernel, &cluster, String::new()))),
             shards: options.shards,
             left: options.operations.into(),
             ..Common::default()
@@ -165,7 +170,8 @@ impl World {
         }
         for n in 0..BLOCK_HOSTS {
             let me = self.me(machines + n);
-            let host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
+            let mut host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
+            host.bucket = self.common.bucket.clone().filter(|_| n < BUCKET_HOSTS);
             self.add(Node::Blocks(Box::new(host)));
         }
         let first = machines + BLOCK_HOSTS;
@@ -201,6 +207,9 @@ impl World {
             self.kernel.at(late, Event::Fault(Fault::Join));
             let upgrade = self.kernel.rng.random_range(2 * SECOND..10 * SECOND);
             self.kernel.at(upgrade, Event::Fault(Fault::Upgrade));
+            if self.common.bucket.is_some() {
+                self.kernel.at(3 * SECOND, Event::Fault(Fault::Tiers));
+            }
         }
         Ok(())
     }

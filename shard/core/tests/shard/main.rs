@@ -19,4 +19,5 @@ mod repair;
 mod shapes;
 mod steps;
 mod support;
+mod tiers;
 mod writing;
