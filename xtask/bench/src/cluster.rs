@@ -104,6 +104,18 @@ impl Cluster {
         })
     }
 
+    /// Starts a cluster that has a bucket beside its disks. `variables` say how it is reached.
+    pub fn start_with_bucket(
+        eggsctl: &Path,
+        data: &Path,
+        url: &str,
+        variables: Vec<(&str, String)>,
+    ) -> Result<Cluster> {
+        Cluster::start_up(eggsctl, data, 1, |command| {
+            command.arg(format!("--disk={url}:CLOUD")).envs(variables);
+        })
+    }
+
     /// Starts a cluster of several hosts in one process: each listens on a port of its own.
     pub fn start_replicated(eggsctl: &Path, data: &Path, replicas: u16) -> Result<Cluster> {
         Cluster::start_up(eggsctl, data, replicas, |_| {})

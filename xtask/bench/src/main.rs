@@ -6,7 +6,7 @@
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
-//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time` and `mount`.
+//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount` and `tiers`.
 
 mod bounds;
 mod builds;
@@ -24,6 +24,7 @@ mod process;
 mod replicated;
 mod report;
 mod start;
+mod tiers;
 mod time;
 mod turn;
 
@@ -66,18 +67,20 @@ struct Bench {
     /// Measure another filesystem, too, which is mounted at DIR (mount); repeatable
     #[arg(long, value_name = "NAME=DIR", value_parser = mount::Beside::parse)]
     beside: Vec<mount::Beside>,
-    /// Measure the programs in DIR; if repeated, these builds take turns (not for mount)
+    /// Measure the programs in DIR; if repeated, these builds take turns (not for mount and tiers)
     ///
     /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
     /// and are loaded in turn. Only in replicated and time, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data and time); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time and tiers); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
     #[arg(long, value_name = "FILE")]
     eggsctl: Option<PathBuf>,
+    #[command(flatten)]
+    sizes: tiers::Sizes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -98,6 +101,8 @@ enum Suite {
     Time,
     /// A mount, beside the disk, an empty FUSE filesystem, the client library, and others that are mounted (needs root)
     Mount,
+    /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are taken from PATH)
+    Tiers,
 }
 
 impl Suite {
@@ -120,6 +125,7 @@ impl Suite {
             Suite::Hosts => hosts::run(setup, report).await,
             Suite::Time => time::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
+            Suite::Tiers => tiers::run(setup, report).await,
         }
     }
 }
@@ -140,6 +146,7 @@ struct Setup {
     addr: Option<String>,
     beside: Vec<mount::Beside>,
     rows: Vec<String>,
+    sizes: tiers::Sizes,
 }
 
 impl Setup {
@@ -189,7 +196,10 @@ impl Setup {
 
 impl Bench {
     fn run(&self) -> Result<()> {
-        let has_own = matches!(self.suite, Suite::Start | Suite::Replicated | Suite::Hosts | Suite::Time);
+        let has_own = matches!(
+            self.suite,
+            Suite::Start | Suite::Replicated | Suite::Hosts | Suite::Time | Suite::Tiers
+        );
         if has_own && self.addr.is_some() {
             bail!("the suite {} measures clusters of its own: leave --addr out", self.suite.name());
         }
@@ -197,13 +207,15 @@ impl Bench {
             bail!("--beside is for the suite mount");
         }
         let takes_turns = !self.programs.is_empty();
-        if self.suite == Suite::Mount && takes_turns {
-            bail!("--programs is not for the suite mount");
+        if matches!(self.suite, Suite::Mount | Suite::Tiers) && takes_turns {
+            bail!("--programs is not for the suite {}", self.suite.name());
         }
-        let has_choice =
-            matches!(self.suite, Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Time);
+        let has_choice = matches!(
+            self.suite,
+            Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Time | Suite::Tiers
+        );
         if !has_choice && !self.row.is_empty() {
-            bail!("--row is for the suites start, meta, crossdir, data and time");
+            bail!("--row is for the suites start, meta, crossdir, data, time and tiers");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");
@@ -248,6 +260,7 @@ impl Bench {
             addr: self.addr.clone(),
             beside: self.beside.clone(),
             rows: self.row.clone(),
+            sizes: self.sizes,
         };
         setup.turn.pass().await;
         self.suite.measure(&Arc::new(setup), &mut report).await?;

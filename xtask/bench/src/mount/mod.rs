@@ -9,7 +9,7 @@
 
 mod contestant;
 mod library;
-mod mounted;
+pub mod mounted;
 mod phases;
 mod posix;
 
@@ -24,7 +24,8 @@ use super::cluster::Cluster;
 use super::measure::median;
 use super::report::{Report, Sample};
 use super::{Setup, data};
-use contestant::{Contestant, drop_caches};
+use contestant::Contestant;
+pub use contestant::drop_caches;
 use library::Library;
 use mounted::{Mounted, device};
 use phases::{Phase, Rival, TURNS};

@@ -6,9 +6,9 @@
 
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -29,20 +29,33 @@ const READ_AHEAD_KIB: &str = "1024";
 pub struct Mounted {
     command: Command,
     mountpoint: PathBuf,
+    is_silent: bool,
     process: Option<process::Process>,
 }
 
 impl Mounted {
     /// Runs a program that mounts something at `mountpoint`, which is made here, and then prints `mounted`.
     pub fn start(command: Command, mountpoint: &Path) -> Result<Mounted> {
+        Mounted::new(command, mountpoint, false)
+    }
+
+    /// The same for a program that prints no such line.
+    pub fn start_silent(command: Command, mountpoint: &Path) -> Result<Mounted> {
+        Mounted::new(command, mountpoint, true)
+    }
+
+    fn new(command: Command, mountpoint: &Path, is_silent: bool) -> Result<Mounted> {
         std::fs::create_dir(mountpoint).with_context(|| mountpoint.display().to_string())?;
-        let mut mounted = Mounted { command, mountpoint: mountpoint.to_owned(), process: None };
+        let mut mounted = Mounted { command, mountpoint: mountpoint.to_owned(), is_silent, process: None };
         mounted.begin()?;
         Ok(mounted)
     }
 
     fn begin(&mut self) -> Result<()> {
-        self.process = Some(process::start(&mut self.command, "mounted", READY_TIMEOUT)?.0);
+        self.process = Some(match self.is_silent {
+            true => self.spawn_until_mounted()?,
+            false => process::start(&mut self.command, "mounted", READY_TIMEOUT)?.0,
+        });
         if connection(&self.mountpoint)?.is_none() {
             // Not every system mounts it at boot.
             let mounted =
@@ -54,6 +67,22 @@ impl Mounted {
         // A sandbox may refuse it.
         std::fs::write(format!("/sys/class/bdi/0:{minor}/read_ahead_kb"), READ_AHEAD_KIB).ok();
         Ok(())
+    }
+
+    fn spawn_until_mounted(&mut self) -> Result<process::Process> {
+        let (before, began) = (device(&self.mountpoint)?, Instant::now());
+        let log = self.mountpoint.with_extension("log");
+        let mut child =
+            process::spawn(self.command.stdout(Stdio::null()).stderr(std::fs::File::create(&log)?))?;
+        while device(&self.mountpoint)? == before {
+            let is_starting = child.0.try_wait()?.is_none() && began.elapsed() < READY_TIMEOUT;
+            let program = self.command.get_program().display();
+            ensure!(is_starting, "{program} did not start: {}", std::fs::read_to_string(&log)?.trim());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        // The kernel sets its read-ahead when the program has answered for the first time.
+        guarded(&self.mountpoint, READY_TIMEOUT, || Ok(rustix::fs::statfs(&self.mountpoint)?))?;
+        Ok(child)
     }
 
     /// Ends the mount and begins it again, so that its process remembers nothing.

@@ -1,0 +1,208 @@
+//! The bucket, and how each system is set up on it. Peers run with their defaults, except where a comment says why not.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread::{sleep, spawn};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use eggs_testkit::{BucketServer, Fault, Proxy, Software, reserve_port};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::Setup;
+use crate::cluster::Cluster;
+use crate::mount::mounted::{Mounted, guarded};
+use crate::process::{self, Process};
+
+/// How much later the bucket answers each request.
+const DELAY: Duration = Duration::from_millis(20);
+/// Work in a mount that takes longer hangs.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// The volume of JuiceFS has its names here. SQLite needs no server, and is at least as fast as Redis on one host.
+const JUICEFS_NAMES: &str = "sqlite3://juicefs.db";
+/// What the manual of rclone recommends for S3, and no request for the time of each file.
+const RCLONE_READS: &str =
+    "--vfs-cache-mode=full --vfs-read-chunk-streams=16 --vfs-read-chunk-size=4M --vfs-fast-fingerprint";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum System {
+    Eggs,
+    JuiceFs,
+    Rclone,
+}
+
+impl System {
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Host<'a> {
+    pub system: System,
+    /// Hosts with the same system and number have the same cache.
+    pub number: u32,
+    /// With 0 it has no cache, and `close` waits for the bucket in rclone, too.
+    pub cache_mib: u64,
+    /// More flags of the mount.
+    pub flags: &'a [&'a str],
+}
+
+pub struct Stage<'a> {
+    pub setup: &'a Setup,
+    /// Those that are installed. EggsFS is the first.
+    pub systems: Vec<System>,
+    pub cluster: Cluster,
+    pub proxy: Proxy,
+    pub server: BucketServer,
+}
+
+impl Stage<'_> {
+    pub fn start(setup: &Setup) -> Result<Stage<'_>> {
+        if let Some(program) = Software::Minio.missing() {
+            bail!("{program} is not in PATH, and the bucket needs it");
+        }
+        let server = BucketServer::start(Software::Minio, &setup.scratch.fresh("minio")?);
+        let proxy = Proxy::start(server.address());
+        proxy.set_rule(|_| Fault::Late(DELAY));
+        let (data, variables) = (setup.scratch.fresh("cluster")?, server.variables(proxy.address()));
+        let cluster = Cluster::start_with_bucket(&setup.eggsctl, &data, &server.url("eggsfs"), variables)?;
+        let mut stage = Stage { setup, systems: vec![System::Eggs, System::Rclone], cluster, proxy, server };
+        if run(stage.command(System::JuiceFs).arg("version")).is_err() {
+            eprintln!("juicefs is not in PATH, and is left out");
+            return Ok(stage);
+        }
+        let bucket = format!("--bucket=http://{}/{}", stage.proxy.address(), BucketServer::BUCKET);
+        run(stage.command(System::JuiceFs).args([
+            "format",
+            "--storage=minio",
+            &bucket,
+            JUICEFS_NAMES,
+            "juicefs",
+        ]))?;
+        stage.systems.insert(1, System::JuiceFs);
+        Ok(stage)
+    }
+
+    /// The program of a system, which reaches the bucket through the proxy.
+    pub fn command(&self, system: System) -> Command {
+        let mut command = match system {
+            System::Eggs => Command::new(&self.setup.eggsctl),
+            System::JuiceFs => Command::new("juicefs"),
+            System::Rclone => self.server.rclone_at(self.proxy.address()),
+        };
+        let variables = self.server.variables(self.proxy.address());
+        match system {
+            System::Eggs => command
+                .env("EGGS_SHUCKLE", self.cluster.address().unwrap_or_default())
+                .env("EGGS_CACHE_DIR", self.setup.scratch.path().join("no-cache")),
+            System::JuiceFs => command
+                .arg("--no-agent")
+                .current_dir(self.setup.scratch.path())
+                .envs(["ACCESS_KEY", "SECRET_KEY"].into_iter().zip(variables.iter().map(|(_, value)| value))),
+            System::Rclone => command.args(["--s3-no-check-bucket", "--use-server-modtime"]),
+        };
+        command.envs(variables).env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
+        command
+    }
+
+    fn cache(&self, host: Host<'_>) -> PathBuf {
+        self.setup.scratch.path().join(format!("caches/{}-{}", host.system.name(), host.number))
+    }
+
+    /// Mounts each host anew, so that only its cache remembers anything, and gives `work` the mountpoints.
+    pub fn mounted<T>(&self, hosts: &[Host<'_>], work: impl FnOnce(&[PathBuf]) -> Result<T>) -> Result<T> {
+        let places =
+            hosts.iter().map(|host| self.setup.scratch.path().join(format!("mount-{}", host.number)));
+        let places = Vec::from_iter(places);
+        let mounts = hosts.iter().zip(&places).map(|(&host, place)| self.mount(host, place));
+        let mounts = mounts.collect::<Result<Vec<Mounted>>>()?;
+        let done = guard_all(&places, Box::new(|| work(&places)))?;
+        mounts.into_iter().try_for_each(Mounted::end)?;
+        places.iter().try_for_each(std::fs::remove_dir)?;
+        Ok(done)
+    }
+
+    fn mount(&self, host: Host<'_>, place: &Path) -> Result<Mounted> {
+        let (mut command, size) = (self.command(host.system), host.cache_mib);
+        command.arg("mount").args(host.flags).arg("--cache-dir").arg(self.cache(host));
+        let words = match host.system {
+            System::Eggs if size == 0 => "--foreground --no-cache".to_owned(),
+            System::Eggs => format!("--foreground --cache-size={size}M"),
+            System::JuiceFs => format!(
+                "--cache-size={size}M --no-usage-report --no-syslog --log=juicefs.log --metrics=127.0.0.1:0 --backup-meta=0 {JUICEFS_NAMES}"
+            ),
+            System::Rclone if size == 0 => BucketServer::remote("rclone"),
+            System::Rclone => {
+                format!("{RCLONE_READS} --vfs-cache-max-size={size}M {}", BucketServer::remote("rclone"))
+            }
+        };
+        command.args(words.split(' ')).arg(place);
+        match host.system {
+            System::Eggs => Mounted::start(command, place),
+            _ => Mounted::start_silent(command, place),
+        }
+    }
+
+    /// Runs `eggsctl cache serve` for a host. With a rate, in bytes per second, each connection gets at most that from it.
+    pub fn serve(&self, host: Host<'_>, rate: Option<u64>) -> Result<Server> {
+        let (listen, size) = (reserve_port(), host.cache_mib);
+        let advertise = rate.map_or(Ok(listen), |rate| throttle(listen, rate))?;
+        let words = format!(
+            "cache serve --listen={listen} --advertise={advertise} --cache-size={size}M --peer-size={size}M"
+        );
+        let mut command = self.command(System::Eggs);
+        command.args(words.split(' ')).arg("--cache-dir").arg(self.cache(host));
+        Ok(Server(process::start(&mut command, "serving", PATIENCE)?.0))
+    }
+}
+
+/// The cache of a host, served to its peers.
+pub struct Server(Process);
+
+impl Server {
+    /// Ends it so that it leaves the registry's list. Later mounts would still ask one that was killed.
+    pub fn stop(self) -> Result<()> {
+        kill_process(Pid::from_child(&self.0.0), Signal::TERM)?;
+        process::wait(self.0, PATIENCE).map(drop)
+    }
+}
+
+pub fn run(command: &mut Command) -> Result<()> {
+    let words = format!("{} {:?}", command.get_program().display(), Vec::from_iter(command.get_args()));
+    let output = command.output().with_context(|| words.clone())?;
+    ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
+fn guard_all<T>(places: &[PathBuf], work: Box<dyn FnOnce() -> Result<T> + '_>) -> Result<T> {
+    match places {
+        [] => work(),
+        [first, rest @ ..] => guarded(first, PATIENCE, || guard_all(rest, work)),
+    }
+}
+
+/// An address that leads to `behind`, whose answers come at `rate`. Peers speak TLS, which [`Proxy`] does not. It lasts as long as this program.
+fn throttle(behind: SocketAddr, rate: u64) -> Result<SocketAddr> {
+    /// What a connection may catch up on, after it was idle or its thread woke late.
+    const BURST: Duration = Duration::from_millis(10);
+    let pass = move |mut near: TcpStream| -> io::Result<()> {
+        let mut far = TcpStream::connect(behind)?;
+        near.set_nodelay(true).and(far.set_nodelay(true))?;
+        let (mut from, mut to) = (near.try_clone()?, far.try_clone()?);
+        spawn(move || io::copy(&mut from, &mut to));
+        let (mut buffer, mut due) = (vec![0; 256 << 10], Instant::now());
+        while let length @ 1.. = far.read(&mut buffer)? {
+            due = due.max(Instant::now() - BURST) + Duration::from_secs_f64(length as f64 / rate as f64);
+            sleep(due.saturating_duration_since(Instant::now()));
+            near.write_all(&buffer[..length])?;
+        }
+        Ok(())
+    };
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    spawn(move || listener.incoming().flatten().for_each(|near| drop(spawn(move || pass(near)))));
+    Ok(address)
+}
