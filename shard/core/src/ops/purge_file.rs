@@ -13,7 +13,7 @@ use crate::{garbage, pieces};
 /// Spans without blocks that go at once; with more of them a file is left for the eraser.
 const SPANS_AT_ONCE: usize = 64;
 /// A cookie nobody was given: nobody writes it.
-const NO_WRITER: u64 = 1;
+pub(super) const NO_WRITER: u64 = 1;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::PurgeFile) -> Answer {
     let file = context.local(op.file)?;

@@ -72,6 +72,11 @@ fn replace<T: Table + ?Sized>(
 fn discard<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, blocks: &[pb::Block]) -> Result<(), Stop> {
     let eden = context.new_inode(InodeType::File)?;
     let garbage = blocks.iter().map(garbage).collect();
-    let row = pb::EdenRow { created_at: context.time.0, garbage, ..Default::default() };
+    let row = pb::EdenRow {
+        cookie: super::purge_file::NO_WRITER,
+        created_at: context.time.0,
+        garbage,
+        ..Default::default()
+    };
     Ok(context.expire(eden, row)?)
 }
