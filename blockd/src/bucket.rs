@@ -20,7 +20,9 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use crate::disk::Refusal;
-use crate::limits::{BUCKET_REQUESTS_MAX, BUCKET_UPLOADS_BYTES_MAX, SILENCE_MAX, WAIT_MAX};
+use crate::limits::{
+    BUCKET_REQUESTS_MAX, BUCKET_UPLOADS_BYTES_MAX, CHECK_REQUEST_MAX, REFUSED_PAUSE, SILENCE_MAX, WAIT_MAX,
+};
 use crate::telemetry;
 use crate::transfer::next_part;
 
@@ -47,6 +49,8 @@ struct State {
     /// By the last listing, and what this host has written and erased since.
     used_bytes: u64,
     blocks: u64,
+    /// The cluster has refused it. Heartbeats leave it out until then.
+    refused_until: Option<Instant>,
 }
 
 fn path(block: u64) -> String {
@@ -82,6 +86,18 @@ impl Bucket {
             problem: state.problem.clone().unwrap_or_default(),
             ..Default::default()
         })
+    }
+
+    /// Takes the cluster's answer to a report.
+    pub fn answered(&self, refusal: Option<&str>) {
+        let until = refusal.map(|_| Instant::now() + REFUSED_PAUSE);
+        if let (None, Some(why)) = (std::mem::replace(&mut self.state.lock().refused_until, until), refusal) {
+            tracing::error!(bucket = %self.objects.address(), why, "bucket is refused by the cluster");
+        }
+    }
+
+    pub fn is_refused(&self) -> bool {
+        self.state.lock().refused_until.is_some_and(|until| until > Instant::now())
     }
 
     /// Writes a block from the data of a stream. The object appears only if size and CRC are right, and the proof follows it (BL-1).
@@ -216,7 +232,13 @@ impl Bucket {
     pub async fn check(&self, expected: pb::ExpectedBlock) -> Answer<()> {
         self.identity()?;
         let _place = self.take(&self.requests, 1).await?;
-        let found = self.objects.head(&path(expected.block)).await.map_err(|error| self.failure(&error))?;
+        // The answers of the disks in the same request wait for this one.
+        let found = self
+            .objects
+            .within(2 * CHECK_REQUEST_MAX)
+            .head(&path(expected.block))
+            .await
+            .map_err(|error| self.failure(&error))?;
         let Some(found) = found else { return Err(self.missing(expected.block).await) };
         // A tool that has copied the bucket may have left the metadata out.
         let has_other_crc = found.metadata.get(CRC).is_some_and(|crc| *crc != metadata(expected.crc)[CRC]);

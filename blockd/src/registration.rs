@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use eggs_daemon::registry::{Registry, RegistryCallError};
 use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::limits::LEVEL;
-use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{BlockServiceId, pb};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 
@@ -74,15 +74,15 @@ impl Service {
     /// Handles the answer to a heartbeat about these disks. Returns true if the next one should leave out some of them,
     /// since the cluster would refuse the others with them.
     fn answered(&self, told: &BTreeSet<u64>, refusal: Option<&pb::Error>) -> bool {
-        let told = |disk: &&Arc<Disk>| disk.id().is_some_and(|id| told.contains(&id.0));
-        let Some(error) = refusal else {
-            self.disks().iter().filter(told).for_each(|disk| disk.accept());
-            return false;
-        };
-        let blamed = |disk: &&Arc<Disk>| disk.id().is_some_and(|id| error.block_services.contains(&id.0));
-        let (blamed, others): (Vec<_>, Vec<_>) = self.disks().iter().filter(told).partition(blamed);
-        blamed.iter().for_each(|disk| disk.refuse(&error.message));
-        !blamed.is_empty() && !others.is_empty()
+        let why = refusal.map(|error| &error.message[..]);
+        let meant = |id: &&u64| refusal.is_none_or(|error| error.block_services.contains(id));
+        let meant = BTreeSet::from_iter(told.iter().filter(meant));
+        let is_meant = |id: Option<BlockServiceId>| id.is_some_and(|id| meant.contains(&id.0));
+        for disk in self.disks().iter().filter(|disk| is_meant(disk.id())) {
+            why.map_or_else(|| disk.accept(), |why| disk.refuse(why));
+        }
+        self.buckets().iter().filter(|bucket| is_meant(bucket.id())).for_each(|bucket| bucket.answered(why));
+        !meant.is_empty() && meant.len() < told.len()
     }
 
     /// Makes a heartbeat. It contains disks that were lost before this process started, once the cluster has named
@@ -90,12 +90,9 @@ impl Service {
     pub fn registration(&self, address: &str) -> pb::RegisterBlockServices {
         let mut block_services = self.reports();
         block_services.iter().for_each(telemetry::disk);
-        let refused: BTreeSet<u64> = self
-            .disks()
-            .iter()
-            .filter(|disk| disk.is_refused())
-            .filter_map(|disk| Some(disk.id()?.0))
-            .collect();
+        let disks = self.disks().iter().filter(|disk| disk.is_refused()).map(|disk| disk.id());
+        let buckets = self.buckets().iter().filter(|bucket| bucket.is_refused()).map(|bucket| bucket.id());
+        let refused = BTreeSet::from_iter(disks.chain(buckets).flatten().map(|id| id.0));
         // If there is no other disk, the refused ones are reported all the time.
         if block_services.iter().any(|report| !refused.contains(&report.id)) {
             block_services.retain(|report| !refused.contains(&report.id));

@@ -42,6 +42,7 @@ impl registry_request::Op {
             Self::Map(map) if map.with_keys => Needs::DAEMON,
             Self::ListCaches(list) if list.all => Needs::DAEMON,
             Self::Map(_) | Self::ListCaches(_) | Self::ListExports(_) => Needs::READER,
+            Self::PutPin(put) if put.pin.as_ref().is_some_and(crate::pb::Pin::is_of_export) => Needs::DAEMON,
             // A snapshot keeps more of the past, and its end less.
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,

@@ -98,6 +98,14 @@ impl pb::Export {
     }
 }
 
+impl pb::Pin {
+    /// Whether an export would take it for its own.
+    pub fn is_of_export(&self) -> bool {
+        let id = self.name.split('-').nth(1).and_then(|id| id.parse().ok());
+        id.is_some_and(|id| self.name == pb::Export { id, ..Default::default() }.pin_name(self.instant))
+    }
+}
+
 /// Changes the words of a directory. Those that have a value in `unset` are inherited again.
 pub fn change(own: &mut Policies, set: Tiers, unset: Tiers) {
     let Tiers { cloud_ns, local_ns, spill } = set.over(Tiers::of(own));

@@ -34,6 +34,28 @@ impl BucketHosts {
 }
 
 impl Health {
+    /// RG-3: a bucket may move to another address, but not while a host serves it at the old one. Each would lack what the other gets.
+    pub(crate) fn one_bucket<T: Table + ?Sized>(
+        &self,
+        view: &T,
+        row: &pb::BlockServiceRow,
+        address: &str,
+        report: &pb::BlockServiceReport,
+        now: Time,
+    ) -> Result<(), Stop> {
+        if row.path == report.path {
+            return Ok(());
+        }
+        let unheard = (self.patient(now) && row.address != address).then(|| row.address.clone());
+        match self.bucket_hosts.others(BlockServiceId(report.id), address, now).pop().or(unheard) {
+            Some(host) => {
+                Err(conflict(format!("{} is a copy of {}, which {host} serves", report.path, row.path))
+                    .into())
+            }
+            None => admit(view, report),
+        }
+    }
+
     /// Notes a host's report about a bucket. Returns whether it is the one that the map shows.
     pub(crate) fn speaks_for_bucket(
         &mut self,

@@ -26,7 +26,12 @@ pub(crate) struct Caches(BTreeMap<(u64, String), (pb::PeerCache, Time)>);
 /// Replaces what the caller says of itself by what its port knows.
 pub(crate) fn bind(op: &mut pb::ListCaches, caller: &Caller) {
     op.user = match caller {
-        Caller::Known { name, role } if *role != Role::Daemon && names::user_name(name) => name.to_string(),
+        // Whoever is neither a user nor an operator is not found, and so refused.
+        Caller::Known { name, role }
+            if *role < Role::Admin || *role == Role::Admin && names::user_name(name) =>
+        {
+            name.to_string()
+        }
         _ => String::new(),
     };
 }
@@ -46,7 +51,11 @@ impl Health {
         let group = match &op.user[..] {
             "" if schema::meta(view)?.ok_or_else(founding)?.closed => OPERATORS,
             "" => OPEN,
-            user => schema::user(view, user)?.ok_or_else(|| RegistryError::Unauthorized.bare())?.number,
+            user => {
+                schema::user(view, user)?
+                    .ok_or_else(|| RegistryError::NotFound.with(format_args!("the user {user}")))?
+                    .number
+            }
         };
         let caches = &mut self.caches.0;
         caches.retain(|_, (_, seen)| Health::fresh(*seen, now));

@@ -272,7 +272,9 @@ impl Health {
             let is_bucket = is_bucket(report.storage_class, &report.path);
             let admitted = match &known {
                 None => buckets::admit(view, report),
-                Some(row) if is_bucket => machine::same_disk(id, row, report).map_err(Stop::from),
+                Some(row) if is_bucket => machine::same_disk(id, row, report)
+                    .map_err(Stop::from)
+                    .and_then(|()| self.one_bucket(view, row, &op.address, report, now)),
                 Some(row) => machine::same_disk(id, row, report)
                     .and_then(|()| self.one_disk(id, row, op, report, now))
                     .map_err(Stop::from),

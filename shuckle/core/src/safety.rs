@@ -201,11 +201,25 @@ fn spare(map: &pb::ClusterMapReply) -> Spare {
     let missing: Vec<&pb::BlockServiceInfo> = used().filter(is_missing).collect();
     let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
     let metadata_hosts = metadata_hosts(map);
+    let buckets = map
+        .block_services
+        .iter()
+        .filter(|info| flags::is_bucket(info.flags) && info.blocks > 0 && !empty.contains(&info.id));
     Spare {
-        hosts: left.iter().map(|shape| shape.spare_domains() / most).fold(metadata_hosts, u32::min),
+        hosts: left
+            .iter()
+            .map(|shape| shape.spare_domains() / most)
+            .chain(buckets.map(spare_servers))
+            .fold(metadata_hosts, u32::min),
         disks: left.iter().map(pb::Shape::spare_disks).min(),
         metadata_hosts,
     }
+}
+
+/// How many of the hosts that serve a bucket can fail.
+fn spare_servers(bucket: &pb::BlockServiceInfo) -> u32 {
+    let hosts = bucket.also_at.iter().chain([&bucket.address]).map(|at| eggs_proto::address::host(at));
+    if flags::readable(bucket.flags) { BTreeSet::from_iter(hosts).len() as u32 - 1 } else { 0 }
 }
 
 /// A shape with the parity that is left if the `missing` disks have as many of its blocks as they can.

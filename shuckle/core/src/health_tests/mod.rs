@@ -2,6 +2,7 @@
 //! this one have the tests, by subject.
 
 mod away;
+mod buckets;
 mod cuts;
 mod disks;
 mod hostile;

@@ -7,7 +7,7 @@ use super::*;
 use crate::safety::{Safety, is_current};
 
 /// Spans of RS(4,2), by their blocks in each domain.
-fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
+pub(super) fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
     let in_domains = in_domains.to_vec();
     let shape = Some(pb::Shape { storage_class: 3, data: 4, parity: 2, in_domains, on_disks: Vec::new() });
     let needed = needed.iter().map(|name| pb::DomainFiles { domain: domain_id(name), files: 20 }).collect();
@@ -16,7 +16,7 @@ fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
 
 impl Registry {
     /// Three hosts of today's version, with three disks each.
-    fn counting() -> Registry {
+    pub(super) fn counting() -> Registry {
         let mut registry = Registry::with_replicas(Duration::ZERO, 3);
         (registry.level, registry.closed_below) = (LEVEL, LEVEL);
         for _ in 0..3 {
@@ -35,7 +35,7 @@ impl Registry {
     }
 
     /// The leader of all shards reports by the disks of now. Only shard 0 has spans.
-    fn count(&mut self, term: u64, counts: Option<pb::SpanCounts>) {
+    pub(super) fn count(&mut self, term: u64, counts: Option<pb::SpanCounts>) {
         let mut beat = Beat::new(11, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), term, &[11, 12, 13]);
         let hash = disks_hash(&self.map().block_services);
         for led in &mut beat.0.led {
