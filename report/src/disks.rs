@@ -26,9 +26,10 @@ pub fn find(map: &pb::ClusterMapReply, typed: &str) -> Result<u64> {
     }
 }
 
-/// Whether `host` is the name, failure domain or address of the disk's host.
+/// Whether `host` is the name, failure domain or address of the disk's host. A bucket is on no host.
 pub fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
-    info.host == host || info.failure_domain == host || eggs_proto::address::host(&info.address) == host
+    let names = [&info.host, &info.failure_domain, eggs_proto::address::host(&info.address)];
+    !flags::is_bucket(info.flags) && names.contains(&host)
 }
 
 /// The ids of the disks of a host, which must have some.

@@ -91,7 +91,12 @@ fn disks_of(map: &pb::ClusterMapReply, host: &str) -> Vec<u64> {
             || stores(true).any(|store| store.address == disk.address)
             || (!shared && ip(&disk.address).is_some_and(|ip| own_ips.contains(&ip)))
     };
-    map.block_services.iter().filter(on_host).map(|disk| disk.id).collect()
+    map.block_services
+        .iter()
+        .filter(|disk| !flags::is_bucket(disk.flags))
+        .filter(on_host)
+        .map(|disk| disk.id)
+        .collect()
 }
 
 #[cfg(test)]

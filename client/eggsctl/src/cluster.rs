@@ -101,13 +101,14 @@ pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
     let header = ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "STATE", "PATH"];
 
     let rows = disks.iter().map(|disk| {
+        let room = |bytes| if flags::is_bucket(disk.flags) { "-".to_owned() } else { size(bytes) };
         [
             BlockServiceId(disk.id).to_string(),
             class_name(disk.storage_class),
             disk.failure_domain.clone(),
-            size(disk.capacity_bytes),
+            room(disk.capacity_bytes),
             size(disk.used_bytes),
-            size(disk.available_bytes),
+            room(disk.available_bytes),
             disk.blocks.to_string(),
             disk_state(disk),
             format!("{} {}", disk.address, disk.path),

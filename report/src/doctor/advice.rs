@@ -67,7 +67,7 @@ fn disks_of<'a>(map: &'a ClusterMapReply, name: &str) -> Vec<&'a BlockServiceInf
         let address = host(&disk.address);
         disk.failure_domain == name || own.contains(address) && !others.contains(address)
     };
-    map.block_services.iter().filter(is_there).collect()
+    map.block_services.iter().filter(|disk| !flags::is_bucket(disk.flags)).filter(is_there).collect()
 }
 
 /// Hosts with silent stores that a group wants, and that have no vote in it although it has too few voters. `eggsctl recover` leaves the

@@ -183,7 +183,8 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
         format!("{} {}{why}", BlockServiceId(disk.id), away::place(disk))
     };
     let gone = flags::STALE | flags::LOST;
-    let down = map.block_services.iter().filter(kept).filter(|disk| disk.flags & gone != 0);
+    let is_down = |disk: &BlockServiceInfo| disk.flags & gone != 0 && !flags::is_bucket(disk.flags);
+    let down = map.block_services.iter().filter(kept).filter(|disk| is_down(disk));
     let down: Vec<BlockServiceId> = down.map(|disk| BlockServiceId(disk.id)).collect();
     let mut about = |kind, select: &dyn Fn(&BlockServiceInfo) -> bool, what: &str, advice: &str| {
         let disks: Vec<&BlockServiceInfo> =
@@ -198,7 +199,13 @@ fn disks(map: &ClusterMapReply, said: &BTreeSet<u64>) -> Vec<Finding> {
     };
     let is_lost = map.block_services.iter().filter(kept).any(|disk| disk.flags & flags::LOST != 0);
     let kind = if is_lost { Kind::DisksLost } else { Kind::DisksDown };
-    about(kind, &|disk| disk.flags & gone != 0, "down or lost", &advice::disks_down(&down));
+    about(kind, &is_down, "down or lost", &advice::disks_down(&down));
+    about(
+        Kind::DisksDown,
+        &|disk| disk.flags & gone != 0 && flags::is_bucket(disk.flags),
+        "not reached",
+        "check the provider and the credentials, and that a host has the bucket as a --disk. Do not remove it: files may be only there",
+    );
     about(
         Kind::DiskErrors,
         &|disk| disk.flags & gone == 0 && disk.io_errors > 0,

@@ -58,13 +58,16 @@ fn class_table(classes: &[ClassSpace]) -> String {
         } else {
             format!("{} of {}", class.disks_writable, class.disks)
         };
+        // A bucket has no size.
+        let room =
+            |text| if class.class == "CLOUD" && class.capacity_bytes == 0 { "-".to_owned() } else { text };
         [
             class.class.clone(),
             disks,
-            size(class.capacity_bytes),
+            room(size(class.capacity_bytes)),
             size(class.used_bytes),
-            size(class.available_bytes),
-            percent(class.used_bytes, class.used_bytes.saturating_add(class.available_bytes)),
+            room(size(class.available_bytes)),
+            room(percent(class.used_bytes, class.used_bytes.saturating_add(class.available_bytes))),
             class.blocks.to_string(),
         ]
     });
