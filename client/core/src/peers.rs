@@ -12,7 +12,7 @@ use crate::span::{Body, StoredSpan};
 
 /// A piece has as many whole cells as fit into this, and at least one.
 const PIECE_BYTES: u32 = 4 << 20;
-/// A home is late when it has taken this long, and [`LATE_TIMES`] as long as expected.
+/// A home is late when it has sent nothing for this long, and has taken [`LATE_TIMES`] as long as expected.
 const LATE_MIN: Duration = Duration::from_millis(500);
 const LATE_TIMES: u32 = 3;
 /// A home that was late or has failed is not asked for this long.
@@ -78,6 +78,7 @@ pub struct Sources {
     hits: u32,
     /// By address, until when.
     avoided: BTreeMap<String, Duration>,
+    sending: BTreeMap<String, Duration>,
 }
 
 impl Sources {
@@ -110,6 +111,17 @@ impl Sources {
             let lane = self.lane(Source::Peers, now);
             (lane.bytes, lane.seconds) = (0.0, 0.0);
         }
+    }
+
+    /// A home has sent a part of some piece.
+    pub fn heard(&mut self, address: &str, now: Duration) {
+        self.sending.retain(|_, until| *until > now);
+        self.sending.insert(address.to_owned(), now + LATE_MIN);
+    }
+
+    /// How much longer a home counts as slow, and not as late. Hybrid reads make up for a slow one.
+    pub fn sends_for(&self, address: &str, now: Duration) -> Option<Duration> {
+        self.sending.get(address).filter(|until| **until > now).map(|until| *until - now)
     }
 
     pub fn avoid(&mut self, address: &str, now: Duration) {
@@ -183,6 +195,14 @@ mod tests {
         }
         sources.begin(Source::Peers, 8 * PIECE, each * 10);
         sources
+    }
+
+    #[test]
+    fn a_home_that_sends_is_not_late() {
+        let mut sources = Sources::default();
+        sources.heard("a:1", LATE_MIN);
+        assert_eq!(sources.sends_for("a:1", LATE_MIN), Some(LATE_MIN));
+        assert_eq!([sources.sends_for("a:1", 2 * LATE_MIN), sources.sends_for("b:1", LATE_MIN)], [None; 2]);
     }
 
     #[test]

@@ -138,23 +138,33 @@ impl SpanReader {
                 .then(|| (cells, home, sources.late_after(bytes, settings.rate).min(settings.timeout)))
         });
         let Some((cells, home, late_after)) = chosen else { return origin().await };
+        let (address, sources) = (&group.listed.caches[home].address, &shared.caches.sources);
         let avoid = || {
             shared.counters.peer_failures.add(1);
-            shared.caches.sources.lock().avoid(&group.listed.caches[home].address, shared.elapsed());
+            sources.lock().avoid(address, shared.elapsed());
         };
+        let (heard, sends_for) = (
+            || sources.lock().heard(address, shared.elapsed()),
+            || sources.lock().sends_for(address, shared.elapsed()),
+        );
         let (flight, is_fetching) = (InFlight::begin(shared, Source::Peers, bytes), AtomicBool::new(false));
         let request = request(self.file, span, &cells.range, pb::PieceAction::Read);
         let mut hedged = pin!(async {
-            sleep(late_after).await;
-            if is_fetching.load(Relaxed) {
-                sleep(settings.timeout - late_after).await;
-            }
+            let late = async {
+                sleep(late_after).await;
+                while let Some(time) =
+                    if is_fetching.load(Relaxed) { Some(settings.timeout) } else { sends_for() }
+                {
+                    sleep(time).await;
+                }
+            };
+            let _ = timeout(settings.timeout, late).await;
             avoid();
             origin().await
         });
         let answer = tokio::select! {
             biased;
-            answer = ask(group.channels[home].clone(), request, &is_fetching) => answer,
+            answer = ask(group.channels[home].clone(), request, &is_fetching, heard) => answer,
             read = &mut hedged => return read,
         };
         let Some(read) = answer.filter(|read| cells.are(read)) else {
@@ -177,7 +187,12 @@ fn request(file: InodeId, span: &StoredSpan, range: &Range<u32>, action: pb::Pie
 }
 
 /// The unchecked answer of a home. `None`: it has failed.
-async fn ask(channel: Channel, request: pb::ReadPiece, is_fetching: &AtomicBool) -> Option<Bytes> {
+async fn ask(
+    channel: Channel,
+    request: pb::ReadPiece,
+    is_fetching: &AtomicBool,
+    heard: impl Fn(),
+) -> Option<Bytes> {
     let (mut left, mut pieces) = (request.length as usize, Vec::new());
     let mut parts = bulk::call::<_, pb::FetchBlockReply>(channel, bulk::READ_PIECE, stream::iter([request]))
         .await
@@ -189,6 +204,7 @@ async fn ask(channel: Channel, request: pb::ReadPiece, is_fetching: &AtomicBool)
             Part::Data(data) => {
                 left = left.checked_sub(data.len())?;
                 pieces.push(data);
+                heard();
             }
             Part::Crc(_) => return Some(join(pieces)),
         }
@@ -214,7 +230,8 @@ impl FileReader {
                     let (channel, request) =
                         (group.channels[home].clone(), request(file, &span, &range, action));
                     Some(async move {
-                        let answer = timeout(patience, ask(channel, request, &AtomicBool::default())).await;
+                        let answer =
+                            timeout(patience, ask(channel, request, &AtomicBool::default(), || ())).await;
                         (home, range.len() as u64, matches!(answer, Ok(Some(_))))
                     })
                 });
