@@ -56,6 +56,18 @@ impl Client {
         self.change_export(Change::Remove(id)).await
     }
 
+    /// The addresses that the cluster itself writes to: those of its buckets and of its exports.
+    pub async fn used_buckets(&self) -> Result<Vec<String>> {
+        let map = self.cluster_map().await?;
+        let exports = if map.level >= eggs_proto::limits::LEVEL_TIERS {
+            self.list_exports().await?
+        } else {
+            Vec::new()
+        };
+        let buckets = map.block_services.into_iter().filter(|info| eggs_proto::flags::is_bucket(info.flags));
+        Ok(buckets.map(|info| info.path).chain(exports.into_iter().map(|export| export.bucket)).collect())
+    }
+
     pub(crate) async fn list_exports(&self) -> Result<Vec<pb::Export>> {
         Ok(self.shared.ask_registry(pb::ListExports {}).await?.exports)
     }

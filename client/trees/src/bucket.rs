@@ -1,6 +1,6 @@
 //! Copies between the cluster and buckets, with every file under its own path.
 //!
-//! Both ends of a directory are listed in the order of their names and merged (`merge`), so memory does not grow with the files.
+//! Both ends of a directory are listed in the order of their names and merged (`merge`), so memory grows only with the keys to remove.
 //! `fetch` copies into the cluster, `send` out of it, and `attributes` decides whether a file and an object are the same.
 
 mod attributes;
@@ -10,6 +10,7 @@ mod send;
 
 use eggs_client::View;
 use eggs_cloud::Bucket;
+use eggs_proto::tiers::overlap;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -17,8 +18,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::{
-    ClusterPath, Error, Event, Hint, Operation, Progress, Result, SyncChange, SyncOptions, Synced, TreePath,
-    Trees,
+    About as _, ClusterPath, Error, Event, Hint, Operation, Progress, Result, SyncChange, SyncOptions,
+    Synced, TreePath, Trees,
 };
 
 /// Bytes of all files that are being copied, in units of the least that a file counts for. So at most 64 are copied at a time.
@@ -56,6 +57,20 @@ impl Trees {
                 let found = stat_behind_links(&view, source).await?;
                 if !found.is_directory() {
                     return Err(Error::refused(source, "is not a directory"));
+                }
+                let address = destination.address().to_string();
+                if let Some(taken) = self
+                    .client
+                    .used_buckets()
+                    .await
+                    .about(source)?
+                    .iter()
+                    .find(|used| overlap(used, &address))
+                {
+                    return Err(Error::refused(
+                        address,
+                        format_args!("the cluster itself writes to {taken}"),
+                    ));
                 }
                 send::run(&job, (view.clone(), found.inode, source.into()), None, None).await
             };

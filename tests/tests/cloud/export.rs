@@ -85,10 +85,15 @@ fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
     ctl.ok("sync tree eggs:/data");
     for overlapping in ["az://eggs", "az://eggs/flat/blocks"] {
         ctl.refused(&format!("export add /data {overlapping}"), &["az://eggs/flat"]);
+        ctl.refused(&format!("sync --delete eggs:/data {overlapping}"), &["az://eggs/flat"]);
     }
     ctl.refused("export add /data/ours az://eggs/mirror", &["not a directory"]);
     ctl.ok("export add /data az://eggs/mirror");
     until_complete(&ctl);
     assert_eq!(cloud.keys("mirror"), ["foreign", "ours"]);
+    ctl.refused("sync eggs:/data az://eggs/mirror/below", &["az://eggs/mirror"]);
+    ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
+    until_complete(&ctl);
+    assert!(ctl.ok("export ls").text().contains("left out"));
     up.stop();
 }

@@ -101,16 +101,16 @@ impl End {
                 for entry in page {
                     match entry.metadata {
                         _ if entry.target.is_directory() => {
-                            drop(self.directories.insert(entry.name, entry.target))
+                            self.directories.insert(entry.name, entry.target);
                         }
                         Some(found) => {
-                            self.items.push_back((entry.name, Item::File(entry.target, Box::new(found))))
+                            self.items.push_back((entry.name, Item::File(entry.target, Box::new(found))));
                         }
                         // It was removed since it was listed, or purged from the past.
                         None => {
                             self.is_broken |= job
                                 .run
-                                .is_refused(Err(Error::refused(path.join(&entry.name), "it is gone")))?
+                                .is_refused(Err(Error::refused(path.join(&entry.name), "it is gone")))?;
                         }
                     }
                 }

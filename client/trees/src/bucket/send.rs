@@ -140,7 +140,7 @@ impl Sender {
         let (target, file) = match now {
             Some(Item::File(target, file)) if is_regular(&file) => (target, file),
             other => {
-                if other.is_some() {
+                if other.is_some() && self.export.is_none() {
                     self.skip(node, &name, "it is left out: a bucket has no links and special files")?;
                 }
                 return if known.is_some() && may_remove && job.options.delete {
