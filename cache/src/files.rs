@@ -139,7 +139,7 @@ async fn store(state: &State, path: &[u8], request: Request) -> Answer {
         .mkdir_all_with(above, Some(eggs_client::NewAttributes { mode: 0o755, uid, gid, mtime: None }))
         .await?;
     let entry = client.make(path).replace(Replace::File).owner(uid, gid);
-    let mut writer = length.into_iter().fold(entry, |entry, length| entry.size_hint(length)).writer().await?;
+    let mut writer = length.into_iter().fold(entry, eggs_client::NewEntry::size_hint).writer().await?;
     let mut body = request.into_body().into_data_stream();
     loop {
         match timeout(WAIT_MAX, body.try_next()).await {

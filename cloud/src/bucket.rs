@@ -134,7 +134,7 @@ impl Bucket {
             // The library needs a moment to say why it gives up.
             match timeout_at(deadline + PAUSE_MAX + self.timeout / 2, request()).await {
                 Ok(Err(error)) if error.kind() == ErrorKind::Away && Instant::now() + pause < deadline => {
-                    sleep(pause).await
+                    sleep(pause).await;
                 }
                 Ok(result) => return result,
                 Err(_) => {

@@ -13,6 +13,7 @@ use eggs_proto::limits::LEVEL_TIERS;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_trees::{ErrorKind, Event, Observer, Trees};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::context::Context;
@@ -23,15 +24,30 @@ const LOOK: Duration = Duration::from_secs(1);
 const FAILED_INTERVALS: u32 = 10;
 const PROBLEM_BYTES_MAX: usize = 500;
 
-/// Ends a round when another janitor was chosen.
-struct WhileChosen(Arc<Context>);
+/// Ends a round when another janitor was chosen, and notes what it leaves out.
+struct Watcher {
+    context: Arc<Context>,
+    /// How many entries no object can stand for, and why one of them.
+    left_out: Arc<Mutex<(u64, String)>>,
+}
 
-impl Observer for WhileChosen {
-    fn event(&self, _: Event<'_>) {}
+impl Observer for Watcher {
+    fn event(&self, event: Event<'_>) {
+        if let Event::Skipped(why) = event {
+            let mut left_out = self.left_out.lock();
+            *left_out = (left_out.0 + 1, why.to_string());
+        }
+    }
 
     fn has_stopped(&self) -> bool {
-        !self.0.works()
+        !self.context.works()
     }
+}
+
+/// As the registry takes it.
+fn one_line(mut problem: String) -> String {
+    problem.truncate(problem.floor_char_boundary(PROBLEM_BYTES_MAX));
+    problem.replace(char::is_control, " ")
 }
 
 /// Each export has rounds of its own, so a long one does not hold up the others.
@@ -68,9 +84,7 @@ async fn until_removed(context: &Context, id: u64) {
 /// One round, and the pause after it.
 async fn attend(context: &Arc<Context>, export: pb::Export) {
     let mut pause = context.settings.export_interval;
-    if let Err(mut problem) = round(context, &export, &mut pause).await {
-        problem.truncate(problem.floor_char_boundary(PROBLEM_BYTES_MAX));
-        let problem = problem.replace(char::is_control, " ");
+    if let Err(problem) = round(context, &export, &mut pause).await.map_err(one_line) {
         metrics::counter!("eggs_janitor_export_failures_total").increment(1);
         if problem != export.problem && context.works() {
             tracing::warn!(
@@ -111,21 +125,28 @@ async fn round(context: &Arc<Context>, export: &pb::Export, pause: &mut Duration
         }
     };
     let since = instants.contains(&export.complete_at).then_some(Time(export.complete_at));
-    let trees = Trees::new(&context.client).observer(WhileChosen(Arc::clone(context)));
+    let left_out = Arc::default();
+    let trees = Trees::new(&context.client)
+        .observer(Watcher { context: Arc::clone(context), left_out: Arc::clone(&left_out) });
     let sent = trees.export(export.id, directory, (since, Time(at)), &bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
     match &sent {
         Ok(_) => {
+            let problem = match &*left_out.lock() {
+                (0, _) => String::new(),
+                (1, why) => one_line(why.clone()),
+                (count, why) => one_line(format!("{count} names like {why}")),
+            };
             upkeep
-                .report_export(pb::Export { complete_at: at, problem: String::new(), ..export.clone() })
+                .report_export(pb::Export { complete_at: at, problem, ..export.clone() })
                 .await
                 .map_err(said)?;
             instants.remove(&at);
         }
         // The same snapshots would fail again, and later changes would wait for ever.
         Err(failed) if matches!(failed.error().kind(), ErrorKind::Incomplete | ErrorKind::Refused) => {
-            *pause *= FAILED_INTERVALS
+            *pause *= FAILED_INTERVALS;
         }
         Err(failed) => return Err(failed.to_string()),
     }

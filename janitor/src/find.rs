@@ -233,7 +233,11 @@ pub(crate) async fn reported(
     }
     // All blocks are checked together, so the disks work at the same time, and a silent one costs a single wait.
     let verdicts = context.upkeep.check_blocks(expect).await;
-    for ((file, span, report), verdict) in suspects.into_iter().zip(verdicts) {
+    for ((file, span, report), mut verdict) in suspects.into_iter().zip(verdicts) {
+        if matches!(verdict, BlockVerdict::Right) && disks.is_bucket(BlockServiceId(report.block_service)) {
+            let _memory = context.repair.memory(span.size.into()).await;
+            verdict = context.upkeep.read_object(file, &span).await;
+        }
         match verdict {
             BlockVerdict::Right => result.forget.push(report),
             BlockVerdict::Missing | BlockVerdict::Corrupt => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::Placement;
+use eggs_client::upkeep::{BlockVerdict, Placement};
 use eggs_client::{ClientError, Refusal, Span};
 use eggs_janitor_core::spread::step;
 use eggs_janitor_core::{Need, SpanKey};
@@ -12,6 +12,7 @@ use eggs_proto::limits::BLOCKS_PER_SPAN_MAX;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
 use crate::context::Context;
+use crate::find::expected;
 
 /// How often a block is placed elsewhere after it could not be written. Then the span waits for the next round.
 const TRIES: usize = 3;
@@ -180,15 +181,25 @@ async fn change_copy(
     let id = |block: &pb::Block| (BlockServiceId(block.block_service), BlockId(block.block));
     if cannot_be_read {
         let _memory = context.repair.memory(span.size.into()).await;
-        context.upkeep.fall_back_on_copy(file, span).await?;
-        return Ok(Some(span.all_blocks().filter(|block| *block != object).map(id).collect()));
+        return match context.upkeep.fall_back_on_copy(file, span).await {
+            Err(ClientError::DataLost { .. }) => Ok(None),
+            kept => kept.map(|_| Some(span.all_blocks().filter(|block| *block != object).map(id).collect())),
+        };
     }
     // Even a doubtful copy stays while the disks do not have the span.
-    if need.drops_copy && !need.lost() {
+    if need.drops_copy && !need.lost() && is_on_disks(context, span).await {
         context.upkeep.drop_copy(file, span).await?;
         return Ok(Some(vec![id(object)]));
     }
     Ok(None)
+}
+
+/// Has the disks read their blocks, since they may be damaged without anybody knowing.
+async fn is_on_disks(context: &Context, span: &Span) -> bool {
+    let Some(set) = &span.blocks else { return false };
+    let verdicts =
+        context.upkeep.check_blocks(set.blocks.iter().map(|block| expected(span, block)).collect()).await;
+    verdicts.iter().filter(|verdict| matches!(verdict, BlockVerdict::Right)).count() >= set.data as usize
 }
 
 enum Failed {

@@ -80,9 +80,18 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
+/// What the check of an object counts for in the pace. Its bytes are not read.
+const OBJECT_BYTES: u64 = 64 << 10;
+
 fn pace(context: &Context, period: Duration) {
-    let stored =
-        context.map.get().block_services.iter().fold(0u64, |sum, info| sum.saturating_add(info.used_bytes));
+    let cost = |info: &pb::BlockServiceInfo| {
+        if eggs_proto::flags::is_bucket(info.flags) {
+            info.blocks.saturating_mul(OBJECT_BYTES)
+        } else {
+            info.used_bytes
+        }
+    };
+    let stored = context.map.get().block_services.iter().map(cost).fold(0, u64::saturating_add);
     let needed = scrub::pace(stored, period);
     let most = context.settings.scrub_rate.saturating_mul(1_000_000);
     context.scrub.set_rate(if most == 0 { needed } else { needed.min(most) });
@@ -183,10 +192,18 @@ impl Batch {
         let Batch { mut files, blocks, bytes } = std::mem::take(self);
         let mut bad = Vec::new();
         let (mut blocks, began) = (blocks.into_iter().peekable(), Instant::now());
+        let disks = context.disks();
+        let cost = |block: &pb::ExpectedBlock| {
+            if disks.is_bucket(BlockServiceId(block.block_service)) {
+                OBJECT_BYTES
+            } else {
+                block.size.into()
+            }
+        };
         // A long file may need more than one request.
         while blocks.peek().is_some() {
             let part: Vec<(usize, pb::ExpectedBlock)> = blocks.by_ref().take(BATCH_BLOCKS).collect();
-            let size = part.iter().map(|(_, block)| u64::from(block.size)).sum();
+            let size = part.iter().map(|(_, block)| cost(block)).sum();
             context.scrub.take(context.share().charge(size)).await;
             let verdicts = context.upkeep.check_blocks(part.iter().map(|(_, block)| *block).collect()).await;
             for ((file, block), verdict) in part.into_iter().zip(verdicts) {

@@ -148,6 +148,8 @@ pub struct Rules {
     block: Vec<BlockRule>,
     cell_target: u32,
     cloud_is_disks: bool,
+    /// Spans that were written to disks may be in a bucket later.
+    pub(crate) leaves_disks: bool,
 }
 
 impl Rules {
@@ -155,12 +157,14 @@ impl Rules {
     pub fn new(policies: &Policies) -> Result<Rules, LayoutError> {
         policy::validate(policies).map_err(LayoutError::Policies)?;
         let complete = policy::inherit(policies.clone(), &policy::defaults());
-        let unset = || LayoutError::Policies("unset".to_owned());
+        let (tiers, unset) =
+            (eggs_proto::pb::Tiers::of(policies), || LayoutError::Policies("unset".to_owned()));
         Ok(Rules {
             span: complete.span.ok_or_else(unset)?.rules,
             block: complete.block.ok_or_else(unset)?.rules,
             cell_target: complete.stripe.ok_or_else(unset)?.cell_size,
             cloud_is_disks: false,
+            leaves_disks: tiers.drops_at().is_some() || tiers.spill(),
         })
     }
 

@@ -106,7 +106,8 @@ impl StoredSpan {
     /// Whether its blocks, if it has any, are as `rules` would make them.
     pub(crate) fn follows(&self, rules: &Rules) -> bool {
         let Body::Blocks { layout, .. } = self.body else { return true };
-        rules.never_inline(self.size) == Ok(Storage::Blocks { layout, storage_class: self.storage_class })
+        let stored = Ok(Storage::Blocks { layout, storage_class: self.storage_class });
+        rules.never_inline(self.size) == stored || rules.leaves_disks && Storage::object(self.size) == stored
     }
 }
 

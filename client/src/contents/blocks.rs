@@ -53,6 +53,12 @@ impl Shared {
         if self.map().writable(service) { BUSY_MAX } else { self.options.block_timeout }
     }
 
+    /// How long a write may make no progress. The service of a bucket repeats its own requests meanwhile.
+    pub fn write_patience(&self, service: BlockServiceId) -> Duration {
+        self.options.block_timeout
+            + if self.map_at_hand().is_bucket(service) { BUSY_MAX } else { Duration::ZERO }
+    }
+
     /// Writes one block, in pieces of at most a message. Returns the proof, or why there is none.
     pub fn write_block<'a>(
         self: &'a Arc<Self>,
@@ -127,8 +133,9 @@ impl Shared {
             bulk::only::<pb::WriteBlockReply>(bulk::call(channel, bulk::WRITE, stream::iter(messages)).await?)
                 .await
         };
-        let reply = match while_moving(call, &moved, self.options.block_timeout).await {
-            None => return Err(WriteFailure::Refused(silent(self.options.block_timeout))),
+        let patience = self.write_patience(block.service);
+        let reply = match while_moving(call, &moved, patience).await {
+            None => return Err(WriteFailure::Refused(silent(patience))),
             Some(Err(status)) => return Err(WriteFailure::Transport(reason(&status))),
             Some(Ok(reply)) => reply,
         };

@@ -120,7 +120,9 @@ impl Shared {
         peer: &Peer,
         blocks: Vec<pb::WholeBlock>,
     ) -> Result<Vec<pb::ProvenBlock>, String> {
-        let (patience, asked) = (self.options.block_timeout, blocks.len());
+        let patience =
+            blocks.iter().map(|block| self.write_patience(BlockServiceId(block.block_service))).max();
+        let (patience, asked) = (patience.unwrap_or(self.options.block_timeout), blocks.len());
         let all_busy =
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };

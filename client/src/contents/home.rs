@@ -85,7 +85,7 @@ impl Home {
                     || {
                         drop(sender.try_send(pb::FetchBlockReply {
                             part: Some(Part::Error(BlockError::Busy.bare())),
-                        }))
+                        }));
                     };
                 let mut bytes = match home.find(request, is_fetching).await {
                     Ok(bytes) if action == pb::PieceAction::Read => bytes,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use eggs_client_core::read::{BadBlock, CellPart, Damage, Fetch, FetchFailure, ReadSpan, ReadStep, Standing};
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_proto::limits::CLASS_CLOUD;
-use eggs_proto::{BlockId, BlockServiceId, InodeId};
+use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 use futures_util::future::Either;
@@ -212,8 +212,10 @@ impl SpanReader {
             Err(_) => return Ok(false),
         };
         let now = page.first().and_then(|now| now.blocks.as_ref());
-        let now = now.map_or(&[][..], |now| &now.blocks[..]);
-        let moved = !blocks.iter().map(|block| block.block.0).eq(now.iter().map(|block| block.block));
+        let is_same = |now: &pb::Blocks| {
+            blocks.iter().map(|block| block.block.0).eq(now.blocks.iter().map(|block| block.block))
+        };
+        let moved = !now.is_some_and(|now| is_same(now) || now.copy.as_deref().is_some_and(is_same));
         if moved {
             self.moved.store(true, Ordering::Relaxed);
         } else {

@@ -183,7 +183,16 @@ impl Client {
                 verified.note(Some(span), None, "crc", "its inline bytes are corrupt".to_owned());
             }
             Body::Zeros | Body::Inline(_) => {}
-            Body::Blocks { .. } => self.verify_span(file, span, report, verified).await,
+            Body::Blocks { .. } => {
+                // The span is lost only if the disks and the bucket have both lost it.
+                let (was_lost, mut is_lost) = (verified.lost, true);
+                for set in std::iter::once(span).chain(&span.copy) {
+                    verified.lost = false;
+                    self.verify_span(file, set, report, verified).await;
+                    is_lost &= verified.lost;
+                }
+                verified.lost = was_lost || is_lost;
+            }
         }
     }
 

@@ -76,6 +76,10 @@ impl Map {
         self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::writable(bits))
     }
 
+    pub fn is_bucket(&self, service: BlockServiceId) -> bool {
+        self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::is_bucket(bits))
+    }
+
     /// Whether it would place those of this storage class there.
     pub fn takes(&self, service: BlockServiceId, storage_class: u8) -> bool {
         let takes =

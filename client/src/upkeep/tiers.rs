@@ -96,6 +96,18 @@ impl Upkeep {
         self.swap_span(file, span, Change::DropDisks(object.block)).await.map(|()| true)
     }
 
+    /// Reads the object of a span, of which a check sees only the size. A span without one counts as right.
+    pub async fn read_object(&self, file: InodeId, span: &Span) -> BlockVerdict {
+        let Some(object) = span.copy().or_else(|| span.is_object().then(|| span.clone())) else {
+            return BlockVerdict::Right;
+        };
+        match self.read_span(file, &object).await {
+            Ok(_) => BlockVerdict::Right,
+            Err(ClientError::DataLost { .. }) => BlockVerdict::Corrupt,
+            Err(error) => BlockVerdict::Unknown(error.to_string()),
+        }
+    }
+
     pub async fn drop_copy(&self, file: InodeId, span: &Span) -> Result<()> {
         let Some(object) = span.copy_block() else { return Ok(()) };
         self.swap_span(file, span, Change::DropCopy(object.block)).await

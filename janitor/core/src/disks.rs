@@ -98,6 +98,10 @@ impl Disks {
         self.get(id).map_or(Presence::Gone, Disk::presence)
     }
 
+    pub fn is_bucket(&self, id: BlockServiceId) -> bool {
+        self.get(id).is_some_and(|disk| flags::is_bucket(disk.flags))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (BlockServiceId, &Disk)> {
         self.0.iter().map(|(&id, disk)| (id, disk))
     }

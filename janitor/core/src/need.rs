@@ -22,7 +22,7 @@ pub struct Need {
     pub parity: u32,
     /// Bytes of one block.
     pub block_bytes: u64,
-    /// Its copy in a bucket is bad, or the bucket is being emptied. The policy `cloud` makes another one.
+    /// Its copy in a bucket is bad, or the bucket is being emptied and the disks have all blocks. The policy `cloud` makes another one.
     pub drops_copy: bool,
 }
 
@@ -41,9 +41,13 @@ impl Need {
                 Presence::Here => Part::Good,
             }
         };
-        let drops_copy =
-            span.copy_block().is_some_and(|object| matches!(part(object), Part::Lost | Part::ToMove));
-        Need { drops_copy, ..Need::with(span, part) }
+        let need = Need::with(span, part);
+        let drops_copy = match span.copy_block().map(part) {
+            Some(Part::Lost) => true,
+            Some(Part::ToMove) => need.rebuild.is_empty() && need.away.is_empty(),
+            _ => false,
+        };
+        Need { drops_copy, ..need }
     }
 
     /// The blocks on a disk that is here, moved to others.

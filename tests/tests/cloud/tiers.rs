@@ -112,6 +112,9 @@ fn spans_are_copied_leave_the_disks_and_come_back() {
     until_all_in("bucket", &ctl, "/a/d0/size-2097152");
     assert_eq!([places(&ctl, "/a/d1/size-300000"), places(&ctl, "/elsewhere")], [["both"], ["disks"]]);
     assert_reads(&cloud, &ctl, "/a");
+    ctl.ok(&format!("cp {large} /a/shares"));
+    assert_eq!(places(&ctl, "/a/shares"), [""; 0], "it has no spans of its own");
+    ctl.ok("rm /a/shares");
     if let Some(mut file) = open {
         let mut read = Vec::new();
         std::io::Read::read_to_end(&mut file, &mut read).unwrap();
@@ -121,7 +124,7 @@ fn spans_are_copied_leave_the_disks_and_come_back() {
 
     cloud.behave();
     ctl.ok("policy unset /a local");
-    ctl.ok("restripe --wait /a");
+    drop(ctl.run(["restripe", "--wait", "/a"]).code(0));
     until_all_in("both", &ctl, &large);
     cloud.proxy.set_rule(|_| Fault::Dropped);
     assert_reads(&cloud, &ctl, "/a");
@@ -189,6 +192,27 @@ fn either_tier_makes_up_for_what_the_other_has_lost() {
     }
     let (up, ctl) = cloud.up();
     assert!(ctl.run(["cat", "/b/f"]).code(0).stdout == contents);
+    up.stop();
+}
+
+#[test]
+fn an_object_with_other_bytes_is_found_by_a_reader_and_replaced() {
+    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
+    ctl.ok("mkdir /a");
+    ctl.ok("policy set /a cloud=1s");
+    put(&ctl, "/a/f", &contents);
+    until_all_in("both", &ctl, "/a/f");
+    let key = cloud.keys("flat/blocks").remove(0);
+    let size = cloud.rclone(&format!("cat :flat/blocks/{key}")).stdout.len();
+    write(&cloud.path("other"), bytes(size, 2));
+    drop(cloud.rclone(&format!("copyto other :flat/blocks/{key}")).code(0));
+    drop(ctl.run(["verify", "/a/f"]).code(1));
+    until("it is replaced", TOO_LONG, || {
+        matches!(&cloud.keys("flat/blocks")[..], [new] if *new != key).then_some(())
+    });
+    until_all_in("both", &ctl, "/a/f");
+    ctl.ok("verify /a/f");
     up.stop();
 }
 
