@@ -163,13 +163,15 @@ fn help_names_every_key() {
     let member = ["advertise", "shuckle", "secret-file"];
     let replica = ["data", "host", "read-lease", "snapshot-rate"];
     let founding = ["advertise", "secret-file", "peers", "replicas", "replace-after", "closed"];
+    let cloud = ["cloud-timeout", "cloud-identity", "cloud-anonymous"];
     let keys: [(&str, Vec<&str>); 4] = [
         ("eggs-shuckle", [&common[..], &replica, &founding].concat()),
         ("eggs-shard", [&common[..], &member, &replica].concat()),
         ("eggs-crossdir", [&common[..], &member, &replica].concat()),
         (
             "eggs-blockd",
-            [&common[..], &member, &["host", "disk", "failure-domain", "replaced", "no-format"]].concat(),
+            [&common[..], &member, &cloud, &["host", "disk", "failure-domain", "replaced", "no-format"]]
+                .concat(),
         ),
     ];
     for (name, keys) in keys {

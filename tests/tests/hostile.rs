@@ -390,15 +390,19 @@ type Operations = [&'static [u32]; 4];
 const OPEN: Operations = [
     &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92],
     &[2, 3, 4, 5, 6, 20, 21, 40, 41],
-    &[2, 3, 4, 15, 16, 17, 19, 20],
+    &[2, 3, 4, 15, 16, 17, 19, 20, 170, 172],
     &[
         1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 31, 40, 41, 60, 61, 62, 63, 71, 80, 81, 82, 83, 90,
-        91, 92, 94, 95, 96, 110, 111, 150, 151, 153,
+        91, 92, 94, 95, 96, 110, 111, 150, 151, 153, 170,
     ],
 ];
 /// What the local user may ask for who runs a closed cluster: all but what only daemons ask for.
-const CLOSED: Operations =
-    [OPEN[0], OPEN[1], &[2, 3, 4, 5, 9, 10, 13, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 27], OPEN[3]];
+const CLOSED: Operations = [
+    OPEN[0],
+    OPEN[1],
+    &[2, 3, 4, 5, 9, 10, 13, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 27, 170, 171, 172],
+    OPEN[3],
+];
 /// The registry's `GetPass` and `Join`. Everybody may ask for them, but what is asked here shows no login and no invitation.
 const WAYS_IN: [u32; 2] = [21, 26];
 
