@@ -49,7 +49,7 @@ struct State {
     /// By the last listing, and what this host has written and erased since.
     used_bytes: u64,
     blocks: u64,
-    /// The cluster has refused it. Heartbeats leave it out until then.
+    /// The cluster has not accepted it, so it is not served. Heartbeats leave it out until then.
     refused_until: Option<Instant>,
 }
 
@@ -91,7 +91,8 @@ impl Bucket {
     /// Takes the cluster's answer to a report.
     pub fn answered(&self, refusal: Option<&str>) {
         let until = refusal.map(|_| Instant::now() + REFUSED_PAUSE);
-        if let (None, Some(why)) = (std::mem::replace(&mut self.state.lock().refused_until, until), refusal) {
+        self.state.lock().refused_until = until;
+        if let Some(why) = refusal {
             tracing::error!(bucket = %self.objects.address(), why, "bucket is refused by the cluster");
         }
     }
@@ -272,9 +273,11 @@ impl Bucket {
     }
 
     fn identity(&self) -> Answer<&Identity> {
-        match (self.identity.get(), &self.state.lock().problem) {
+        let state = self.state.lock();
+        let refused = state.refused_until.map(|_| "the cluster has not accepted this address");
+        match (self.identity.get(), state.problem.as_deref().or(refused)) {
             (Some(identity), None) => Ok(identity),
-            (_, problem) => Err(self.refusal(BlockError::Busy, problem.as_deref().unwrap_or_default())),
+            (_, problem) => Err(self.refusal(BlockError::Busy, problem.unwrap_or_default())),
         }
     }
 

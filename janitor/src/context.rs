@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub headway: Mutex<Headway>,
     /// Disks that this janitor has found empty.
     pub found_empty: Mutex<BTreeSet<BlockServiceId>>,
+    /// Reported objects with wrong bytes, and when they were read.
+    pub corrupt_objects: Mutex<std::collections::BTreeMap<u64, std::time::Instant>>,
     /// Files without redundancy, while disks are missing.
     pub at_risk: Mutex<pb::FilesAtRisk>,
     /// What only snapshots keep.
@@ -85,6 +87,7 @@ impl Context {
             bytes_moved: AtomicU64::new(0),
             headway: Mutex::default(),
             found_empty: Mutex::default(),
+            corrupt_objects: Mutex::default(),
             at_risk: Mutex::default(),
             pinned: Mutex::default(),
             backlog: Mutex::default(),

@@ -235,8 +235,7 @@ pub(crate) async fn reported(
     let verdicts = context.upkeep.check_blocks(expect).await;
     for ((file, span, report), mut verdict) in suspects.into_iter().zip(verdicts) {
         if matches!(verdict, BlockVerdict::Right) && disks.is_bucket(BlockServiceId(report.block_service)) {
-            let _memory = context.repair.memory(span.size.into()).await;
-            verdict = context.upkeep.read_object(file, &span).await;
+            verdict = read_object(context, file, &span, report.block).await;
         }
         match verdict {
             BlockVerdict::Right => result.forget.push(report),
@@ -250,6 +249,21 @@ pub(crate) async fn reported(
         }
     }
     result
+}
+
+/// Reads a reported object. One that stays corrupt is read again only now and then, since a cloud charges for it.
+async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64) -> BlockVerdict {
+    const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_hours(6);
+    context.corrupt_objects.lock().retain(|_, read_at| read_at.elapsed() < AGAIN_AFTER);
+    if context.corrupt_objects.lock().contains_key(&object) {
+        return BlockVerdict::Corrupt;
+    }
+    let _memory = context.repair.memory(span.size.into()).await;
+    let verdict = context.upkeep.read_object(file, span).await;
+    if matches!(verdict, BlockVerdict::Corrupt) {
+        context.corrupt_objects.lock().insert(object, std::time::Instant::now());
+    }
+    verdict
 }
 
 /// Reports about blocks on disks that answer, by file. If a disk is gone, all of its blocks are repaired and the

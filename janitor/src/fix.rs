@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use eggs_client::upkeep::{BlockVerdict, Placement};
+use eggs_client::upkeep::Placement;
 use eggs_client::{ClientError, Refusal, Span};
 use eggs_janitor_core::spread::step;
 use eggs_janitor_core::{Need, SpanKey};
@@ -12,7 +12,6 @@ use eggs_proto::limits::BLOCKS_PER_SPAN_MAX;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
 use crate::context::Context;
-use crate::find::expected;
 
 /// How often a block is placed elsewhere after it could not be written. Then the span waits for the next round.
 const TRIES: usize = 3;
@@ -105,6 +104,10 @@ async fn replace(
         };
         let Wanted { need, only } = wanted(&span);
         let lost = need.lost();
+        // A cloud charges for every attempt, and nothing can rebuild an object.
+        if span.is_object() && !need.rebuild.is_empty() {
+            return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: true });
+        }
         if let Some(changed) = change_copy(context, key.file, &span, &need, cannot_be_read).await? {
             context.garbage.notify_one();
             replaced.extend(changed);
@@ -187,19 +190,11 @@ async fn change_copy(
         };
     }
     // Even a doubtful copy stays while the disks do not have the span.
-    if need.drops_copy && !need.lost() && is_on_disks(context, span).await {
-        context.upkeep.drop_copy(file, span).await?;
+    if need.drops_copy && !need.lost() {
+        context.upkeep.drop_copy(file, span, need.rebuild.len() + need.away.len()).await?;
         return Ok(Some(vec![id(object)]));
     }
     Ok(None)
-}
-
-/// Has the disks read their blocks, since they may be damaged without anybody knowing.
-async fn is_on_disks(context: &Context, span: &Span) -> bool {
-    let Some(set) = &span.blocks else { return false };
-    let verdicts =
-        context.upkeep.check_blocks(set.blocks.iter().map(|block| expected(span, block)).collect()).await;
-    verdicts.iter().filter(|verdict| matches!(verdict, BlockVerdict::Right)).count() >= set.data as usize
 }
 
 enum Failed {

@@ -63,6 +63,10 @@ fn has_bucket(map: &pb::ClusterMapReply) -> bool {
     map.block_services.iter().any(|info| flags::is_bucket(info.flags) && flags::writable(info.flags))
 }
 
+fn has_damage(map: &pb::ClusterMapReply) -> bool {
+    map.block_services.iter().any(|info| flags::is_bucket(info.flags) && info.reported_blocks > 0)
+}
+
 fn is_gone(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Changed))
 }
@@ -185,7 +189,7 @@ impl Round<'_> {
                     metrics::counter!("eggs_janitor_copied_to_bucket_bytes_total").increment(bytes);
                     self.count(bytes, |counted| counted.copied += 1);
                     span = context.upkeep.span_of(file, span.offset).await?.unwrap_or_default();
-                } else if context.upkeep.drop_from_disks(file, &span).await? {
+                } else if context.upkeep.drop_from_disks(file, &span, has_damage(&context.map.get())).await? {
                     metrics::counter!("eggs_janitor_dropped_from_disks_bytes_total").increment(bytes);
                     self.count(0, |counted| counted.dropped += 1);
                     context.garbage.notify_one();

@@ -77,6 +77,8 @@ impl Bucket {
         if let Some(known) = known {
             let mut state = self.state.lock();
             (state.used_bytes, state.blocks) = (known.used_bytes, known.blocks);
+            // It may be a copy of a bucket that others still serve.
+            state.refused_until = (known.path != path).then(Instant::now);
         }
         let key = known
             .and_then(|known| known.key[..].try_into().ok())

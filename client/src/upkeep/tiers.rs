@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use eggs_client_core::layout::Storage;
+use eggs_client_core::read::{BadBlock, Damage};
 use eggs_client_core::span::StoredSpan;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::pb::swap_span::Change;
@@ -67,22 +68,22 @@ impl Upkeep {
     }
 
     /// Drops a span from the disks if its copy is there, and else drops the copy. Returns whether the span has left the disks.
-    pub async fn drop_from_disks(&self, file: InodeId, span: &Span) -> Result<bool> {
-        let Some((object, size)) = span.sized_blocks().last().filter(|_| span.copy_block().is_some()) else {
+    /// `is_doubted`: damage was reported in the bucket, so the copy is read first.
+    pub async fn drop_from_disks(&self, file: InodeId, span: &Span, is_doubted: bool) -> Result<bool> {
+        let Some(object) = span.sized_blocks().last().filter(|_| span.copy_block().is_some()).map(expected)
+        else {
             return Ok(false);
         };
-        let expected = pb::ExpectedBlock {
-            block_service: object.block_service,
-            block: object.block,
-            size,
-            crc: object.crc,
+        let verdict = match self.check_blocks(vec![object]).await.pop() {
+            Some(BlockVerdict::Right) if is_doubted => Some(self.read_object(file, span).await),
+            verdict => verdict,
         };
-        match self.check_blocks(vec![expected]).await.pop() {
+        match verdict {
             Some(BlockVerdict::Right) => {
                 self.swap_span(file, span, Change::DropDisks(object.block)).await.map(|()| true)
             }
             Some(BlockVerdict::Missing | BlockVerdict::Corrupt) => {
-                self.drop_copy(file, span).await.map(|()| false)
+                self.drop_copy(file, span, 0).await.map(|()| false)
             }
             Some(BlockVerdict::Refused(why) | BlockVerdict::Unknown(why)) => Err(unreachable(why)),
             None => Err(ClientError::other_reply("check")),
@@ -108,8 +109,25 @@ impl Upkeep {
         }
     }
 
-    pub async fn drop_copy(&self, file: InodeId, span: &Span) -> Result<()> {
+    /// Drops the copy of a span, if its disks can read all blocks but `missing`. Reports those that they cannot.
+    pub async fn drop_copy(&self, file: InodeId, span: &Span, missing: usize) -> Result<()> {
         let Some(object) = span.copy_block() else { return Ok(()) };
+        let blocks = Vec::from_iter(span.sized_blocks().filter(|(block, _)| *block != object).map(expected));
+        let mut unread = 0;
+        for (index, verdict) in self.check_blocks(blocks.clone()).await.into_iter().enumerate() {
+            unread += usize::from(!matches!(verdict, BlockVerdict::Right));
+            let damage = match verdict {
+                BlockVerdict::Missing => Damage::Missing,
+                BlockVerdict::Corrupt => Damage::Corrupt,
+                _ => continue,
+            };
+            let (service, block) =
+                (BlockServiceId(blocks[index].block_service), BlockId(blocks[index].block));
+            self.client.shared.report(file, &BadBlock { index, service, block, damage });
+        }
+        if unread > missing {
+            return Err(unreachable(format!("the disks of inode {file}, whose copy in the bucket stays")));
+        }
         self.swap_span(file, span, Change::DropCopy(object.block)).await
     }
 
@@ -235,6 +253,10 @@ impl Upkeep {
             list.after_file = last.file;
         }
     }
+}
+
+fn expected((block, size): (&pb::Block, u32)) -> pb::ExpectedBlock {
+    pb::ExpectedBlock { block_service: block.block_service, block: block.block, size, crc: block.crc }
 }
 
 fn unreachable(tried: String) -> ClientError {

@@ -16,16 +16,21 @@ use crate::{level, schema};
 /// Hosts that are listed for one bucket.
 const HOSTS_MAX: usize = 256;
 
-/// For each bucket, the addresses that reach it, and when each has said so.
+/// For each bucket, the addresses that report it, when each has last done so, and whether it reaches it.
 #[derive(Debug, Default)]
-pub(crate) struct BucketHosts(BTreeMap<BlockServiceId, BTreeMap<String, Time>>);
+pub(crate) struct BucketHosts(BTreeMap<BlockServiceId, BTreeMap<String, (Time, bool)>>);
 
 impl BucketHosts {
-    /// Those beside `listed`.
-    pub fn others(&self, id: BlockServiceId, listed: &str, now: Time) -> Vec<String> {
+    fn beside(&self, id: BlockServiceId, listed: &str, now: Time) -> impl Iterator<Item = (&String, bool)> {
         let hosts = self.0.get(&id).into_iter().flatten();
-        let others = hosts.filter(|&(address, &seen)| address != listed && Health::fresh(seen, now));
-        others.map(|(address, _)| address.clone()).collect()
+        let others =
+            hosts.filter(move |&(address, &(seen, _))| address != listed && Health::fresh(seen, now));
+        others.map(|(address, &(_, works))| (address, works))
+    }
+
+    /// Those that reach it, beside `listed`.
+    pub fn others(&self, id: BlockServiceId, listed: &str, now: Time) -> Vec<String> {
+        self.beside(id, listed, now).filter(|(_, works)| *works).map(|(address, _)| address.clone()).collect()
     }
 
     pub fn forget(&mut self, id: BlockServiceId) {
@@ -46,8 +51,14 @@ impl Health {
         if row.path == report.path {
             return Ok(());
         }
-        let unheard = (self.patient(now) && row.address != address).then(|| row.address.clone());
-        match self.bucket_hosts.others(BlockServiceId(report.id), address, now).pop().or(unheard) {
+        let unheard = (self.patient(now) && row.address != address).then_some(&row.address);
+        match self
+            .bucket_hosts
+            .beside(BlockServiceId(report.id), address, now)
+            .next()
+            .map(|(host, _)| host)
+            .or(unheard)
+        {
             Some(host) => {
                 Err(conflict(format!("{} is a copy of {}, which {host} serves", report.path, row.path))
                     .into())
@@ -65,9 +76,9 @@ impl Health {
     ) -> bool {
         let (id, works) = (BlockServiceId(report.id), report.problem.is_empty());
         let hosts = self.bucket_hosts.0.entry(id).or_default();
-        hosts.retain(|other, seen| other != address && Health::fresh(*seen, now));
-        if works && hosts.len() < HOSTS_MAX {
-            hosts.insert(address.to_owned(), now);
+        hosts.retain(|other, (seen, _)| other != address && Health::fresh(*seen, now));
+        if hosts.len() < HOSTS_MAX {
+            hosts.insert(address.to_owned(), (now, works));
         }
         // Another host takes over before the bucket is stale.
         let is_followed = |last_seen| now.since(last_seen) > STALE_AFTER / 2;

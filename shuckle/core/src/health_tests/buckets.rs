@@ -20,6 +20,12 @@ fn a_copy_of_a_bucket_is_refused_while_the_original_is_served() {
     for host in ["a", "c"] {
         registry.refused(&serves(host, "s3://new"), RegistryError::Conflict, "is a copy of s3://old");
     }
+    for host in ["a", "b"] {
+        let Op::RegisterBlockServices(mut down) = serves(host, "s3://old") else { unreachable!() };
+        down.block_services[0].problem = "it does not answer".to_owned();
+        registry.ok(&Op::RegisterBlockServices(down));
+    }
+    registry.refused(&serves("c", "s3://new"), RegistryError::Conflict, "is a copy of s3://old");
     registry.restart(STALE_AFTER);
     registry.refused(&serves("c", "s3://new"), RegistryError::Conflict, "is a copy of s3://old");
     registry.pass(2 * STALE_AFTER);
