@@ -31,9 +31,13 @@ pub struct Address {
 }
 
 impl Address {
-    /// Whether a text is meant as an address, valid or not.
+    /// Whether a text is meant as an address, valid or not: also `S3://b`, `s3:b` and `s4://b`.
     pub fn is_meant(text: &[u8]) -> bool {
-        SCHEMES.iter().any(|(scheme, _)| text.starts_with(scheme.as_bytes()))
+        let (word, rest) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count());
+        let is_ours = SCHEMES
+            .iter()
+            .any(|(scheme, _)| word.eq_ignore_ascii_case(scheme.trim_end_matches("://").as_bytes()));
+        !word.is_empty() && rest.starts_with(if is_ours { b":" } else { b"://" })
     }
 
     pub fn provider(&self) -> Provider {

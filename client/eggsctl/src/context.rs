@@ -105,6 +105,16 @@ impl Context {
         }
     }
 
+    /// For what needs the secret in a closed cluster, too. It is found if `up` runs the cluster here.
+    pub async fn daemon(&self, secret: &SecretArgs) -> Outcome<Client> {
+        let client = self.new_admin(secret).await?;
+        let data = eggs_embedded::data_of(client.cluster_id(), &client.cluster_map().await?);
+        match data.filter(|_| secret.secret_file.is_none()) {
+            Some(data) => self.connect_with_secret(&data.join("secret")).await,
+            None => Ok(client),
+        }
+    }
+
     /// The secret that `up` has made: in the data directory of this cluster if `up` runs it here, else in the usual one. A closed
     /// cluster knows who asks, and decides by that.
     async fn find_secret(&self, client: &Client) -> Outcome<Option<PathBuf>> {

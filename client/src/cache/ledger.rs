@@ -49,7 +49,7 @@ impl Ledger {
 
     /// Whether the cache is about full, and has had to remove what was used a short while ago.
     pub fn is_scanned(&self, capacity: u64) -> bool {
-        self.used > capacity / 2 && self.evicted_to.elapsed().is_ok_and(|age| age < SCAN_WITHIN)
+        self.used > capacity - capacity / 8 && self.evicted_to.elapsed().is_ok_and(|age| age < SCAN_WITHIN)
     }
 
     pub fn encode(&self) -> Vec<u8> {

@@ -94,6 +94,8 @@ struct Inner {
 pub(crate) struct Shelf {
     pub cache: Cache,
     folder: Arc<Path>,
+    /// What was read must be there when the cluster is not, also during a scan.
+    pub takes_all: Arc<AtomicBool>,
 }
 
 /// What a look has found.
@@ -199,7 +201,11 @@ impl Cache {
     }
 
     pub(crate) fn shelf(&self, cluster: &str, user: &str) -> Shelf {
-        Shelf { cache: self.clone(), folder: self.0.files.folder(cluster, user).into() }
+        Shelf {
+            cache: self.clone(),
+            folder: self.0.files.folder(cluster, user).into(),
+            takes_all: Arc::default(),
+        }
     }
 }
 
@@ -287,14 +293,14 @@ impl Shelf {
     /// Reads cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
     pub async fn look(&self, cells: Cells, class: u8, is_late: impl FnOnce()) -> Looked {
         let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.block), Arc::new(()));
-        let this = Arc::downgrade(&running);
+        let (this, takes_all) = (Arc::downgrade(&running), self.takes_all.load(Ordering::Relaxed));
         let mut looking = self.cache.0.readers.run(move || {
             let _running = running;
             let Some(is_admitted) = inner.admits(cells.block, class) else { return Looked::Unwanted };
             match inner.tolerate(files::read(&path, &cells, SystemTime::now())) {
                 Some(Some(bytes)) => Looked::Hit(bytes),
                 Some(None) => Looked::Miss,
-                None if is_admitted => Looked::Miss,
+                None if is_admitted || takes_all => Looked::Miss,
                 None => Looked::Unwanted,
             }
         });
@@ -312,14 +318,15 @@ impl Shelf {
     /// Adds whole cells of a span in the background, unless too many are waiting.
     pub fn offer(&self, block: BlockId, class: u8, offset: u32, bytes: Bytes) {
         let (inner, path) = (Arc::clone(&self.cache.0), self.path(block));
-        let length = bytes.len() as u32;
+        let (length, takes_all) = (bytes.len() as u32, self.takes_all.load(Ordering::Relaxed));
         let Ok(room) = Arc::clone(&inner.waiting).try_acquire_many_owned(length.max(files::PAGE_BYTES))
         else {
             return inner.dropped.add(length.into());
         };
         drop(self.cache.0.writer.run(move || {
             let _room = room;
-            if inner.admits(block, class).is_some_and(|is_admitted| is_admitted || path.exists()) {
+            if inner.admits(block, class).is_some_and(|is_admitted| is_admitted || takes_all || path.exists())
+            {
                 inner.tolerate(inner.store(&path, offset, &bytes));
             }
         }));

@@ -42,7 +42,8 @@ impl Client {
     /// From now on, this client and its clones read from `cache` what it has, and add what they read and write. Only clients with the
     /// same login share contents. Later calls have no effect.
     pub fn use_cache(&self, cache: &Cache) {
-        self.shared.shelf.get_or_init(|| self.shelf_in(cache));
+        let shelf = self.shared.shelf.get_or_init(|| self.shelf_in(cache));
+        shelf.takes_all.store(self.shared.offline.get().is_some(), std::sync::atomic::Ordering::Relaxed);
     }
 
     pub(crate) fn shelf_in(&self, cache: &Cache) -> Shelf {

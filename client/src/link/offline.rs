@@ -53,6 +53,9 @@ impl Client {
     /// that were read lately stay readable.
     pub fn answer_offline(&self) {
         self.shared.offline.get_or_init(Offline::default);
+        if let Some(shelf) = self.shared.shelf.get() {
+            shelf.takes_all.store(true, std::sync::atomic::Ordering::Relaxed);
+        }
     }
 }
 

@@ -94,7 +94,13 @@ function spaceKey(space) {
 
 export function showCapacity(state) {
   fill($("capacity"), state.classes, (one) => `${one.storage_class}`, (one) => {
-    const space = room(state.block_services.filter((disk) => disk.storage_class === one.storage_class));
+    const disks = state.block_services.filter((disk) => disk.storage_class === one.storage_class);
+    const space = room(disks);
+    if (disks.every((disk) => disk.flags.includes("BUCKET"))) {
+      return element("div", "class",
+        element("div", "top", element("span", "name", one.name), element("span", "quiet", `${bytes(space.used)} used`)),
+        element("p", "quiet", `${count(one.alive)} of ${counted(one.block_services, "bucket")} reached`));
+    }
     const notes = [`${count(one.alive)} of ${counted(one.block_services, "disk")} alive`,
       `${count(one.writable)} ${one.writable === 1 ? "takes" : "take"} new blocks`];
     return element("div", "class",

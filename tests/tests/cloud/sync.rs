@@ -82,6 +82,14 @@ fn a_listing_has_pages_may_lag_and_erases_nothing() {
     ctl.ok(&format!("sync {url} eggs:/a"));
     assert_eq!(ctl.names("/a").len(), 1100);
 
+    let (first, time) =
+        (cloud.path("tree/0001"), cloud.path("tree/0001").metadata().unwrap().modified().unwrap());
+    write(&first, "X");
+    fs::File::open(first).unwrap().set_modified(time).unwrap();
+    drop(cloud.rclone("copyto --ignore-times tree/0001 :many/0001").code(0));
+    ctl.ok(&format!("sync {url} eggs:/a"));
+    assert_eq!(ctl.ok("cat /a/0001").text(), "X", "only the ETag differs");
+
     let without_first = |text: &str| match text.find("<Contents>").zip(text.split_once("</Contents>")) {
         Some((start, (_, rest))) => [&text[..start], rest].concat(),
         None => text.to_owned(),
@@ -145,6 +153,9 @@ fn wrong_settings_get_one_message_without_the_credentials() {
                     &ctl.refused(&format!("sync --delete --cloud-timeout=2s {ends}"), &[why]).stderr,
                 );
             }
+        }
+        for mistyped in ["S3://eggs/p", "s3:/eggs/p", "s3:eggs", "s4://eggs", "s3://"] {
+            drop(ctl.run(["sync", "eggs:/a", mistyped]).code(2));
         }
         assert_eq!(ctl.names("/a"), ["f"]);
         let logged = ctl.run(["-vvv", "sync", "--json", "eggs:/a", &url]).code(0);

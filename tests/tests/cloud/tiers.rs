@@ -158,7 +158,7 @@ fn a_kill_between_the_object_and_its_proof_loses_nothing() {
     let (up, ctl) = cloud.up();
     until_all_in("bucket", &ctl, "/a/f");
     assert!(ctl.ok("cat /a/f").stdout == contents);
-    ctl.ok("fsck --buckets");
+    up.ctl().ok("fsck --buckets");
     up.stop();
 }
 

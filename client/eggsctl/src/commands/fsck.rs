@@ -58,7 +58,8 @@ struct JsonFinding {
 
 impl Fsck {
     pub async fn run(self, context: &Context) -> Outcome {
-        let client = if self.buckets { context.admin(&self.secret).await? } else { context.client().await? };
+        let client =
+            if self.buckets { &context.daemon(&self.secret).await? } else { context.client().await? };
         let bar = std::io::stderr().is_terminal().then(indicatif::ProgressBar::new_spinner);
         let started = Instant::now();
         let report = client

@@ -90,7 +90,8 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
     lines.push(format!("registry     {}", led_by(map, GroupId::SHUCKLE)));
     lines.push(format!("replicas     {}", replicas(&status.groups, map)));
     let usable = status.disks_writable;
-    lines.push(format!("disks        {usable} of {} take new blocks", map.block_services.len()));
+    let disks = map.block_services.iter().filter(|info| !eggs_proto::flags::is_bucket(info.flags)).count();
+    lines.push(format!("disks        {usable} of {disks} take new blocks"));
     lines.join("\n")
 }
 

@@ -139,10 +139,12 @@ impl Sync {
     /// `None`: this end is not a bucket. A destination that ends with `/` gets the name of its `source`.
     fn bucket(&self, typed: &OsStr, source: Option<&Location>) -> Outcome<Option<Bucket>> {
         let mut text = typed.as_bytes().to_vec();
-        if !Address::is_meant(&text) {
+        if text.starts_with(b"eggs:") || !Address::is_meant(&text) {
             return Ok(None);
         }
-        if let Some(Location::Cluster(source)) = source.filter(|_| text.ends_with(b"/")) {
+        if let Some(Location::Cluster(source)) =
+            source.filter(|_| text.ends_with(b"/") && !text.ends_with(b"://"))
+        {
             text.extend(source.name().unwrap_or_default());
         }
         let text = String::from_utf8(text)

@@ -88,7 +88,11 @@ pub(super) async fn are_same(job: &Job, key: &str, file: &Metadata, listed: &Lis
     Ok(match job.options.checksum {
         true => has_same_crc == Some(true),
         false => {
-            has_same_crc != Some(false)
+            // Without a CRC, only the ETag shows that an object was replaced by one of the same size and time.
+            let etag = format!("{} ", listed.etag);
+            let is_other =
+                file.xattrs.iter().any(|(name, value)| name == NOTE && !value.starts_with(etag.as_bytes()));
+            has_same_crc.unwrap_or(!is_other)
                 && read(&object.metadata, NewAttributes { mtime: None, ..attributes }) == attributes
         }
     })
