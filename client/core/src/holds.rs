@@ -30,7 +30,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use self::holder::Holder;
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
 use self::scope::Scope;
-pub use self::scope::{changed_by, of_transaction as changed_by_transaction};
+pub use self::scope::changed_by;
 
 /// How long others wait for a holder that has died.
 pub const LIFETIME: Duration = Duration::from_secs(5);

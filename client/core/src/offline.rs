@@ -26,13 +26,21 @@ pub struct Question {
 }
 
 impl Question {
-    pub fn of(op: &shard_request::Op) -> Option<Question> {
+    /// Makes the request ask for all there is about its name or page, so that one answer serves every later request about it.
+    pub fn of(op: &mut shard_request::Op) -> Option<Question> {
         use shard_request::Op;
         let (inode, name) = match op {
-            Op::Walk(walk) if walk.components.len() <= 1 && walk.second.is_none() => {
+            Op::Walk(walk) if walk.second.is_none() => {
+                // The caller goes on with the other names, as it does at the end of a shard.
+                walk.components.truncate(1);
+                walk.knows_links |= !walk.want_spans;
+                (walk.want_attributes, walk.want_spans) = (true, true);
                 (walk.start, walk.components.first().cloned().unwrap_or_default())
             }
-            Op::List(list) if list.ahead.is_none() => (list.directory, LISTING),
+            Op::List(list) => {
+                (list.want_attributes, list.ahead) = (true, None);
+                (list.directory, LISTING)
+            }
             Op::Stat(stat) => (stat.inode, Bytes::new()),
             // Contents never change.
             Op::GetSpans(_) | Op::GetPieces(_) | Op::OpenMany(_) => (0, Bytes::new()),
@@ -107,20 +115,16 @@ impl Answers {
             self.changed.insert(inode.0, self.reads);
         }
         for name in [name, &LISTING] {
-            self.forget_from(inode, name.clone(), |question| question.name == *name);
+            self.forget_name(inode, name.clone());
         }
     }
 
-    /// Forgets all names of a directory.
-    pub fn forget_names(&mut self, directory: InodeId) {
-        self.forget_from(directory, Bytes::from_static(&[0]), |_| true);
-    }
-
-    fn forget_from(&mut self, inode: InodeId, name: Bytes, is_meant: impl Fn(&Question) -> bool) {
+    fn forget_name(&mut self, inode: InodeId, name: Bytes) {
         let first = Question { inode, name, request: Vec::new() };
         for entries in &mut self.generations {
             let from = entries.range(&first..).map(|(question, _)| question);
-            let meant: Vec<_> = from.take_while(|it| it.inode == inode && is_meant(it)).cloned().collect();
+            let meant: Vec<_> =
+                from.take_while(|it| it.inode == inode && it.name == first.name).cloned().collect();
             meant.iter().for_each(|question| drop(entries.remove(question)));
         }
     }
@@ -136,7 +140,7 @@ mod tests {
 
     fn look_up(name: &str) -> Question {
         let walk = pb::Walk { start: 7, components: vec![name.to_owned().into()], ..pb::Walk::default() };
-        Question::of(&shard_request::Op::Walk(walk)).unwrap()
+        Question::of(&mut shard_request::Op::Walk(walk)).unwrap()
     }
 
     fn found(inode: u64) -> shard_reply::Result {
@@ -156,7 +160,7 @@ mod tests {
         assert_eq!(answers.last(&a), Some(found(3)));
         answers.forget(InodeId(3), &Bytes::new());
         assert_eq!((answers.last(&a), answers.last(&b)), (None, Some(found(2))), "after a chmod");
-        answers.forget_names(InodeId(7));
+        answers.forget_all();
         assert_eq!((answers.last(&a), answers.last(&b)), (None, None));
     }
 

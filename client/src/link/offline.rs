@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client_core::holds::{changed_by, changed_by_transaction};
+use eggs_client_core::holds::changed_by;
 use eggs_client_core::offline::{Answers, Question};
 use eggs_proto::pb::{crossdir_request, shard_reply, shard_request, write_op};
 use eggs_proto::{InodeId, ShardId, pb};
@@ -26,29 +26,22 @@ pub(crate) struct Offline {
     away: Mutex<BTreeSet<ShardId>>,
 }
 
-/// Forgets what a change concerns when it has ended, in whatever way.
-pub(crate) struct Changing<'a>(&'a Offline, Changed);
-
-enum Changed {
-    Names(Vec<(InodeId, Bytes)>),
-    Directories(Vec<InodeId>),
-    Anything,
-}
+/// Forgets what a change concerns when it has ended, in whatever way: these names, or anything.
+pub(crate) struct Changing<'a>(&'a Offline, Option<Vec<(InodeId, Bytes)>>);
 
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
         let mut answers = self.0.answers.lock();
         match &self.1 {
-            Changed::Names(names) => names.iter().for_each(|(inode, name)| answers.forget(*inode, name)),
-            Changed::Directories(all) => all.iter().for_each(|&directory| answers.forget_names(directory)),
-            Changed::Anything => answers.forget_all(),
+            Some(names) => names.iter().for_each(|(inode, name)| answers.forget(*inode, name)),
+            None => answers.forget_all(),
         }
     }
 }
 
 /// # Without the cluster
 impl Client {
-    /// From now on, this client remembers some 64 MiB of listings, attributes and look-ups of single names. If a shard has not answered for
+    /// From now on, this client remembers some 64 MiB of listings, attributes and look-ups, which it makes name by name. If a shard has not answered for
     /// 3 s, it gives those answers again until the shard is back, although they may be out of date. With a [`Cache`](crate::Cache), files
     /// that were read lately stay readable.
     pub fn answer_offline(&self) {
@@ -65,9 +58,9 @@ impl Shared {
     pub(super) fn read_or_recall(
         self: &Arc<Self>,
         shard: ShardId,
-        op: shard_request::Op,
+        mut op: shard_request::Op,
     ) -> BoxFuture<'_, Reply> {
-        let Some((offline, question)) = self.offline.get().and_then(|it| Some((it, Question::of(&op)?)))
+        let Some((offline, question)) = self.offline.get().and_then(|it| Some((it, Question::of(&mut op)?)))
         else {
             return self.read_held(shard, op);
         };
@@ -106,14 +99,24 @@ impl Shared {
     ) -> Option<Changing<'_>> {
         let offline = self.offline.get()?;
         let names: Option<Vec<_>> = ops.into_iter().map(changed_by).collect();
-        Some(Changing(offline, names.map_or(Changed::Anything, |names| Changed::Names(names.concat()))))
+        Some(Changing(offline, names.map(|names| names.concat())))
     }
 
     pub(super) fn transacting(&self, op: &crossdir_request::Op) -> Option<Changing<'_>> {
-        let (offline, directories) = (self.offline.get()?, changed_by_transaction(op));
+        use crossdir_request::Op;
+        let (offline, itself) = (self.offline.get()?, Bytes::new());
+        let names = match op {
+            Op::Mkdir(op) => vec![(op.parent, &op.name)],
+            Op::MkdirPath(op) => vec![(op.parent, op.names.first().unwrap_or(&itself))],
+            Op::Rmdir(op) => vec![(op.parent, &op.name), (op.target, &itself)],
+            Op::Move(op) => {
+                vec![(op.old_directory, &op.old_name), (op.new_directory, &op.new_name), (op.target, &itself)]
+            }
+            _ => return Some(Changing(offline, None)),
+        };
         Some(Changing(
             offline,
-            if directories.is_empty() { Changed::Anything } else { Changed::Directories(directories) },
+            Some(names.into_iter().map(|(inode, name)| (InodeId(inode), name.clone())).collect()),
         ))
     }
 }

@@ -271,9 +271,17 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     let mut up = Up::start(&folder.path().join("data"));
     let (all, settings) = (store(&up, &[SIZES[0], SIZES[1], SIZES[2], 5]), folder.path().join("mount.toml"));
     fs::write(&settings, "offline = true\ncache = \"all\"\ncache_size = \"1G\"\ngrace = \"1h\"\n").unwrap();
-    let options = ["--config", settings.to_str().unwrap(), "--grace=5s", "--meta-ttl=0"];
+    let options = ["--config", settings.to_str().unwrap(), "--grace=5s"];
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);
     let top = mount.path().join("d");
+    // Small files that are read only once, after a listing.
+    up.ctl().ok("mkdir -p /once/a/b");
+    (0..8).for_each(|n| drop(up.ctl().run_with(["put", "-", &format!("/once/a/b/{n}")], b"text").ok()));
+    let read_small = || {
+        let directory = mount.path().join("once/a/b");
+        Vec::from_iter(names(&directory).iter().map(|name| fs::read_to_string(directory.join(name)).unwrap()))
+    };
+    assert_eq!(read_small(), ["text"; 8]);
     let read = |n: usize| {
         let mut file = File::open(top.join(n.to_string()))?;
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
@@ -295,6 +303,7 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     (0..3).for_each(|n| assert!(read(n).unwrap()));
     assert_eq!(names(&top), ["0", "1", "2"]);
     assert!(read(3).is_err());
+    assert_eq!(read_small(), ["text"; 8]);
     up.process().signal(Signal::CONT);
     up.ctl().ok("rm /d/0");
     until("the cluster's answers", TOO_LONG, || (names(&top) == ["1", "2"]).then_some(()));

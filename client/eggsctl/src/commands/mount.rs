@@ -65,8 +65,8 @@ pub struct Mount {
     /// Show everything as owned by this group
     #[arg(long, value_name = "GID")]
     gid: Option<u32>,
-    /// How long names and attributes are cached
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration_or_none)]
+    /// How long names and attributes are cached. With --offline, the default is 0
+    #[arg(long, value_name = "TIME", default_value = "1s", default_value_if("offline", "true", "0s"), value_parser = duration_or_none)]
     meta_ttl: Duration,
     /// How long a program waits for a cluster that does not answer before it gets an error
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = typed_duration)]
