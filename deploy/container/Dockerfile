@@ -1,0 +1,23 @@
+# One image for hosts and clients. Build it at the top of the checkout:
+#   docker build -f deploy/container/Dockerfile -t eggsfs:0.3.0-dev .
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
+    cargo build --release --locked --workspace --bin eggs-host --bin eggsctl \
+    && install -D -t /programs target/release/eggs-host target/release/eggsctl
+
+FROM debian:bookworm-slim
+# Buckets need the certificates, health checks need curl, and the chart needs chattr. Debian withdraws old versions, so none is pinned.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates curl e2fsprogs \
+    && rm -rf /var/lib/apt/lists/*
+# A new volume of Docker takes its owner from the directory that it covers.
+RUN groupadd --gid 10001 eggsfs \
+    && useradd --uid 10001 --gid 10001 --no-log-init --home-dir /var/lib/eggsfs --shell /usr/sbin/nologin eggsfs \
+    && install -d -o 10001 -g 10001 -m 700 /var/lib/eggsfs /etc/eggsfs
+COPY --from=build /programs/ /usr/bin/
+USER 10001:10001
+EXPOSE 5000
+CMD ["eggs-host"]

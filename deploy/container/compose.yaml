@@ -1,0 +1,102 @@
+# Three hosts of a closed cluster and a mount, all on one machine. See docs/containers.md.
+#   docker compose build && docker compose up --wait
+name: eggsfs
+
+x-image: &image
+  image: ${EGGS_IMAGE:-eggsfs:0.3.0-dev}
+  restart: unless-stopped
+  read_only: true
+
+x-host: &host
+  <<: *image
+  # A file is spread over six disks. With three on each host, new files can be written while one host is down.
+  command:
+    - eggs-host
+    - --data=/var/lib/eggsfs/data
+    - --listen=0.0.0.0:5000
+    - --peers=eggs1:5000,eggs2:5000,eggs3:5000
+    - --disk=/var/lib/eggsfs/disks/0:FLASH
+    - --disk=/var/lib/eggsfs/disks/1:FLASH
+    - --disk=/var/lib/eggsfs/disks/2:FLASH
+  cap_drop: [ALL]
+  stop_grace_period: 1m
+  healthcheck:
+    test: [CMD, curl, --fail, --silent, "http://127.0.0.1:5000/healthz"]
+    interval: 5s
+    start_period: 2m
+
+# eggs1 makes the secret at its first start, and the others wait for it. `docker compose exec eggs1 eggsctl …` uses both variables.
+x-cluster: &cluster
+  EGGS_SECRET_FILE: /etc/eggsfs/secret
+  EGGS_SHUCKLE: eggs1:5000,eggs2:5000,eggs3:5000
+
+services:
+  eggs1:
+    <<: *host
+    build: { context: ../.., dockerfile: deploy/container/Dockerfile }
+    hostname: eggs1
+    environment: { <<: *cluster, EGGS_HOST: eggs1, EGGS_ADVERTISE: "eggs1:5000" }
+    volumes: ["eggs1:/var/lib/eggsfs", "secret:/etc/eggsfs"]
+
+  eggs2:
+    <<: *host
+    hostname: eggs2
+    environment: { <<: *cluster, EGGS_HOST: eggs2, EGGS_ADVERTISE: "eggs2:5000" }
+    volumes: ["eggs2:/var/lib/eggsfs", "secret:/etc/eggsfs"]
+
+  eggs3:
+    <<: *host
+    hostname: eggs3
+    environment: { <<: *cluster, EGGS_HOST: eggs3, EGGS_ADVERTISE: "eggs3:5000" }
+    volumes: ["eggs3:/var/lib/eggsfs", "secret:/etc/eggsfs"]
+
+  # The files appear in /mnt/eggsfs/files on the machine. The volume is the directory above: Docker cannot bind a dead mount.
+  mount:
+    <<: *image
+    hostname: mount
+    user: "0:0"
+    # The first start makes a login with the secret. A killed container leaves a dead mount: mkdir fails on that, and
+    # `eggsctl mount` replaces it.
+    command:
+      - sh
+      - -ec
+      - |
+        if [ ! -s /login/login ]; then
+          eggsctl user rm mount 2>/dev/null || true
+          (umask 077; eggsctl user add mount --role writer >/login/login)
+        fi
+        export EGGS_LOGIN_FILE=/login/login
+        grep -q ' /host/files ' /proc/self/mountinfo || mkdir -p /host/files
+        exec eggsctl mount --foreground --allow-other --metrics=0.0.0.0:9500 /host/files
+    environment: *cluster
+    # The mount looks at the programs that close files: docs/mount.md, "In containers".
+    pid: host
+    cap_add: [SYS_ADMIN, SYS_PTRACE]
+    devices: [/dev/fuse]
+    security_opt: ["apparmor:unconfined"]
+    volumes:
+      - secret:/etc/eggsfs:ro
+      - login:/login
+      - cache:/var/cache/eggsfs
+      - type: bind
+        source: ${EGGS_MOUNT_PARENT:-/mnt/eggsfs}
+        target: /host
+        bind: { propagation: rshared, create_host_path: true }
+    depends_on:
+      eggs1: { condition: service_healthy }
+      eggs2: { condition: service_healthy }
+      eggs3: { condition: service_healthy }
+    # Programs have a minute to close their files, and then the mount stores what they have written.
+    stop_grace_period: 3m
+    healthcheck:
+      test: [CMD, curl, --fail, --silent, "http://127.0.0.1:9500/healthz"]
+      interval: 5s
+      start_period: 2m
+
+volumes:
+  eggs1:
+  eggs2:
+  eggs3:
+  secret:
+  login:
+  cache:

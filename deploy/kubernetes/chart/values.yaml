@@ -1,0 +1,86 @@
+image:
+  # No image is published: build deploy/container/Dockerfile, and push it to a registry of yours.
+  repository: eggsfs
+  # Empty: the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# A Secret whose key `secret` has 64 hexadecimal digits. Empty: the chart makes one, and keeps it over upgrades and `helm uninstall`.
+# Argo CD and `helm template` cannot look that one up and would make another at every run, so they need this value.
+existingSecret: ""
+
+hosts:
+  count: 3
+  # How many hosts keep each name: 1, 3 or 5. It cannot be changed later.
+  replicas: 3
+  # required: one host on a node. preferred: hosts may share a node, and then they fail together.
+  antiAffinity: required
+  topologyKey: kubernetes.io/hostname
+  # The volume for names and logs. An empty storageClass is the default one.
+  data: { size: 10Gi, storageClass: "" }
+  # The volumes of each host for contents; class is FLASH or HDD. A file is spread over six disks of one class.
+  # Kubernetes does not allow the volumes of a StatefulSet to change.
+  disks:
+    - { size: 20Gi, class: FLASH, storageClass: "" }
+    - { size: 20Gi, class: FLASH, storageClass: "" }
+    - { size: 20Gi, class: FLASH, storageClass: "" }
+  # More options of eggs-host.
+  extraArgs: []
+  resources:
+    requests: { cpu: 500m, memory: 1Gi }
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+cloud:
+  # A bucket that all hosts serve as a disk, such as s3://bucket/prefix. See docs/cloud.md.
+  bucket: ""
+  # Variables for the hosts, such as AWS_ACCESS_KEY_ID. The chart puts them into a Secret.
+  credentials: {}
+  # A Secret with such variables.
+  existingSecret: ""
+
+mount:
+  enabled: true
+  # The files appear in the directory `files` below this one, on every node.
+  hostPath: /mnt/eggsfs
+  # The directory of the cluster to mount.
+  directory: /
+  # A Secret whose key `login` has the line of `eggsctl user add`. All nodes use it, and share their caches.
+  # Empty: each node makes the writer node-NAME with the cluster secret, and shares its cache with no other.
+  loginSecret: ""
+  # More options of `eggsctl mount`, such as --read-only.
+  extraArgs: []
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  cache:
+    # Written data waits here, too, until it is stored.
+    hostPath: /var/cache/eggsfs
+    size: 10G
+    # Whether `eggsctl cache serve` shares the cache with other nodes, and how much it keeps for them.
+    serve: true
+    peerSize: 5G
+    resources:
+      requests: { cpu: 50m, memory: 128Mi }
+
+# The first two need the Prometheus Operator. `labels` are those by which your Prometheus or Grafana selects its objects.
+monitoring:
+  serviceMonitor:
+    enabled: false
+    # Empty: that of the release.
+    namespace: ""
+    labels: {}
+    interval: 15s
+    scrapeTimeout: 10s
+  prometheusRule:
+    enabled: false
+    namespace: ""
+    labels: {}
+  grafanaDashboard:
+    enabled: false
+    namespace: ""
+    labels: { grafana_dashboard: "1" }

@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# Checks the chart, the manifests, the compose file and the Dockerfile, without a container engine.
+# With --write, it first renders manifests/ again. Needs helm, kubernetes-validate, docker-compose and hadolint, as .ci/run installs them.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")"
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+
+fail() {
+    echo "$0: $*" >&2
+    exit 1
+}
+
+# Helm mentions each link in chart/files at every run.
+helm() { command helm "$@" 2> >(grep -v 'found symbolic link' >&2); }
+
+render() { helm template eggsfs chart --namespace eggsfs "$@"; }
+
+manifest() { # name, options of helm
+    {
+        echo "# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/containers.md."
+        render --set existingSecret=eggsfs "${@:2}"
+    } >"$scratch/manifests/$1.yaml"
+}
+
+refuses() { # value
+    local said
+    if said=$(render --set "$1" 2>&1); then fail "the chart accepts $1"; fi
+    [[ $said == *"${1%%=*} must"* ]] || fail "the chart does not say why it refuses $1: $said"
+}
+
+mkdir "$scratch/manifests"
+manifest eggsfs
+manifest monitoring --show-only templates/monitoring.yaml --set monitoring.serviceMonitor.enabled=true,monitoring.prometheusRule.enabled=true
+case ${1:-} in
+'') ;;
+--write) cp "$scratch"/manifests/* manifests ;;
+*) fail "the only option is --write" ;;
+esac
+diff -ru manifests "$scratch/manifests" || fail "manifests/ is out of date: run this script with --write"
+if grep -r '^kind: Secret' manifests; then fail "a secret must not be checked in"; fi
+
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' ../../Cargo.toml)
+for place in "^version: $version$:chart/Chart.yaml" "^appVersion: $version$:chart/Chart.yaml" "eggsfs:$version}:../container/compose.yaml"; do
+    grep -q "${place%:*}" "${place##*:}" || fail "${place##*:} does not have the version $version"
+done
+
+helm lint --quiet --strict chart
+helm lint --quiet --strict chart --values every-switch.yaml
+for value in hosts.replicas=2 hosts.count=2 hosts.disks=null hosts.antiAffinity=none; do refuses "$value"; done
+
+render >"$scratch/usual.yaml"
+render --values every-switch.yaml >"$scratch/every-switch.yaml"
+render --set mount.enabled=false >"$scratch/hosts.yaml"
+# The oldest version that the chart allows, and the newest. There are no schemas for the two kinds of the Prometheus Operator.
+for kubernetes in 1.25 1.37; do
+    kubernetes-validate --strict --quiet --no-warn -k "$kubernetes" manifests/eggsfs.yaml "$scratch"/*.yaml
+done
+
+docker-compose --file ../container/compose.yaml config --quiet
+hadolint ../container/Dockerfile
