@@ -1,1 +1,34 @@
-//! To come.
+//! The Helm chart and the compose file, run without a container engine.
+//!
+//! The tests take commands, variables, users, volumes and probes from what `helm template` and `docker compose config` print, and run
+//! them in namespaces ([`node`]). They do not build the image, and they only imitate what Kubernetes and Docker do with these files.
+
+mod chart;
+mod compose;
+mod node;
+
+use std::process::Command;
+
+use eggs_tests::{TOO_LONG, checkout, run};
+
+/// What a tool prints when it runs at the top of the checkout. The test is skipped if the tool is not installed.
+fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Option<Vec<u8>> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    if !std::env::split_paths(&path).any(|folder| folder.join(tool).is_file()) {
+        eggs_testkit::skip(format_args!("{tool} is not installed: see .ci/run"));
+        return None;
+    }
+    let outcome = run(Command::new(tool).args(arguments).current_dir(checkout()), input, TOO_LONG);
+    assert_eq!(outcome.code, Some(0), "{}: {}", outcome.command, outcome.stderr);
+    Some(outcome.stdout)
+}
+
+/// The items of a list, which may be absent.
+fn items(list: &serde_json::Value) -> &[serde_json::Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[track_caller]
+fn text(value: &serde_json::Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
+}

@@ -1,0 +1,91 @@
+//! `deploy/container/compose.yaml`.
+
+use eggs_tests::Process;
+use serde_json::Value;
+
+use super::node::{Access, Container, Node, image_user, stop, until_ready};
+use super::{items, output, text};
+
+const SERVICES: [&str; 4] = ["eggs1", "eggs2", "eggs3", "mount"];
+/// Where docs/containers.md says that the files appear.
+const MOUNTPOINT: &str = "/mnt/eggsfs/files";
+
+fn container(node: &Node, service: &Value, host: usize) -> Container {
+    let (user, owned) = image_user();
+    let volume = |volume: &Value| {
+        let (source, target) = (text(&volume["source"]), text(&volume["target"]));
+        let source = if volume["type"] == "bind" {
+            std::fs::create_dir_all(node.path(source)).unwrap();
+            source.to_owned()
+        } else if owned.iter().any(|folder| folder == target) {
+            node.volume(source, (user, user), 0o700)
+        } else {
+            node.volume(source, (0, 0), 0o755)
+        };
+        let access = match (volume["bind"]["propagation"] == "rshared", volume["read_only"] == true) {
+            (true, _) => Access::Shared,
+            (false, true) => Access::Read,
+            (false, false) => Access::Write,
+        };
+        (source, target.to_owned(), access)
+    };
+    let variables = service["environment"].as_object().unwrap();
+    Container {
+        hostname: text(&service["hostname"]).to_owned(),
+        host,
+        user: service["user"].as_str().map_or(user, |user| user.split(':').next().unwrap().parse().unwrap()),
+        has_capabilities: items(&service["cap_add"]).contains(&"SYS_ADMIN".into()),
+        command: items(&service["command"]).iter().map(|word| text(word).to_owned()).collect(),
+        variables: variables.iter().map(|(name, value)| (name.clone(), text(value).to_owned())).collect(),
+        volumes: items(&service["volumes"]).iter().map(volume).collect(),
+    }
+}
+
+#[test]
+fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
+    let arguments = ["--file", "deploy/container/compose.yaml", "config", "--format", "json"];
+    let Some(file) = output("docker-compose", &arguments, b"") else { return };
+    let Some(node) = Node::new(SERVICES.len()) else { return };
+    let file: Value = serde_json::from_slice(&file).unwrap();
+    assert!(file["services"].as_object().unwrap().keys().eq(SERVICES));
+    let service = |number: usize| &file["services"][SERVICES[number]];
+    node.resolve(&SERVICES.iter().map(ToString::to_string).zip(0..).collect::<Vec<_>>());
+    let containers = [0, 1, 2, 3].map(|number| container(&node, service(number), number));
+    let until_healthy = |number: usize, process: &mut Process| {
+        let check: Vec<&str> = items(&service(number)["healthcheck"]["test"]).iter().map(text).collect();
+        assert_eq!(check[0], "CMD");
+        until_ready(process, || node.exec(&containers[number], &check[1..]).code == Some(0));
+    };
+    let up = || {
+        // The host that makes the secret starts last.
+        let mut hosts = [2, 1, 0].map(|number| (number, node.start(&containers[number])));
+        for (number, process) in &mut hosts {
+            until_healthy(*number, process);
+        }
+        let mut mount = node.start(&containers[3]);
+        until_healthy(3, &mut mount);
+        assert_eq!(node.mounts_at(MOUNTPOINT), 1);
+        (hosts, mount)
+    };
+
+    let (hosts, mut mount) = up();
+    let path = format!("{MOUNTPOINT}/first");
+    let contents = node.store(&path);
+    assert!(node.exec_ok(&containers[1], &["eggsctl", "cat", "/first"]) == contents);
+    let stranger = Container { variables: Vec::new(), ..containers[3].clone() };
+    let refused = node.exec(&stranger, &["eggsctl", "ls", "/", "--shuckle=eggs1:5000"]);
+    assert!(refused.stderr.contains("this cluster is closed"), "{}", refused.stderr);
+
+    // The mount is killed and stays behind, and then everything starts again.
+    mount.kill();
+    assert_eq!(node.read(&path).unwrap_err().kind(), std::io::ErrorKind::NotConnected);
+    std::thread::scope(|scope| {
+        for (_, process) in hosts {
+            scope.spawn(|| stop(process));
+        }
+    });
+    let (_hosts, mount) = up();
+    assert!(node.read(&path).unwrap() == contents);
+    stop(mount);
+    assert_eq!(node.mounts_at(MOUNTPOINT), 0);
+}
