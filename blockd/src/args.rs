@@ -139,7 +139,11 @@ pub fn storage_class(text: &str) -> Result<u8, String> {
     }
 }
 
-fn domain(text: &str) -> Result<String, String> {
+/// Checks the name of a failure domain.
+///
+/// # Errors
+/// For people: what is allowed.
+pub fn domain(text: &str) -> Result<String, String> {
     failure_domain(text).map(|()| text.to_owned()).map_err(str::to_owned)
 }
 

@@ -19,6 +19,7 @@
 //!   reported to the leader since it was elected. Only the answer that a map is unchanged needs no confirmation.
 //! - **SU-6** The port of a shuckle knows that the cluster is closed before it serves a request.
 
+pub mod args;
 mod changes;
 mod joining;
 mod last_known;

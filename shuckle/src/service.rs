@@ -417,8 +417,11 @@ impl Service {
         );
     }
 
-    /// Waits until this one creates the cluster, or there is one.
-    async fn found_or_join(&self) -> Result<(), OpenError> {
+    /// Waits until this one has created the cluster, or leaves that to another. The port must be served meanwhile.
+    ///
+    /// # Errors
+    /// If the founding fails.
+    pub async fn found_or_join(&self) -> Result<(), OpenError> {
         if !self.peers.listed {
             // This is right for a host that is added to a cluster. But if no peer recognises itself in the list, none
             // founds a cluster.

@@ -162,7 +162,7 @@ fn help_names_every_key() {
     let common = ["config", "log", "log-format", "listen"];
     let member = ["advertise", "shuckle", "secret-file"];
     let replica = ["data", "host", "read-lease", "snapshot-rate"];
-    let founding = ["advertise", "secret-file", "peers", "replicas", "replace-after", "closed"];
+    let founding = ["advertise", "secret-file", "peers", "replicas", "replace-after", "closed", "founded"];
     let cloud = ["cloud-timeout", "cloud-identity", "cloud-anonymous"];
     let keys: [(&str, Vec<&str>); 4] = [
         ("eggs-shuckle", [&common[..], &replica, &founding].concat()),

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use eggs_daemon::metrics::{Kind, SECTIONS};
 use eggs_tests::{TOO_LONG, checkout, files_below, program, run};
 
-const PROGRAMS: [&str; 6] =
-    ["eggsctl", "eggs-shuckle", "eggs-shard", "eggs-crossdir", "eggs-blockd", "eggs-janitor"];
+const PROGRAMS: [&str; 7] =
+    ["eggsctl", "eggs-shuckle", "eggs-shard", "eggs-crossdir", "eggs-blockd", "eggs-janitor", "eggs-host"];
 const TOP: &str = "# Commands and settings
 
 What `--help` says of every program and command. Options of every `eggsctl` command are listed once, under `eggsctl`. Settings of the

@@ -13,7 +13,8 @@ use futures_util::future::{join_all, select_all};
 use tokio::net::TcpListener;
 
 use crate::error::StartError;
-use crate::host::{Common, RunningHost};
+use crate::host::RunningHost;
+use crate::hosts::Hosts;
 use crate::layout::Layout;
 use crate::manifest::{DISKS_MAX, Manifest};
 
@@ -45,13 +46,25 @@ pub struct Config {
     pub janitor: Option<eggs_janitor::Settings>,
 }
 
+/// Settings that came after 0.2.0. Programs build [`Config`] field by field, so that cannot grow.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct More {
+    /// Every host serves them beside its disks.
+    pub buckets: Vec<eggs_cloud::Bucket>,
+    /// A new cluster is closed, also if other machines can reach it.
+    pub closed: bool,
+    /// The name or address at which clients and the hosts themselves reach it, and the first host's port if it is another one there.
+    pub advertise: Option<(String, Option<u16>)>,
+}
+
 /// A running cluster. Stop it with [`Cluster::stop`]; dropped, it ends as in a crash (nothing
 /// acknowledged is lost).
 #[derive(Debug)]
 pub struct Cluster {
     id: ClusterId,
     took: Duration,
-    common: Common,
+    common: Hosts,
     /// `None`: stopped by [`Cluster::stop_host`].
     hosts: Vec<Option<RunningHost>>,
     stop: CancellationToken,
@@ -65,22 +78,19 @@ impl Cluster {
     /// # Errors
     /// One line for people. What could not be used is not changed.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Cluster, StartError>> {
-        Cluster::start_with(config, Vec::new())
+        Cluster::start_with(config, More::default())
     }
 
-    /// The same with buckets beside the disks.
+    /// The same with more settings.
     ///
     /// # Errors
     /// As [`Cluster::start`], and if a bucket that is new to the cluster cannot be used.
-    pub fn start_with(
-        config: Config,
-        buckets: Vec<eggs_cloud::Bucket>,
-    ) -> BoxFuture<'static, Result<Cluster, StartError>> {
+    pub fn start_with(config: Config, more: More) -> BoxFuture<'static, Result<Cluster, StartError>> {
         Box::pin(async move {
             let started = Instant::now();
             descriptors::raise_limit();
             metrics::install();
-            check(&config)?;
+            check(&config, &more)?;
             // Whichever can refuse without leaving a trace goes first.
             let (directory, listeners, manifest) = if config.data.join("FORMAT").exists() {
                 let directory = DataDirectory::open(&config.data, "embedded")?;
@@ -99,13 +109,13 @@ impl Cluster {
             let addresses: Result<Vec<SocketAddr>, _> =
                 listeners.iter().map(TcpListener::local_addr).collect();
             let addresses = addresses.map_err(io_error)?;
-            let common = Common {
+            let common = Hosts {
                 layout,
                 secret,
                 addresses,
                 read_lease: config.read_lease,
                 janitor: config.janitor,
-                buckets,
+                more,
             };
             let mut cluster = Cluster::open(common, listeners, directory).await?;
             let manifest = Manifest::new(cluster.common.layout.hosts, cluster.common.layout.disks);
@@ -126,7 +136,7 @@ impl Cluster {
     /// Opens every host. Of a new cluster the first one's registry is opened first: it founds the cluster, and the others are
     /// told which it is. Those of a complete one are opened side by side: one that is damaged asks the others.
     async fn open(
-        common: Common,
+        common: Hosts,
         listeners: Vec<TcpListener>,
         mut directory: DataDirectory,
     ) -> Result<Cluster, StartError> {
@@ -148,7 +158,7 @@ impl Cluster {
                     Some(shuckle) => shuckle,
                     None => common.open_shuckle(number, false).await?,
                 };
-                RunningHost::start(common, number, id, shuckle, listener).await
+                RunningHost::start(&common.parts(number), id, shuckle, listener).await
             }
         });
         let mut hosts = Vec::new();
@@ -196,7 +206,8 @@ impl Cluster {
     async fn wait_until_ready(&mut self) -> Result<(), StartError> {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
-        let buckets = Vec::from_iter(self.common.buckets.iter().map(|bucket| bucket.address().to_string()));
+        let buckets =
+            Vec::from_iter(self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()));
         let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
         let ready = async move {
             let registry = Registry::join(&addresses, Some(secret), Some(id), &stop).await?;
@@ -254,7 +265,7 @@ impl Cluster {
         let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
         // With the secret, it does not matter what login this user has.
         let secret = ClusterSecret::new(self.common.secret.to_bytes());
-        let builder = Client::builder().address(self.address()).secret(secret).timeout(NOTE_MAX);
+        let builder = Client::builder().address(&self.common.shuckles()[0]).secret(secret).timeout(NOTE_MAX);
         Box::pin(async move {
             if uid.is_root() {
                 return Ok(());
@@ -330,7 +341,7 @@ impl Cluster {
         let listener = server::bind(address).await?;
         let number = u32::try_from(host).unwrap_or_default();
         let shuckle = self.common.open_shuckle(number, false).await?;
-        *place = Some(RunningHost::start(&self.common, number, self.id, shuckle, listener).await?);
+        *place = Some(RunningHost::start(&self.common.parts(number), self.id, shuckle, listener).await?);
         Ok(())
     }
 
@@ -344,14 +355,14 @@ impl Cluster {
     }
 }
 
-fn check(config: &Config) -> Result<(), StartError> {
+fn check(config: &Config, more: &More) -> Result<(), StartError> {
     if let Some(asked) = config.disks.filter(|disks| !(1..=DISKS_MAX).contains(disks)) {
         return Err(StartError::DiskCount { asked });
     }
     if let Some(asked) = config.replicas.filter(|replicas| !REPLICAS.contains(replicas)) {
         return Err(StartError::ReplicaCount(asked));
     }
-    if config.listen.ip().is_unspecified() {
+    if config.listen.ip().is_unspecified() && more.advertise.is_none() {
         return Err(StartError::Unspecified(config.listen));
     }
     Ok(())

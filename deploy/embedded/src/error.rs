@@ -17,7 +17,7 @@ pub enum StartError {
     #[error(transparent)]
     Bind(#[from] server::BindError),
     #[error(
-        "cannot listen on {0}: the parts of a cluster in one process find each other at the address they listen on, so it must be one of this host's"
+        "listening on {0}: --advertise HOST is needed, the name or address that others reach this machine at"
     )]
     Unspecified(SocketAddr),
     #[error("cannot listen on {address}: {hosts} hosts need as many ports in a row")]
@@ -54,6 +54,8 @@ pub enum StartError {
     Blockd(#[from] eggs_blockd::OpenError),
     #[error("{0}")]
     Bucket(String),
+    #[error("{0}")]
+    Settings(String),
     #[error("janitor: {0}")]
     Janitor(#[from] eggs_janitor::service::Ended),
     #[error(transparent)]

@@ -1,40 +1,39 @@
 //! One host of the cluster: all services on one port.
 
-use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_consensus::peer_streams;
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
-use eggs_daemon::{CancellationToken, Secret, metrics, peer_user};
+use eggs_daemon::{CancellationToken, Secret, metrics};
 use eggs_proto::ClusterId;
-use eggs_proto::address::is_loopback;
 use eggs_proto::tiers::is_bucket;
 use eggs_shard::StoreService as _;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::error::StartError;
-use crate::layout::Layout;
 
 /// How long requests in flight have for their answers once all hosts are told to stop: after it nobody is left who
 /// could agree to a write.
 const GRACE: Duration = Duration::from_millis(300);
-/// That replicas far behind, or new, may be sent.
-const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// What all hosts of a cluster have in common.
+/// What one host runs.
 #[derive(Debug, Clone)]
-pub(crate) struct Common {
-    pub layout: Layout,
+pub(crate) struct Parts {
+    pub name: String,
+    /// It has the folders `shuckle`, `shard` and `crossdir`.
+    pub folder: PathBuf,
+    pub advertised: String,
+    pub shuckles: Vec<String>,
     pub secret: Secret,
-    /// Where each host listens.
-    pub addresses: Vec<SocketAddr>,
     pub read_lease: bool,
-    pub janitor: Option<eggs_janitor::Settings>,
-    /// Every host serves them.
+    pub snapshot_bytes_per_second: u64,
+    pub disks: Vec<eggs_blockd::DiskConfig>,
     pub buckets: Vec<eggs_cloud::Bucket>,
+    pub janitor: Option<eggs_janitor::Settings>,
 }
 
 /// A host that runs.
@@ -53,58 +52,34 @@ pub(crate) struct RunningHost {
     blockd: eggs_blockd::Service,
 }
 
-impl Common {
-    pub fn shuckles(&self) -> Vec<String> {
-        self.addresses.iter().map(ToString::to_string).collect()
-    }
-
-    fn address(&self, host: u32) -> String {
-        self.addresses[host as usize].to_string()
-    }
-
-    /// Whether the cluster is closed if it is founded now: only programs of this machine can reach it, and the kernel says which of
-    /// them belong to the user who runs it.
-    fn founds_closed(&self) -> bool {
-        let is_local = self.addresses.iter().all(|address| is_loopback(address.ip()));
-        let is_closed = is_local && peer_user::is_known();
-        if is_local && !is_closed {
-            tracing::warn!(
-                "the kernel does not say who connects, so the new cluster answers every user of this machine"
-            );
-        }
-        is_closed
-    }
-
-    /// Opens the registry's store of a host. `founds`: it begins the cluster alone, the others join it.
-    pub async fn open_shuckle(&self, host: u32, founds: bool) -> Result<eggs_shuckle::Service, StartError> {
-        let config = eggs_shuckle::Config {
-            directory: self.layout.folder(host).join("shuckle"),
+impl Parts {
+    /// The settings of a registry that joins the others.
+    pub fn shuckle(&self) -> eggs_shuckle::Config {
+        eggs_shuckle::Config {
+            directory: self.folder.join("shuckle"),
             secret: eggs_shuckle::SecretSource::Given(self.secret.clone()),
-            host: Layout::name(host),
-            advertised: self.address(host),
-            peers: if founds { Vec::new() } else { self.shuckles() },
-            replicas: self.layout.hosts,
+            host: self.name.clone(),
+            advertised: self.advertised.clone(),
+            peers: self.shuckles.clone(),
+            replicas: 0,
             read_lease: self.read_lease,
-            snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
+            snapshot_bytes_per_second: self.snapshot_bytes_per_second,
             replace_after: eggs_shuckle::Config::REPLACE_AFTER,
-            // Whoever is not heard of now is not there; and started again, it may be at another port.
-            patience: Duration::ZERO,
-            closed: founds && self.founds_closed(),
-        };
-        Ok(eggs_shuckle::Service::open(config).await?)
+            patience: eggs_shuckle::Config::PATIENCE,
+            closed: false,
+        }
     }
 }
 
 impl RunningHost {
     /// Opens the rest of a host, and serves.
     pub async fn start(
-        common: &Common,
-        number: u32,
+        parts: &Parts,
         cluster: ClusterId,
         shuckle: eggs_shuckle::Service,
         listener: TcpListener,
     ) -> Result<RunningHost, StartError> {
-        let (shard, crossdir, blockd) = open_services(common, number, cluster).await?;
+        let (shard, crossdir, blockd) = open_services(parts, cluster).await?;
         let shuckle = Arc::new(shuckle);
         let router = shuckle
             .router()
@@ -121,7 +96,7 @@ impl RunningHost {
         let routes = shuckle.encrypted(routes);
         let served = Some(tokio::spawn(server::serve(listener, routes, close.clone())));
         let mut host = RunningHost {
-            name: Layout::name(number),
+            name: parts.name.clone(),
             tasks: JoinSet::new(),
             stop: CancellationToken::new(),
             close,
@@ -131,11 +106,12 @@ impl RunningHost {
             crossdir,
             blockd,
         };
-        host.run(common, common.address(number), cluster);
+        host.run(parts, cluster);
         Ok(host)
     }
 
-    fn run(&mut self, common: &Common, advertised: String, cluster: ClusterId) {
+    fn run(&mut self, parts: &Parts, cluster: ClusterId) {
+        let advertised = parts.advertised.clone();
         let (service, stop) = (Arc::clone(&self.shuckle), self.stop.clone());
         self.tasks.spawn(async move { Ok(service.run(stop).await?) });
         let (service, address, stop) = (Arc::clone(&self.shard), advertised.clone(), self.stop.clone());
@@ -143,7 +119,7 @@ impl RunningHost {
         let (service, address, stop) = (Arc::clone(&self.crossdir), advertised.clone(), self.stop.clone());
         self.tasks.spawn(async move { service.run(&address, stop).await.map_err(StartError::Crossdir) });
         let (service, host, stop) = (self.blockd.clone(), self.name.clone(), self.stop.clone());
-        let (shuckles, secret, address) = (common.shuckles(), common.secret.clone(), advertised.clone());
+        let (shuckles, secret, address) = (parts.shuckles.clone(), parts.secret.clone(), advertised.clone());
         self.tasks.spawn(async move {
             let registry = match Registry::join(&shuckles, Some(secret.clone()), Some(cluster), &stop).await {
                 Err(JoinError::Stopped { .. }) => return Ok(()),
@@ -155,10 +131,10 @@ impl RunningHost {
             }
         });
         // Every host has one, and they share the work.
-        let Some(settings) = common.janitor.clone() else { return };
+        let Some(settings) = parts.janitor.clone() else { return };
         let janitor = eggs_janitor::Service::new(eggs_janitor::Config {
-            shuckle: common.shuckles(),
-            secret: common.secret.clone(),
+            shuckle: parts.shuckles.clone(),
+            secret: parts.secret.clone(),
             cluster: Some(cluster),
             host: self.name.clone(),
             advertised,
@@ -256,21 +232,19 @@ fn health(
 }
 
 async fn open_services(
-    common: &Common,
-    host: u32,
+    parts: &Parts,
     cluster: ClusterId,
 ) -> Result<(Arc<eggs_shard::Service>, Arc<eggs_crossdir::Service>, eggs_blockd::Service), StartError> {
-    let folder = common.layout.folder(host);
     let [shard, crossdir] = ["shard", "crossdir"].map(|part| eggs_shard::Config {
-        data: folder.join(part),
-        secret: common.secret.clone(),
-        shuckle: common.shuckles(),
-        host: Layout::name(host),
-        read_lease: common.read_lease,
-        snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
+        data: parts.folder.join(part),
+        secret: parts.secret.clone(),
+        shuckle: parts.shuckles.clone(),
+        host: parts.name.clone(),
+        read_lease: parts.read_lease,
+        snapshot_bytes_per_second: parts.snapshot_bytes_per_second,
     });
-    let blockd = eggs_blockd::Config { cluster, disks: common.layout.disks_of(host) };
-    let buckets = common.buckets.clone();
+    let blockd = eggs_blockd::Config { cluster, disks: parts.disks.clone() };
+    let buckets = parts.buckets.clone();
     let shard = tokio::task::spawn_blocking(|| eggs_shard::Service::open(shard));
     let crossdir = tokio::task::spawn_blocking(|| eggs_crossdir::Service::open(crossdir));
     let blockd = tokio::task::spawn_blocking(|| eggs_blockd::Service::open_with(blockd, buckets));

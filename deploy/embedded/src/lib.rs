@@ -18,20 +18,25 @@
 //! ```
 //!
 //! A disk is a failure domain where there is one host; else the host is.
+//!
+//! `eggs-host` ([`HostSettings`]) runs one such host of a cluster whose others are elsewhere.
 
 mod cluster;
 mod error;
 mod host;
+mod hosts;
 mod last_host;
 mod layout;
 mod locate;
 mod manifest;
+mod one_host;
 mod process;
 
-pub use cluster::{Cluster, Config};
+pub use cluster::{Cluster, Config, More};
 pub use eggs_blockd::args::{bucket, open_buckets};
 pub use eggs_janitor::Settings as JanitorSettings;
 pub use error::StartError;
 pub use last_host::{Fates, LastHost, LastHostError};
 pub use locate::{data_of, default_data, load_secret};
+pub use one_host::HostSettings;
 pub use process::{PidFile, Running, StopError};

@@ -42,6 +42,14 @@ pub struct Up {
     #[arg(long, env = "EGGS_LISTEN", value_name = "ADDR:PORT", default_value = "127.0.0.1:5000", value_parser = eggs_daemon::args::listen_address)]
     listen: SocketAddr,
 
+    /// The name or address at which others reach it, with the port if that is another one there. Needed with --listen 0.0.0.0
+    #[arg(long, env = "EGGS_ADVERTISE", value_name = "HOST[:PORT]", value_parser = advertised)]
+    advertise: Option<(String, Option<u16>)>,
+
+    /// Make a new cluster answer only those with a login. Without this, one that listens beyond loopback answers everybody
+    #[arg(long)]
+    closed: bool,
+
     /// Number of disks, each a failure domain of its own [default: 8 in a new directory, else those it has]. Files over
     /// 64 KiB need 6
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
@@ -147,9 +155,17 @@ impl Up {
             read_lease: self.read_lease,
             janitor: (!self.no_janitor).then(|| self.janitor.clone()),
         };
-        let buckets = eggs_embedded::open_buckets(&self.buckets, &self.janitor.cloud)
+        let mut more = eggs_embedded::More::default();
+        (more.closed, more.advertise) = (self.closed, self.advertise.clone());
+        more.buckets = eggs_embedded::open_buckets(&self.buckets, &self.janitor.cloud)
             .map_err(|why| Failure::refused("", why))?;
-        Cluster::start_with(config, buckets).await.map_err(|error| Failure::refused("", error))
+        let cluster = Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;
+        if self.closed && cluster.is_open() {
+            cluster.stop().await;
+            let why = "this cluster was created open: start it without --closed, and run `eggsctl close`";
+            return Err(Failure::refused(data.display(), why));
+        }
+        Ok(cluster)
     }
 
     /// Runs this program again in the background and waits until it says that it is ready.
@@ -189,7 +205,13 @@ impl Up {
             command.arg("--replicas").arg(replicas.to_string());
         }
         command.args(self.buckets.iter().map(|bucket| format!("--disk={bucket}:CLOUD")));
-        command.args(self.read_lease.then_some("--read-lease"));
+        command.args(self.read_lease.then_some("--read-lease")).args(self.closed.then_some("--closed"));
+        if let Some((host, port)) = &self.advertise {
+            command.arg(format!(
+                "--advertise={host}{}",
+                port.map(|port| format!(":{port}")).unwrap_or_default()
+            ));
+        }
         command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
         command.args((0..context.global.verbose).map(|_| "-v"));
         // A working directory would keep a file system from being unmounted.
@@ -198,7 +220,15 @@ impl Up {
     }
 }
 
-fn replicas(text: &str) -> Result<u32, String> {
+fn advertised(text: &str) -> Result<(String, Option<u16>), String> {
+    let check = eggs_daemon::args::advertised_address;
+    match text.rsplit_once(':').filter(|_| check(text).is_ok()) {
+        Some((host, port)) => Ok((host.to_owned(), port.parse().ok())),
+        None => check(&format!("{text}:1")).map(|_| (text.to_owned(), None)),
+    }
+}
+
+pub fn replicas(text: &str) -> Result<u32, String> {
     let replicas = text.parse().ok().filter(|replicas| REPLICAS.contains(replicas));
     replicas.ok_or_else(|| "a group has 1, 3 or 5 replicas".to_owned())
 }

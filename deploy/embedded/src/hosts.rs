@@ -1,0 +1,80 @@
+//! What the hosts of a cluster in one process have in common, and what each of them runs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use eggs_daemon::{Secret, peer_user};
+use eggs_proto::address::is_loopback;
+
+use crate::cluster::More;
+use crate::error::StartError;
+use crate::host::Parts;
+use crate::layout::Layout;
+
+/// That replicas far behind, or new, may be sent.
+const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Hosts {
+    pub layout: Layout,
+    pub secret: Secret,
+    /// Where each host listens.
+    pub addresses: Vec<SocketAddr>,
+    pub read_lease: bool,
+    pub janitor: Option<eggs_janitor::Settings>,
+    pub more: More,
+}
+
+impl Hosts {
+    /// Where others reach each host.
+    pub fn shuckles(&self) -> Vec<String> {
+        let advertised = |(n, address): (u16, &SocketAddr)| match &self.more.advertise {
+            Some((host, port)) => {
+                format!("{host}:{}", port.map_or(address.port(), |port| port.saturating_add(n)))
+            }
+            None => address.to_string(),
+        };
+        (0..).zip(&self.addresses).map(advertised).collect()
+    }
+
+    pub fn parts(&self, host: u32) -> Parts {
+        Parts {
+            name: Layout::name(host),
+            folder: self.layout.folder(host),
+            advertised: self.shuckles().swap_remove(host as usize),
+            shuckles: self.shuckles(),
+            secret: self.secret.clone(),
+            read_lease: self.read_lease,
+            snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
+            disks: self.layout.disks_of(host),
+            buckets: self.more.buckets.clone(),
+            janitor: self.janitor.clone(),
+        }
+    }
+
+    /// Whether the cluster is closed without being told to: only programs of this machine can reach it, and the kernel says which of
+    /// them belong to the user who runs it.
+    fn founds_closed(&self) -> bool {
+        let is_local = self.addresses.iter().all(|address| is_loopback(address.ip()));
+        let is_closed = is_local && peer_user::is_known();
+        if is_local && !is_closed {
+            tracing::warn!(
+                "the kernel does not say who connects, so the new cluster answers every user of this machine"
+            );
+        }
+        is_closed
+    }
+
+    /// Opens the registry's store of a host. `founds`: it begins the cluster alone, the others join it.
+    pub async fn open_shuckle(&self, host: u32, founds: bool) -> Result<eggs_shuckle::Service, StartError> {
+        let config = eggs_shuckle::Config {
+            peers: if founds { Vec::new() } else { self.shuckles() },
+            replicas: self.layout.hosts,
+            // Whoever is not heard of now is not there; and started again, it may be at another port.
+            patience: Duration::ZERO,
+            closed: founds && (self.more.closed || self.founds_closed()),
+            ..self.parts(host).shuckle()
+        };
+        Ok(eggs_shuckle::Service::open(config).await?)
+    }
+}

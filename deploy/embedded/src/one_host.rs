@@ -1,0 +1,150 @@
+//! One whole host in a process of its own. Its directory is laid out as that of the five daemons, so a host can change between the two.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Parser;
+use eggs_blockd::args::{DiskSpec, DisksArgs};
+use eggs_daemon::args::{CommonArgs, DataArgs, HostArgs, ReplicaArgs};
+use eggs_daemon::registry::{JoinError, Registry};
+use eggs_daemon::server::{self, Routes};
+use eggs_daemon::{CancellationToken, Secret, metrics, systemd};
+use eggs_proto::{BlockServiceId, ClusterId};
+use eggs_shuckle::args::FoundingArgs;
+use tokio::net::TcpListener;
+
+use crate::error::StartError;
+use crate::host::{Parts, RunningHost};
+
+/// The pause between looks for the secret that the first host makes.
+const SECRET_PAUSE: Duration = Duration::from_millis(200);
+
+/// A whole host of an EggsFS cluster in one process, on one port: registry, shards, coordinator, disks and janitor
+///
+/// It is meant for containers and small sites. A cluster that it founds is closed.
+#[derive(Debug, Parser)]
+#[command(name = "eggs-host", version)]
+#[command(mut_arg("listen", |arg| arg.required(false).default_value("127.0.0.1:5000")))]
+pub struct HostSettings {
+    #[command(flatten)]
+    pub common: CommonArgs,
+    #[command(flatten)]
+    data: DataArgs,
+    #[command(flatten)]
+    host: HostArgs,
+    #[command(flatten)]
+    replica: ReplicaArgs,
+    /// File with the cluster secret. The first of --peers makes it if it does not exist, and the others wait for a copy
+    /// [default: DIR/secret]
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    founding: FoundingArgs,
+    /// A disk: its folder and its storage class, as in /disks/0:FLASH, or a bucket, as in s3://bucket/prefix:CLOUD. Can be repeated.
+    /// An empty or missing folder becomes a new disk, unless the cluster remembers a disk there
+    #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
+    disk: Vec<DiskSpec>,
+    /// What these disks can fail together with, such as a rack [default: the host's name]
+    #[arg(long, value_name = "NAME", value_parser = eggs_blockd::args::domain)]
+    failure_domain: Option<String>,
+    /// The id of a disk that is lost for good, so that a new one can take its place at once. Can be repeated
+    #[arg(long, value_name = "ID")]
+    replaced: Vec<BlockServiceId>,
+    #[command(flatten, next_help_heading = "Janitor (repairs, checks, cleans up)")]
+    janitor: eggs_janitor::Settings,
+}
+
+impl HostSettings {
+    /// Serves until `stop`, and hands its leaderships over.
+    ///
+    /// # Errors
+    /// Those that no retry solves.
+    pub async fn serve(self, stop: CancellationToken) -> Result<(), StartError> {
+        let listener = server::bind(self.common.listen).await?;
+        let Some(parts) = stop.run_until_cancelled(self.parts(&listener)).await.transpose()? else {
+            return Ok(());
+        };
+        let config = self
+            .founding
+            .apply(eggs_shuckle::Config { closed: true, ..parts.shuckle() })
+            .map_err(StartError::Settings)?;
+        let mut shuckle = eggs_shuckle::Service::open(config.clone()).await?;
+        let (cluster, listener) = match shuckle.cluster() {
+            Some(cluster) => (cluster, listener),
+            None => {
+                let Some(cluster) = find_cluster(shuckle, &parts, listener, &stop).await? else {
+                    return Ok(());
+                };
+                shuckle = eggs_shuckle::Service::open(config).await?;
+                (cluster, server::bind(self.common.listen).await?)
+            }
+        };
+        let mut host = RunningHost::start(&parts, cluster, shuckle, listener).await?;
+        tracing::info!(address = parts.advertised, %cluster, version = eggs_daemon::VERSION, "ready");
+        systemd::ready();
+        let failed = stop.run_until_cancelled(host.failed()).await;
+        host.stop(true).await;
+        failed.map_or(Ok(()), Err)
+    }
+
+    async fn parts(&self, listener: &TcpListener) -> Result<Parts, StartError> {
+        let (folder, peers) = (self.data.data.clone(), &self.founding.peers);
+        let io_error = |error| StartError::Io { path: folder.clone(), error };
+        let advertised = self.common.advertised(listener.local_addr().map_err(io_error)?, peers).await;
+        let advertised = advertised.map_err(StartError::Settings)?;
+        let disks = DisksArgs {
+            disk: self.disk.clone(),
+            failure_domain: self.failure_domain.clone(),
+            replaced: self.replaced.clone(),
+            no_format: false,
+            cloud: self.janitor.cloud.clone(),
+        };
+        let buckets = disks.buckets().map_err(StartError::Settings)?;
+        std::fs::create_dir_all(&folder).map_err(io_error)?;
+        let path = self.secret_file.clone().unwrap_or_else(|| folder.join("secret"));
+        let makes_secret = peers.first().is_none_or(|first| *first == advertised) && !self.founding.founded;
+        if !makes_secret && !path.exists() {
+            tracing::warn!(file = %path.display(), "waiting for a copy of the cluster secret");
+            while !path.exists() {
+                tokio::time::sleep(SECRET_PAUSE).await;
+            }
+        }
+        let others = peers.iter().filter(|peer| **peer != advertised);
+        Ok(Parts {
+            name: self.host.name().map_err(StartError::Settings)?,
+            shuckles: std::iter::once(&advertised).chain(others).cloned().collect(),
+            advertised,
+            secret: Secret::load_or_create(&path)?,
+            read_lease: self.replica.read_lease,
+            snapshot_bytes_per_second: self.replica.snapshot_bytes_per_second(),
+            disks: disks.configs(&self.host).map_err(StartError::Settings)?,
+            buckets,
+            janitor: Some(self.janitor.clone()),
+            folder,
+        })
+    }
+}
+
+/// Runs a new registry alone until there is a cluster, which the disks need to know. `None`: it was stopped before.
+async fn find_cluster(
+    shuckle: eggs_shuckle::Service,
+    parts: &Parts,
+    listener: TcpListener,
+    stop: &CancellationToken,
+) -> Result<Option<ClusterId>, StartError> {
+    let close = CancellationToken::new();
+    let routes = shuckle.encrypted(Routes::from(shuckle.router().merge(metrics::router(shuckle.health()))));
+    let served = tokio::spawn(server::serve(listener, routes, close.clone()));
+    systemd::ready();
+    let found = tokio::select! {
+        Err(error) = shuckle.found_or_join() => Err(error.into()),
+        joined = Registry::join(&parts.shuckles, Some(parts.secret.clone()), None, stop) => match joined {
+            Err(JoinError::Stopped { .. }) => Ok(None),
+            joined => joined.map(|registry| Some(registry.cluster())).map_err(StartError::from),
+        },
+    };
+    close.cancel();
+    let _ = served.await;
+    shuckle.stop().await;
+    found
+}

@@ -1,0 +1,49 @@
+//! How a registry founds or joins a cluster: the settings that `eggs-shuckle` and `eggs-host` share.
+
+use std::time::Duration;
+
+use clap::Args;
+use eggs_daemon::args::advertised_address;
+
+use crate::Config;
+
+#[derive(Debug, Clone, Args)]
+pub struct FoundingArgs {
+    /// All shuckles with which the cluster begins, as they advertise themselves, in the same order on every host. The
+    /// first one founds the cluster once all others answer, and the others join it. Not needed at later starts
+    #[arg(long, value_name = "HOST:PORT,…", value_parser = advertised_address, value_delimiter = ',')]
+    pub peers: Vec<String>,
+    /// How many hosts have a copy of all metadata: 1, 3 or 5. This is decided when the cluster is created, and stays
+    /// [default: 3 with three --peers or more, else 1]
+    #[arg(long, value_name = "COUNT", value_parser = replicas)]
+    replicas: Option<u32>,
+    /// The cluster exists. So if this host has lost its data and knows no other, it refuses to start, and founds no second one
+    #[arg(long)]
+    pub founded: bool,
+    /// A store that was silent for this many seconds is replaced: other hosts get its replicas
+    #[arg(long, value_name = "SECONDS", default_value_t = Config::REPLACE_AFTER.as_secs(), value_parser = clap::value_parser!(u64).range(10..))]
+    replace_after: u64,
+}
+
+fn replicas(text: &str) -> Result<u32, String> {
+    let known = text.parse().ok().filter(|count| eggs_proto::limits::REPLICAS.contains(count));
+    known.ok_or_else(|| "1, 3 or 5 is expected".to_owned())
+}
+
+impl FoundingArgs {
+    /// Puts these settings into `config`.
+    ///
+    /// # Errors
+    /// For people: it would found a second cluster.
+    pub fn apply(&self, config: Config) -> Result<Config, String> {
+        let is_alone = self.peers.iter().all(|peer| *peer == config.advertised);
+        if self.founded && is_alone && !config.directory.join("FORMAT").exists() {
+            let (folder, host) = (config.directory.display(), &config.host);
+            return Err(format!(
+                "{folder} is empty, but the cluster was founded: restore it, or run `eggsctl host replace {host}`"
+            ));
+        }
+        let (peers, replicas) = (self.peers.clone(), self.replicas.unwrap_or_default());
+        Ok(Config { peers, replicas, replace_after: Duration::from_secs(self.replace_after), ..config })
+    }
+}
