@@ -78,6 +78,11 @@ pub(crate) fn upkeep() {
 
 /// `/metrics` and `/healthz`. `health` returns an error if the process does not work as it should.
 pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
+    router_with(String::new).merge(health_router(health))
+}
+
+/// `/healthz` alone, for a process that uses [`router_with`].
+pub fn health_router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
     let health = Arc::new(health);
     let healthz = move || {
         ready(match health() {
@@ -85,7 +90,7 @@ pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -
             Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         })
     };
-    router_with(String::new).route("/healthz", get(healthz))
+    Router::new().route("/healthz", get(healthz))
 }
 
 /// The usual `process_*` figures, read from /proc at every scrape.

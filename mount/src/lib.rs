@@ -46,6 +46,7 @@ mod write;
 
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, split_source, this_host, unmount, users};
 pub use options::{MoreOptions, Options, ReadTime, Stage};
+pub use process::health::Health;
 pub use process::manager::ServiceManager;
 pub use process::mountpoint::{outside_mounts, prepare};
 pub use process::pending::PendingMount;

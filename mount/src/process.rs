@@ -1,5 +1,6 @@
 //! A mount from its beginning to its end.
 
+pub(crate) mod health;
 mod heartbeat;
 pub(crate) mod manager;
 pub(crate) mod mountpoint;
@@ -96,6 +97,7 @@ pub fn serve_at<'a>(
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
         let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
+        let health = pending.health();
         client.make_calls_on(calls_thread().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
@@ -109,6 +111,7 @@ pub fn serve_at<'a>(
         let (first, unmounted) = (first_report(&mount, mountpoint, options), CancellationToken::new());
         mount.spawn(heartbeat(Arc::clone(&mount), first, unmounted.clone()));
         let answering = answer_umount(&mount, &connection, options.grace);
+        health.begin(&mount, &connection);
         ready();
         tokio::select! {
             () = session.ended.cancelled() => {}

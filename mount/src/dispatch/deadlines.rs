@@ -66,14 +66,19 @@ pub(crate) async fn report_alive(
     let Some(hung_after) = manager.hung_after else { return };
     let mut taken = None;
     loop {
-        drop(mount.names());
-        let _ = (mount.waiting.len(), mount.writable.nodes(), mount.files.get(HandleId(0)));
+        wait_for_locks(&mount);
         let before = taken.replace(mount.requests_so_far());
         if taken != before || !connection.has_unread() {
             manager.tell(ALIVE, &[]);
         }
         tokio::time::sleep(hung_after / REPORTS).await;
     }
+}
+
+/// Takes and releases the locks that all requests need.
+pub(crate) fn wait_for_locks(mount: &Mount) {
+    drop(mount.names());
+    let _ = (mount.waiting.len(), mount.writable.nodes(), mount.files.get(HandleId(0)));
 }
 
 type Suspects = Vec<(RequestId, u32)>;

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::dispatch::Mount;
 use crate::kernel::{Connection, Session, terms};
 use crate::options::Options;
+use crate::process::health::Health;
 use crate::process::manager::{KEEP, LET_GO, STOPPING, ServiceManager};
 use crate::process::mountpoint::{clear, is_left_behind, prepare, widen_read_ahead};
 use crate::process::record::{Record, STORED};
@@ -29,6 +30,7 @@ pub struct PendingMount {
     former: Option<Connection>,
     /// Of this process, if that connection lived when it began.
     record: Option<Record>,
+    health: Arc<Health>,
 }
 
 fn record(mountpoint: &Path, connection: &Connection) -> Option<Record> {
@@ -75,12 +77,18 @@ impl PendingMount {
     /// Takes what the service manager has kept, and does not look at the place.
     pub(crate) fn unchecked(mountpoint: &Path, mut manager: ServiceManager) -> PendingMount {
         let former = Connection::of(std::mem::take(&mut manager.kept));
-        PendingMount { mountpoint: mountpoint.to_owned(), manager: Arc::new(manager), former, record: None }
+        let (mountpoint, manager) = (mountpoint.to_owned(), Arc::new(manager));
+        PendingMount { mountpoint, manager, former, record: None, health: Arc::default() }
     }
 
     /// The full path.
     pub fn mountpoint(&self) -> &Path {
         &self.mountpoint
+    }
+
+    /// The health of the mount, now and while it is served.
+    pub fn health(&self) -> Arc<Health> {
+        Arc::clone(&self.health)
     }
 
     /// Whether this process replaces another one of the same mount.

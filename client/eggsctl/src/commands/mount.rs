@@ -10,13 +10,14 @@ use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use eggs_client::{Cache, Client, ClientError, Durable};
 use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
-use eggs_mount::{MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
+use eggs_mount::{Health, MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage, Unfit};
 use eggs_proto::Time;
 use eggs_proto::lease::{LEASE_MAX, LEASE_MIN};
 use eggs_trees::path::quoted;
@@ -117,7 +118,7 @@ pub struct Mount {
     /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log; of users other than root: $XDG_STATE_HOME/eggsfs/mount.log]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// Serve Prometheus metrics at /metrics on this address, such as 127.0.0.1:9500. They need no login
+    /// Serve /metrics (Prometheus) and /healthz on this address, such as 127.0.0.1:9500. They need no login
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
     /// A TOML file with more options, such as `cache-size = "500G"`. Variables such as EGGS_MOUNT_CACHE_SIZE override it, and the command
@@ -370,10 +371,16 @@ impl Mount {
         }
     }
 
-    async fn serve_metrics(&self, client: Client, stop: CancellationToken) -> Result<(), BindError> {
+    async fn serve_metrics(
+        &self,
+        client: Client,
+        health: Arc<Health>,
+        stop: CancellationToken,
+    ) -> Result<(), BindError> {
         let Some(address) = self.metrics else { return Ok(()) };
         let listener = server::bind(address).await?;
-        let router = eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus());
+        let router = eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus())
+            .merge(eggs_daemon::metrics::health_router(move || health.check().map_err(str::to_owned)));
         tokio::spawn(server::serve(listener, router, stop));
         Ok(())
     }
@@ -398,7 +405,7 @@ impl Mount {
         // It goes on after `stop`, while the mount stores what programs have written.
         let metrics = CancellationToken::new();
         let _until_the_end = metrics.drop_guard_ref();
-        match self.serve_metrics(client.clone(), metrics.clone()).await {
+        match self.serve_metrics(client.clone(), pending.health(), metrics.clone()).await {
             // Programs wait for this process, and need no metrics.
             Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
             served => served.map_err(|error| Failure::refused("--metrics", error))?,
