@@ -1,4 +1,4 @@
-# Alert rules for Prometheus (`rule_files`). They need port 5000 of every host that runs eggs-shuckle, and port 5003 of every host.
+# Alert rules for Prometheus (`rule_files`). monitoring/prometheus.yml has the targets that they need, for one cluster.
 # Only the leader of the registry shows the figures of the cluster. `eggsctl doctor` says what to do about an alert.
 groups:
   - name: eggsfs
@@ -51,17 +51,110 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "Disk {{ $labels.disk }} has input/output errors" }
       - alert: EggsNearlyFull
-        expr: max by (class) (eggs_shuckle_available_bytes / eggs_shuckle_capacity_bytes) < 0.1
+        # Buckets report no available space.
+        expr: max by (class) (eggs_shuckle_available_bytes{class!="CLOUD"} / eggs_shuckle_capacity_bytes) < 0.1
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "Less than a tenth of the {{ $labels.class }} disks is available" }
       - alert: EggsClockOff
-        expr: abs(eggs_consensus_clock_offset_seconds) > 0.5
+        expr: max by (instance) (abs(eggs_consensus_clock_offset_seconds)) > 0.5
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "The clock of host {{ $labels.host }} is off" }
+        annotations: { summary: "The clock of {{ $labels.instance }} is off" }
       - alert: EggsOpen
         expr: max(eggs_open) == 1
         for: 1h
         labels: { severity: warning }
         annotations: { summary: "The cluster answers everybody: `eggsctl close` closes it" }
+      - alert: EggsCannotLoseHost
+        # A cluster of one host never can, so the rule needs a second host with disks.
+        expr: max(eggs_shuckle_can_lose{what="hosts"}) == 0 and count(count by (instance) (max_over_time(eggs_disk_blocks[1d]))) > 1
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster cannot lose another host" }
+      - alert: EggsTargetDown
+        expr: up{job=~".*eggs.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }} does not answer" }
+      - alert: EggsDiskLost
+        expr: eggs_disk_lost == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Disk or bucket {{ $labels.disk }} of {{ $labels.instance }} is lost or failing" }
+      - alert: EggsCollectionLate
+        expr: max(eggs_shuckle_collection_late_seconds) > 600 and delta(max(eggs_shuckle_collection_late_seconds)[15m:1m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "Deleted files are not collected as fast as they become due" }
+      - alert: EggsMetadataSlow
+        expr: histogram_quantile(0.99, sum by (le, op) (rate(eggs_shard_request_seconds_bucket[5m]))) > 1
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "One in a hundred {{ $labels.op }} requests takes more than a second" }
+      - alert: EggsDirectoriesSlow
+        expr: histogram_quantile(0.99, sum by (le, op) (rate(eggs_crossdir_request_seconds_bucket[5m]))) > 2.5
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "One in a hundred {{ $labels.op }} requests takes more than 2.5 seconds" }
+
+  - name: eggsfs-janitor
+    rules:
+      - alert: EggsScrubLate
+        # The default of --scrub-period is 30 days.
+        expr: max(eggs_janitor_scrub_oldest_seconds) > 31 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations: { summary: "Some files have not been checked for more than 31 days" }
+      - alert: EggsBadBlocks
+        expr: sum(increase(eggs_janitor_bad_blocks_total[1h])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The regular check has found missing or corrupt blocks: look at the disks" }
+      - alert: EggsDiskGivenUp
+        expr: sum(increase(eggs_janitor_disks_given_up_total[1h])) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The janitor has removed a disk that was down for too long: replace it" }
+      - alert: EggsBucketMovesFail
+        expr: sum(increase(eggs_janitor_bucket_failures_total[1h])) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations: { summary: "Files do not move to the bucket: the janitor's log says why" }
+      - alert: EggsExportFails
+        expr: sum(increase(eggs_janitor_export_failures_total[15m])) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations: { summary: "An export keeps failing: `eggsctl export ls` says why" }
+
+  # The series of an error begins with its first occurrence, which increase() does not see. The part with `unless` does.
+  - name: eggsfs-clients
+    rules:
+      - alert: EggsMountAway
+        expr: max(eggs_shuckle_mounts{state="away"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $value }} mounts do not reach the cluster" }
+      - alert: EggsMountErrors
+        expr: |
+          sum by (instance, errno) (
+            increase(eggs_mount_request_errors_total{errno=~"EIO|ETIMEDOUT|ENOSPC"}[10m]) > 0
+            or (eggs_mount_request_errors_total{errno=~"EIO|ETIMEDOUT|ENOSPC"} unless eggs_mount_request_errors_total offset 10m)
+          )
+        labels: { severity: warning }
+        annotations: { summary: "Programs get {{ $labels.errno }} from the mount at {{ $labels.instance }}" }
+      - alert: EggsMountCannotStore
+        expr: |
+          sum by (instance) (
+            increase(eggs_mount_publication_seconds_count{outcome="failed"}[10m]) > 0
+            or (eggs_mount_publication_seconds_count{outcome="failed"} unless eggs_mount_publication_seconds_count offset 10m)
+          )
+        labels: { severity: critical }
+        annotations: { summary: "The mount at {{ $labels.instance }} has failed to store a file: its log names it" }
+      - alert: EggsCacheNotRegistered
+        expr: eggs_cache_registered == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The cache at {{ $labels.instance }} does not reach the registry, so peers do not find it" }
+      - alert: EggsCacheDiskErrors
+        expr: increase(eggs_client_cache_errors_total[1h]) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The disk of the cache at {{ $labels.instance }} has errors" }

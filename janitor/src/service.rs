@@ -47,6 +47,20 @@ pub enum Ended {
     Random(String),
 }
 
+/// Counters that alert rules and the dashboard use. They start at 0, because Prometheus sees no rise in the first value of a series.
+const WATCHED_COUNTERS: [&str; 10] = [
+    "eggs_janitor_repaired_bytes_total",
+    "eggs_janitor_scrubbed_bytes_total",
+    "eggs_janitor_collected_bytes_total",
+    "eggs_janitor_bad_blocks_total",
+    "eggs_janitor_disks_given_up_total",
+    "eggs_janitor_copied_to_bucket_bytes_total",
+    "eggs_janitor_dropped_from_disks_bytes_total",
+    "eggs_janitor_bucket_failures_total",
+    "eggs_janitor_exported_bytes_total",
+    "eggs_janitor_export_failures_total",
+];
+
 /// The janitor. [`Service::run`] runs all of it.
 #[derive(Debug)]
 pub struct Service {
@@ -65,6 +79,9 @@ impl Service {
     /// Those that no retry solves.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), Ended>> {
         Box::pin(async move {
+            for name in WATCHED_COUNTERS {
+                metrics::counter!(name).increment(0);
+            }
             let Config { shuckle, secret, cluster, host, advertised, settings } = self.config;
             let registry = match Registry::join(&shuckle, Some(secret.clone()), cluster, &stop).await {
                 Err(JoinError::Stopped { .. }) => return Ok(()),

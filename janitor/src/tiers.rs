@@ -204,6 +204,7 @@ impl Round<'_> {
     }
 
     fn waits(&self, error: &ClientError) {
+        metrics::counter!("eggs_janitor_bucket_failures_total").increment(1);
         self.count(0, |counted| {
             if counted.waiting == 0 {
                 tracing::warn!(%error, "spans do not move to the bucket for now");

@@ -1,1 +1,79 @@
-//! To come.
+//! The alert rules and the dashboard name only metrics that are exported, and a mount answers `/healthz`.
+//! `deploy/monitoring/check.sh` checks the expressions themselves.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use eggs_tests::{
+    MountedDirectory, Process, TOO_LONG, Up, bytes, can_mount, checkout, get, reserve_port, scratch, until,
+};
+
+/// The words of a file in `deploy` that are names of metrics.
+fn named_in(file: &str) -> BTreeSet<String> {
+    let text = fs::read_to_string(checkout().join("deploy").join(file)).unwrap();
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let is_metric = |word: &&str| word.starts_with("eggs_") || word.starts_with("process_");
+    let names: BTreeSet<_> = words.filter(is_metric).map(str::to_owned).collect();
+    assert!(names.len() > 20, "{file} names only {names:?}");
+    names
+}
+
+#[test]
+fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start_with(&folder.path().join("data"), &["--scrub-period", "10s"]);
+    let ctl = up.ctl().in_folder(folder.path());
+    let (of_mount, of_cache) = (reserve_port(), reserve_port());
+    let options = ["--metrics", &of_mount.to_string()];
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);
+    let serve = ["cache", "serve", "--cache-dir", "cache", "--listen", &of_cache.to_string()];
+    let cache = Process::spawn("cache", &mut ctl.command(serve));
+    cache.wait_for("its address", TOO_LONG, |line| line.starts_with("serving the cache").then_some(()));
+
+    // A metric appears with its first value.
+    let contents = bytes(1_000_000, 1);
+    fs::write(folder.path().join("f"), &contents).unwrap();
+    ctl.ok("put f /f");
+    ctl.ok("mkdir /d");
+    assert!(fs::read(mount.path().join("f")).unwrap() == contents);
+    fs::write(mount.path().join("new"), &contents).unwrap();
+    fs::metadata(mount.path().join("missing")).unwrap_err();
+
+    let mut missing = &named_in("alerts.yml") | &named_in("monitoring/grafana.json");
+    until("all metrics are exported", TOO_LONG, || {
+        let before = missing.len();
+        for address in [up.address(), of_mount, of_cache] {
+            // Comments begin with `#`, so only samples count.
+            for line in get(address, "/metrics").body.lines() {
+                missing.remove(line.split(['{', ' ']).next().unwrap());
+            }
+        }
+        if missing.len() != before {
+            println!("not exported so far: {missing:?}");
+        }
+        missing.is_empty().then_some(())
+    });
+    mount.stop();
+    up.stop();
+}
+
+#[test]
+fn the_health_of_a_mount_does_not_depend_on_the_cluster() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let address = reserve_port();
+    let options = ["--metrics", &address.to_string(), "--grace", "1s"];
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);
+    assert_eq!(get(address, "/healthz").status, 200);
+
+    up.kill();
+    fs::metadata(mount.path().join("f")).unwrap_err();
+    let health = get(address, "/healthz");
+    assert_eq!((health.status, health.body.as_str()), (200, "ok\n"));
+}

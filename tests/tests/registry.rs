@@ -11,8 +11,7 @@ use eggs_daemon::Secret;
 use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::{GroupId, InodeId, StoreId, Time};
 use eggs_tests::{
-    Hosts, HostsConfig, TOO_LONG, Up, bytes, checkout, get, json, problems, remove_folder, runtime, scratch,
-    until,
+    Hosts, HostsConfig, TOO_LONG, Up, bytes, get, json, problems, remove_folder, runtime, scratch, until,
 };
 use prost::Message;
 
@@ -197,15 +196,5 @@ fn only_the_leader_shows_the_metrics_of_the_cluster() {
         until("one host shows them", TOO_LONG, || {
             (0..3).all(|host| shows(host) == (host == leader)).then_some(())
         });
-    }
-}
-
-#[test]
-fn alert_rules_name_metrics_that_exist() {
-    let rules = std::fs::read_to_string(checkout().join("deploy/alerts.yml")).unwrap();
-    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let metrics = || eggs_daemon::metrics::SECTIONS.iter().flat_map(|section| section.metrics);
-    for name in words.filter(|word| word.starts_with("eggs_")) {
-        assert!(metrics().any(|metric| metric.name == name), "{name}");
     }
 }

@@ -243,6 +243,8 @@ sections! {
             "Bytes of spans that got a copy in a bucket";
         Counter "eggs_janitor_dropped_from_disks_bytes_total" [] "bytes":
             "Bytes of spans that have left the disks, and are only in a bucket now";
+        Counter "eggs_janitor_bucket_failures_total" [] "tries":
+            "Tries to move a span to a bucket that have failed, or that the daily budget has refused";
         Counter "eggs_janitor_exported_bytes_total" [] "bytes":
             "Bytes of files that exports have sent";
         Counter "eggs_janitor_export_failures_total" [] "rounds":
