@@ -79,7 +79,7 @@ fn commands_and_settings_are_as_the_page_says() {
 const TOP_OF_METRICS: &str = "# Metrics
 
 Every service answers `/metrics` on its port, in the text format of Prometheus: `curl -s http://127.0.0.1:5000/metrics`. All parts of
-`eggsctl up` share one port. [Operating](operating.md#watch) has the few metrics to watch. A mount answers it if it is
+`eggsctl up` share one port. [Monitoring](monitoring.md) has the few metrics to watch. A mount answers it if it is
 started with [`--metrics`](mount.md#metrics-and-tracing).
 
 A metric is there once it has a value. Counters start at 0 when the service starts. A histogram has its buckets in `…_bucket`, and

@@ -76,6 +76,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-janitor",
         ],
     ),
+    ("eggs-setup", &["eggs-proto", "eggs-client", "eggs-report", "eggs-daemon", "eggs-blockd"]),
     (
         "eggsctl",
         &[
@@ -85,6 +86,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-report",
             "eggs-daemon",
             "eggs-embedded",
+            "eggs-setup",
             "eggs-mount",
             "eggs-cache",
             "eggs-chaos",

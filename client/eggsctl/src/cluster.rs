@@ -39,6 +39,14 @@ pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
     Wait::new(client, context.global.wait_timeout()).on_progress(move |left| line.say(left))
 }
 
+/// Sets this machine up, and shows what it waits for.
+pub fn setup(context: &Context) -> eggs_setup::Setup<'static> {
+    let mut line = None;
+    eggs_setup::Setup::new(context.global.wait_timeout(), move |left| {
+        line.get_or_insert_with(Line::start).say(left)
+    })
+}
+
 /// Says that the cluster at these addresses is open, and what closes it.
 pub fn close_advice(shuckle: &[String]) -> String {
     format!("{OPEN}. `{}` closes it", close_command(shuckle))

@@ -175,6 +175,16 @@ impl From<ClientError> for Failure {
     }
 }
 
+impl From<eggs_setup::Error> for Failure {
+    fn from(error: eggs_setup::Error) -> Failure {
+        match error {
+            eggs_setup::Error::Cluster(error) => error.into(),
+            eggs_setup::Error::Wait(error) => error.into(),
+            error => Failure::refused("", error),
+        }
+    }
+}
+
 impl<S> From<Failed<S>> for Failure {
     fn from(failed: Failed<S>) -> Failure {
         eggs_trees::Error::from(failed).into()

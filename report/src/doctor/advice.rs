@@ -90,8 +90,7 @@ pub fn hosts_without_vote(map: &ClusterMapReply) -> BTreeSet<&str> {
 
 pub const HOST_DOWN: &str = "\
 if the host is intact, start its services: it catches up by itself
-if you replace the machine, install the new one with the name, settings and secret of the old one and with empty folders, \
-start its services, and run `eggsctl doctor` again: it shows how to replace the disks
+if you replace the machine, run `eggsctl host invite` here, and `eggsctl host replace NAME LINE --disk FOLDER…` on the new one
 if it is gone for good, other hosts take over its replicas after --replace-after. Then remove its disks, as described below";
 
 pub const HOST_WITHOUT_VOTE: &str = "\
@@ -108,23 +107,13 @@ pub fn disks_down(disks: &[BlockServiceId]) -> String {
     )
 }
 
-/// The file may have the list from an earlier time, and a second one would be an error.
-const LIST_REPLACED: &str =
-    "grep -q '^replaced' /etc/eggsfs/blockd.toml || sed -i '$a replaced = []' /etc/eggsfs/blockd.toml";
-const ADD_REPLACED: &str = r#"sed -i "s/^replaced *= *\[/&\"$id\", /" /etc/eggsfs/blockd.toml"#;
-
 pub fn replaced(host: &ReplacedHost) -> String {
     format!(
         "if the disks are just unmounted, mount them: nothing else is needed\n\
          if the machine or all of its disks were replaced, run this on {}, as root:\n  \
-           export EGGS_SECRET_FILE=/var/lib/eggsfs/secret\n  \
-           {LIST_REPLACED}\n  \
-           for id in {}; do {ADD_REPLACED}; done\n  \
-           systemctl restart eggs-blockd\n  \
-           sleep 10\n{}",
+           for id in {}; do eggsctl disk replace $id; done",
         host.name,
         words(&host.disks),
-        removal(&host.disks)
     )
 }
 
@@ -139,8 +128,6 @@ fn removal(disks: &[BlockServiceId]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::{Path, PathBuf};
-
     use eggs_proto::pb::StoreInfo;
 
     use super::*;
@@ -186,66 +173,14 @@ mod tests {
     #[test]
     fn commands_come_in_their_order() {
         let host = ReplacedHost { name: "b".into(), disks: vec![BlockServiceId(1), BlockServiceId(3)] };
-        let text = replaced(&host);
-        let commands: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  ")).collect();
-        assert_eq!(
-            commands,
-            [
-                "export EGGS_SECRET_FILE=/var/lib/eggsfs/secret",
-                LIST_REPLACED,
-                &format!("for id in 0x0000000000000001 0x0000000000000003; do {ADD_REPLACED}; done"),
-                "systemctl restart eggs-blockd",
-                "sleep 10",
-                "eggsctl disk remove --yes --wait 0x0000000000000001 0x0000000000000003",
-                "eggsctl disk forget 0x0000000000000001 0x0000000000000003",
-            ]
+        let ids = "0x0000000000000001 0x0000000000000003";
+        assert!(
+            replaced(&host).ends_with(&format!("\n  for id in {ids}; do eggsctl disk replace $id; done"))
+        );
+        assert!(
+            disks_down(&host.disks)
+                .ends_with(&format!("remove --yes --wait {ids}\n  eggsctl disk forget {ids}"))
         );
         assert!(disks_down(&host.disks[..1]).contains("remove --wait 0x"), "--yes is for several at once");
-    }
-
-    /// What `eggs-blockd` reads in its file.
-    #[derive(Debug, clap::Parser)]
-    struct Settings {
-        #[arg(long)]
-        config: PathBuf,
-        #[arg(long)]
-        disk: Vec<String>,
-        #[arg(long)]
-        replaced: Vec<BlockServiceId>,
-    }
-
-    /// Runs those of the commands that change the settings on another file.
-    fn replace(commands: &str, file: &Path) {
-        let lines: Vec<&str> = commands.lines().filter(|line| line.contains("blockd.toml")).collect();
-        let script = lines.join("\n").replace("/etc/eggsfs/blockd.toml", file.to_str().unwrap());
-        let ran = std::process::Command::new("sh").args(["-ec", &script]).status().unwrap();
-        assert!(ran.success(), "{script}");
-    }
-
-    #[test]
-    fn disks_can_be_replaced_a_second_time() {
-        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating.md");
-        let manual = std::fs::read_to_string(manual).unwrap();
-        let (_, manual) = manual.split_once("   ids=$(eggsctl disk ls").unwrap();
-        let (manual, _) = manual.split_once("   systemctl restart").unwrap();
-        let directory = tempfile::tempdir().unwrap();
-        for by_manual in [false, true] {
-            let file = directory.path().join(format!("{by_manual}.toml"));
-            std::fs::write(&file, "disk = [\"/disks/0:FLASH\"]").unwrap();
-            for disks in [[1, 3], [4, 5]] {
-                let host = ReplacedHost { name: "b".into(), disks: disks.map(BlockServiceId).into() };
-                let commands = match by_manual {
-                    true => manual.replace("$ids", &words(&host.disks)),
-                    false => replaced(&host),
-                };
-                replace(&commands, &file);
-            }
-            let args = ["eggs-blockd", "--config", file.to_str().unwrap()];
-            let settings: Settings = eggs_daemon::config::try_parse(args, &|_| None).unwrap();
-            assert_eq!((settings.config, settings.disk.len()), (file, 1));
-            let mut ids: Vec<u64> = settings.replaced.iter().map(|disk| disk.0).collect();
-            ids.sort_unstable();
-            assert_eq!(ids, [1, 3, 4, 5], "by the manual: {by_manual}");
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! `disk`: lists, drains and removes disks, and sets their flags.
+//! `disk`: lists, adds, replaces, drains and removes disks, and sets their flags.
 
 use clap::{Args, Subcommand};
 use eggs_proto::{flags, pb};
@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
-/// List, drain and remove disks
+/// List, add, replace, drain and remove disks
 #[derive(Debug, Args)]
 #[command(visible_alias = "disks")]
 pub struct Disk {
@@ -25,6 +25,33 @@ enum DiskCommand {
     ///
     /// Example: eggsctl disk ls
     Ls(JsonFlag),
+    /// Add disks to this host
+    ///
+    /// Changes the settings, restarts the service of the disks, and waits until they are served. It needs root. Example: eggsctl disk add
+    /// /disks/3
+    Add {
+        /// An empty folder; the class is FLASH without one. Or a bucket, as in s3://bucket/prefix:CLOUD
+        #[arg(value_name = "PATH[:CLASS]", required = true)]
+        disks: Vec<eggs_setup::Disk>,
+        /// Show the files that it would write, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Replace a disk of this host
+    ///
+    /// Adds the new disk, moves or rebuilds the blocks of the old one, and takes that off the list. It needs root, and can be repeated.
+    /// Example: eggsctl disk replace /disks/1
+    Replace {
+        /// The old disk, by its id or its folder
+        #[arg(value_name = "DISK")]
+        old: String,
+        /// The folder of the new one [default: that of the old one, which is lost]
+        #[arg(value_name = "PATH[:CLASS]")]
+        new: Option<eggs_setup::Disk>,
+        /// Show the files that it would write, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Drain disks that work: they take no new blocks, and the janitor moves their blocks to others
     ///
     /// All files stay as safe as they are, because a block is copied before it is removed. You can undo this until you
@@ -111,6 +138,12 @@ impl Disk {
                 let map = heard_map(context.client().await?).await?;
                 print(context, map, &[], list.json)
             }
+            DiskCommand::Add { disks, dry_run } => {
+                change(context, cluster::setup(context).adding_disks(disks).await?, dry_run).await
+            }
+            DiskCommand::Replace { old, new, dry_run } => {
+                change(context, cluster::setup(context).replacing_disk(&old, new).await?, dry_run).await
+            }
             DiskCommand::Drain { chosen, undo: true, .. } => {
                 chosen.change(context, 0, flags::DECOMMISSIONED | flags::NO_READ, false).await.map(drop)
             }
@@ -178,6 +211,14 @@ impl Chosen {
         }
         Ok(ids)
     }
+}
+
+async fn change(context: &Context, change: eggs_setup::DiskChange, dry_run: bool) -> Outcome {
+    if dry_run {
+        return context.out.line(change.plan()?);
+    }
+    let new = cluster::setup(context).change_disks(change).await?;
+    context.out.line(disk_table(&new))
 }
 
 async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {

@@ -5,13 +5,13 @@ mod join;
 use clap::{Args, Subcommand};
 use eggs_report::heard_map;
 
-use self::join::{HostInvite, HostJoin};
+use self::join::{HostInit, HostInvite, HostJoin, HostReplace};
 use crate::cli::JsonFlag;
 use crate::cluster::host_table;
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Show the hosts of the cluster, and let new ones in
+/// Set up, add, replace and list the hosts of a cluster
 #[derive(Debug, Args)]
 #[command(visible_alias = "hosts", args_conflicts_with_subcommands = true)]
 pub struct Host {
@@ -27,22 +27,34 @@ enum HostCommand {
     ///
     /// Example: eggsctl host ls
     Ls(JsonFlag),
+    /// Found a closed cluster, with this machine as its first host
+    ///
+    /// Writes the settings to /etc/eggsfs, starts the services with systemd, logs you in, and prints a command for each other host. It
+    /// needs root, and can be repeated. Example: eggsctl host init --disk /disks/0 /disks/1 /disks/2
+    Init(HostInit),
     /// Print a line that lets one new host into the cluster, within an hour
     ///
     /// The host exchanges the line for the cluster's secret, which works once. Send it as you would a password. Example: eggsctl host
     /// invite
     Invite(HostInvite),
-    /// Get the secret of a cluster for this host, which then can be part of it
+    /// Make this machine a host of the cluster that has invited it
     ///
-    /// Makes sure that the host that answers belongs to the cluster that has invited. Example: eggsctl host join LINE --secret-file
-    /// /var/lib/eggsfs/secret
+    /// Gets the cluster's secret, writes the settings, starts the services, and waits until they serve. It needs root, and can be
+    /// repeated. Example: eggsctl host join LINE --disk /disks/0 /disks/1 /disks/2
     Join(HostJoin),
+    /// Make this machine the successor of a host that is lost for good
+    ///
+    /// Joins under its name, removes its lost disks, and waits until their blocks are rebuilt and the cluster is healthy. Disks that were
+    /// moved here keep their blocks. Example: eggsctl host replace eggs2 LINE --disk /disks/0 /disks/1 /disks/2
+    Replace(HostReplace),
 }
 
 impl Host {
     pub async fn run(self, context: &Context) -> Outcome {
         let json = match self.command {
             Some(HostCommand::Ls(list)) => list.json,
+            Some(HostCommand::Init(init)) => return init.run(context).await,
+            Some(HostCommand::Replace(replace)) => return replace.run(context).await,
             Some(HostCommand::Invite(invite)) => return invite.run(context).await,
             Some(HostCommand::Join(join)) => return join.run(context).await,
             None => self.list.json,

@@ -1,20 +1,63 @@
-//! How a new host gets into a cluster: `host invite` on a host that is in it, then `host join` on the new one.
+//! How a machine becomes a host: `host init` on the first one, `host invite` there and `host join` or `host replace` on the others.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, IsTerminal as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use eggs_client::Invitation;
-use eggs_trees::About;
+use eggs_daemon::args::host_name;
+use eggs_setup::{Disk, Host, Joined};
 use eggs_trees::path::quoted;
 
 use crate::cli::SecretArgs;
-use crate::cluster::close_advice;
+use crate::cluster::{self, close_advice};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::output::{complain, hex};
+use crate::failure::Outcome;
+use crate::output::{complain, count};
+use crate::prompt;
+
+#[derive(Debug, Args)]
+struct Machine {
+    /// The folder of a disk, best the mount point of a file system of its own, as in /disks/0 or /disks/0:HDD. Can be repeated, or
+    /// followed by several. The class is FLASH without one: files go there until a policy names another
+    #[arg(long, value_name = "PATH[:CLASS]", required = true, num_args = 1..)]
+    disk: Vec<Disk>,
+    /// The name or address at which other hosts and clients reach this one [default: its name if that leads here, else its address]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// Run one service on port 5000, eggs-host, and not five
+    #[arg(long)]
+    one_process: bool,
+    /// Show the files that it would write, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// The name of this host in the cluster [default: the system's host name]
+    #[arg(long, value_name = "NAME", value_parser = host_name)]
+    name: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Invited {
+    /// The line of `eggsctl host init` or `host invite`. Without it, it is read from standard input, so that it does not stay in the
+    /// history of your shell
+    #[arg(value_name = "LINE")]
+    line: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct HostInit {
+    #[command(flatten)]
+    machine: Machine,
+    #[command(flatten)]
+    named: Named,
+    /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster serves once it has that many, and this cannot be changed
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::commands::up::replicas)]
+    replicas: u32,
+}
 
 #[derive(Debug, Args)]
 pub struct HostInvite {
@@ -23,13 +66,61 @@ pub struct HostInvite {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("disk", |disk| disk.required(false).required_unless_present("secret_file")))]
 pub struct HostJoin {
-    /// The line that `eggsctl host invite` has printed
-    #[arg(value_name = "LINE")]
-    line: String,
-    /// Where to write the cluster's secret. There must be no such file yet
-    #[arg(long, value_name = "FILE")]
-    secret_file: PathBuf,
+    #[command(flatten)]
+    invited: Invited,
+    #[command(flatten)]
+    machine: Machine,
+    #[command(flatten)]
+    named: Named,
+    /// Only write the cluster's secret to this new file, for services that you set up yourself
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["Machine", "Named"])]
+    secret_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct HostReplace {
+    /// The host that is lost. This machine takes its name
+    #[arg(value_name = "NAME", value_parser = host_name)]
+    name: String,
+    #[command(flatten)]
+    invited: Invited,
+    #[command(flatten)]
+    machine: Machine,
+}
+
+impl Machine {
+    fn host(&self, name: Option<String>) -> Host {
+        let mut host = Host::default();
+        (host.name, host.advertise) = (name, self.advertise.clone());
+        (host.disks, host.one_process) = (self.disk.clone(), self.one_process);
+        host
+    }
+}
+
+impl Invited {
+    async fn read(self) -> Outcome<Invitation> {
+        let line = match self.line {
+            Some(line) => line,
+            None => {
+                prompt::pasted("Paste the line of the invitation, then press Enter (it is not shown):")
+                    .await?
+            }
+        };
+        Ok(Invitation::parse(&line)?)
+    }
+}
+
+impl HostInit {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let host = self.machine.host(self.named.name);
+        if self.machine.dry_run {
+            return context.out.line(host.plan_init(self.replicas)?);
+        }
+        let joined = cluster::setup(context).init(&host, self.replicas).await?;
+        context.out.line(what_comes_next(&joined))
+    }
 }
 
 impl HostInvite {
@@ -43,7 +134,7 @@ impl HostInvite {
         }
         if io::stdout().is_terminal() {
             complain(
-                "This line lets one host in, within an hour. Type there: eggsctl host join LINE --secret-file /var/lib/eggsfs/secret",
+                "This line lets one host in, within an hour. Type there: eggsctl host join LINE --disk FOLDER…",
             );
         }
         Ok(())
@@ -52,23 +143,71 @@ impl HostInvite {
 
 impl HostJoin {
     pub async fn run(self, context: &Context) -> Outcome {
-        let invitation = Invitation::parse(&self.line)?;
-        let path = &self.secret_file;
-        // The invitation works once, so everything else that may fail comes first.
-        let file = SecretFile::begin(path).about(path.display())?;
-        let timeout = context.global.timeout();
-        let member = context.patiently(&invitation.addresses, timeout, invitation.accept(timeout)).await?;
-        file.finish(&member.secret).about(path.display())?;
-        if member.is_closed {
-            // The daemons here must know it before they have heard from another host.
-            let secret = eggs_daemon::Secret::load(path).map_err(|error| Failure::refused("", error))?;
-            secret.gate().learn_closed();
+        let (invitation, host) = (self.invited.read().await?, self.machine.host(self.named.name));
+        if let Some(path) = &self.secret_file {
+            let timeout = context.global.timeout();
+            let accepting = eggs_setup::accept(&invitation, path, timeout);
+            let cluster = context.patiently(&invitation.addresses, timeout, accepting).await?;
+            return context.out.line(next_steps(&cluster.to_string(), path, &invitation.addresses));
         }
-        context.out.line(next_steps(&member.cluster.to_string(), path, &invitation.addresses))
+        if self.machine.dry_run {
+            return context.out.line(host.plan_join(&invitation)?);
+        }
+        let joined = cluster::setup(context).join(&host, &invitation).await?;
+        context.out.line(what_comes_next(&joined))
     }
 }
 
-/// What people do next.
+impl HostReplace {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let (invitation, host) = (self.invited.read().await?, self.machine.host(Some(self.name.clone())));
+        if self.machine.dry_run {
+            context.out.line(host.plan_join(&invitation)?)?;
+            return context.out.line(format_args!(
+                "would remove the lost disks of {}, and rebuild their blocks",
+                self.name
+            ));
+        }
+        let joined = cluster::setup(context).replace(&host, &invitation).await?;
+        context.out.line(what_comes_next(&joined))
+    }
+}
+
+fn what_comes_next(joined: &Joined) -> String {
+    let Joined { name, address, cluster, .. } = joined;
+    let mut lines = vec![format!("{name} is a host of cluster {cluster}, at {address}")];
+    lines.extend(joined.login.iter().map(|login| format!("you are logged in as {login} (admin)")));
+    let (hosts, needed) = (
+        count(joined.hosts_missing as u64, "more host", "more hosts"),
+        eggs_proto::policy::default_blocks().0,
+    );
+    if !joined.invitations.is_empty() {
+        lines.push(
+            "keep a copy of /var/lib/eggsfs/secret in a safe place: whoever has it may do everything"
+                .to_owned(),
+        );
+        lines.push(format!("next, on {hosts}, with their own disks; each line works once, within an hour:"));
+        let join = |line: &Invitation| format!("  eggsctl host join {} --disk FOLDER…", line.to_line());
+        lines.extend(joined.invitations.iter().map(join));
+    } else if joined.hosts_missing > 0 {
+        lines.push(format!(
+            "next: the cluster waits for {hosts}. `eggsctl host invite` prints a line for one"
+        ));
+    } else if joined.disks < needed {
+        lines.push(format!(
+            "next: large files need {needed} disks, and there are {}: `eggsctl disk add FOLDER`",
+            joined.disks
+        ));
+    } else {
+        lines.push(
+            "next: `eggsctl status`, and `eggsctl user add NAME --role writer` for each person and program"
+                .to_owned(),
+        );
+    }
+    lines.join("\n")
+}
+
+/// What people do after they have got only the secret.
 fn next_steps(cluster: &str, path: &Path, addresses: &[String]) -> String {
     let file = quoted(path.as_os_str().as_encoded_bytes());
     format!(
@@ -81,65 +220,9 @@ fn next_steps(cluster: &str, path: &Path, addresses: &[String]) -> String {
     )
 }
 
-/// The file of a secret, under another name until it is whole, so that no daemon reads half of it.
-struct SecretFile<'a> {
-    path: &'a Path,
-    temporary: PathBuf,
-    file: File,
-}
-
-impl SecretFile<'_> {
-    fn begin(path: &Path) -> io::Result<SecretFile<'_>> {
-        if path.symlink_metadata().is_ok() {
-            return Err(io::Error::other("file exists; the secret of a cluster is never replaced"));
-        }
-        let mut name = path.as_os_str().to_owned();
-        name.push(format!(".{}", std::process::id()));
-        let temporary = PathBuf::from(name);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        Ok(SecretFile { path, temporary, file })
-    }
-
-    /// Links the file instead of renaming it, since that replaces nothing.
-    fn finish(mut self, secret: &[u8]) -> io::Result<()> {
-        writeln!(self.file, "{}", hex(secret))?;
-        self.file.sync_all()?;
-        // What was known of an earlier cluster does not hold for this one.
-        eggs_daemon::Secret::forget_cluster(self.path);
-        fs::hard_link(&self.temporary, self.path)?;
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for SecretFile<'_> {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.temporary);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_secret_that_was_received_can_be_loaded_and_replaces_nothing() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("secret");
-        drop(SecretFile::begin(&path).unwrap());
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "an invitation that was refused");
-        SecretFile::begin(&path).unwrap().finish(&[7; 32]).unwrap();
-        assert_eq!(eggs_daemon::Secret::load(&path).unwrap().to_array(), [7; 32]);
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
-        assert!(SecretFile::begin(&path).is_err_and(|error| error.to_string().contains("file exists")));
-
-        // Another process was faster.
-        let late = directory.path().join("late");
-        let begun = SecretFile::begin(&late).unwrap();
-        fs::write(&late, "other").unwrap();
-        assert!(begun.finish(&[8; 32]).is_err());
-        assert_eq!(fs::read_to_string(&late).unwrap(), "other");
-    }
 
     #[test]
     fn golden_next_steps() {

@@ -1,0 +1,261 @@
+//! Adds and replaces the disks of this host.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use eggs_blockd::args::DiskSpec;
+use eggs_client::Client;
+use eggs_daemon::args::HostArgs;
+use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD};
+use eggs_proto::{BlockServiceId, flags, pb};
+use eggs_report::{Wait, heard_map};
+
+use crate::plan::check_visible;
+use crate::settings::Settings;
+use crate::{Error, Plan, Result, Setup, about, machine, secret};
+
+/// A folder or a bucket, with its storage class. Its text is `PATH:CLASS`; a folder without a class is `FLASH`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Disk {
+    pub(crate) path: String,
+    class: u8,
+}
+
+impl FromStr for Disk {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Disk, String> {
+        let has_class =
+            text.contains("://") || text.rsplit('/').next().is_some_and(|name| name.contains(':'));
+        let spec: DiskSpec = if has_class { text.parse() } else { format!("{text}:FLASH").parse() }?;
+        let path = spec.path.to_string_lossy().into_owned();
+        match (spec.path.is_absolute() || spec.storage_class == CLASS_CLOUD)
+            && !path.contains(char::is_control)
+        {
+            true => Ok(Disk { path, class: spec.storage_class }),
+            false => Err("an absolute path is expected, as in /disks/0 or /disks/0:HDD".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.class {
+            CLASS_HDD => write!(f, "{}:HDD", self.path),
+            CLASS_FLASH => write!(f, "{}:FLASH", self.path),
+            _ if self.is_bucket() => write!(f, "{}:CLOUD", self.path),
+            class => write!(f, "{}:{class}", self.path),
+        }
+    }
+}
+
+impl Disk {
+    pub(crate) fn all(settings: &Settings) -> Result<Vec<Disk>> {
+        let wrong = |why| Error::Refused(format!("{}: disk: {why}", settings.path().display()));
+        settings.texts("disk").iter().map(|text| text.parse().map_err(wrong)).collect()
+    }
+
+    pub(crate) fn is_bucket(&self) -> bool {
+        self.path.contains("://")
+    }
+
+    fn is_at(&self, path: &str) -> bool {
+        Path::new(&self.path) == Path::new(path)
+    }
+
+    /// Refuses disks of which one is, or is in, another.
+    pub(crate) fn check_apart(disks: &[Disk]) -> Result {
+        for (n, one) in disks.iter().enumerate() {
+            let is_in = |inner: &Disk, outer: &Disk| Path::new(&inner.path).starts_with(&outer.path);
+            if let Some(other) = disks[..n].iter().find(|other| is_in(one, other) || is_in(other, one)) {
+                return Err(Error::Refused(format!("{one} and {other} are in the same folder")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Its folder, which must be empty or a disk: all that is in it goes to the user of the services.
+    pub(crate) fn checked_folder(&self) -> Result<Option<PathBuf>> {
+        let folder = PathBuf::from(&self.path);
+        if self.is_bucket() {
+            return Ok(None);
+        }
+        check_visible(&folder.canonicalize().unwrap_or_else(|_| folder.clone()))?;
+        if folder.exists() && eggs_blockd::inspect::identity(&folder).is_err() {
+            let mut entries = folder.read_dir().map_err(about(&folder))?.flatten();
+            if entries.any(|entry| entry.file_name() != "lost+found") {
+                return Err(Error::Refused(format!("{}: a new disk needs an empty folder", self.path)));
+            }
+        }
+        Ok(Some(folder))
+    }
+
+    /// The first of these disks that `host` does not serve yet, in words.
+    pub(crate) fn missing(disks: &[Disk], host: &str, map: &pb::ClusterMapReply) -> Option<String> {
+        disks.iter().find_map(|disk| {
+            let is_it = |info: &&pb::BlockServiceInfo| {
+                disk.is_at(&info.path) && (disk.is_bucket() || is_on(info, host))
+            };
+            let found = Vec::from_iter(map.block_services.iter().filter(is_it));
+            let why =
+                found.iter().find(|info| !info.problem.is_empty()).map(|info| format!(": {}", info.problem));
+            let is_served = found.iter().any(|info| flags::readable(info.flags) && info.last_seen != 0);
+            (!is_served).then(|| format!("{} is not served{}", disk.path, why.unwrap_or_default()))
+        })
+    }
+}
+
+/// Block services of 0.2.0 name no host.
+pub(crate) fn is_on(info: &pb::BlockServiceInfo, host: &str) -> bool {
+    !flags::is_bucket(info.flags)
+        && if info.host.is_empty() { info.failure_domain == host } else { info.host == host }
+}
+
+/// A change of this host's disks that has not begun.
+#[derive(Debug)]
+pub struct DiskChange {
+    client: Client,
+    host: String,
+    settings: Settings,
+    new: Vec<Disk>,
+    /// The disk that goes.
+    old: Option<pb::BlockServiceInfo>,
+}
+
+impl DiskChange {
+    /// # Errors
+    /// If a folder cannot be used, or this machine has no service for disks.
+    pub fn plan(&self) -> Result<Plan> {
+        Plan::of(std::slice::from_ref(&self.settings), &self.new)
+    }
+
+    fn keep(&mut self, keeps: impl Fn(&Disk) -> bool) -> Result {
+        let kept = Disk::all(&self.settings)?.into_iter().filter(keeps).map(|disk| disk.to_string());
+        self.settings.set("disk", Vec::from_iter(kept));
+        Ok(())
+    }
+
+    fn add(&mut self, new: Vec<Disk>) -> Result {
+        let mut all = Disk::all(&self.settings)?;
+        let more = Vec::from_iter(new.iter().filter(|disk| !all.contains(disk)).cloned());
+        self.settings.add("disk", more.iter().map(Disk::to_string));
+        all.extend(more);
+        self.new = new;
+        Disk::check_apart(&all)
+    }
+}
+
+/// # Disks
+impl Setup<'_> {
+    async fn disks_as_they_are(&self) -> Result<DiskChange> {
+        let all = [Settings::read("host")?, Settings::read("blockd")?];
+        let none =
+            || Error::Refused("this machine has no disks in /etc/eggsfs: run this on a host".to_owned());
+        let settings =
+            all.into_iter().find(|settings| !settings.texts("disk").is_empty()).ok_or_else(none)?;
+        let keys: &[&str] = if settings.service == "host" { &["advertise", "peers"] } else { &["shuckle"] };
+        let mut addresses = Vec::from_iter(keys.iter().flat_map(|key| settings.texts(key)));
+        addresses.extend(addresses.is_empty().then(|| eggs_client::DEFAULT_SHUCKLE.to_owned()));
+        let host = HostArgs { host: settings.texts("host").pop() }.name().map_err(Error::Refused)?;
+        let client = secret::connect(&addresses, self.start_timeout()).await?;
+        Ok(DiskChange { client, host, settings, new: Vec::new(), old: None })
+    }
+
+    /// # Errors
+    /// If this machine is not a host, or a disk is in the folder of another.
+    pub async fn adding_disks(&self, new: Vec<Disk>) -> Result<DiskChange> {
+        let mut change = self.disks_as_they_are().await?;
+        change.add(new).map(|()| change)
+    }
+
+    /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place.
+    ///
+    /// # Errors
+    /// If it is on another host, or still works in the place of the new one.
+    pub async fn replacing_disk(&self, old: &str, new: Option<Disk>) -> Result<DiskChange> {
+        let mut change = self.disks_as_they_are().await?;
+        let mut map = heard_map(&change.client).await?;
+        map.block_services.retain(|info| is_on(info, &change.host));
+        // After an interrupted replacement, the folder has the new disk, too.
+        let lost = map
+            .block_services
+            .iter()
+            .find(|info| Path::new(&info.path) == Path::new(old) && !flags::readable(info.flags));
+        let id = lost.map_or_else(|| eggs_report::disks::find(&map, old), |info| Ok(info.id));
+        let old = id.ok().and_then(|id| map.block_services.iter().find(|info| info.id == id));
+        let old = old.cloned().ok_or_else(|| {
+            Error::Refused(format!("{} has no such disk: run this on the disk's host", change.host))
+        })?;
+        let new = new.unwrap_or(Disk { path: old.path.clone(), class: old.storage_class as u8 });
+        if !flags::readable(old.flags) {
+            change.keep(|disk| !disk.is_at(&old.path) || *disk == new)?;
+            change.settings.add("replaced", [BlockServiceId(old.id).to_string()]);
+        } else if new.is_at(&old.path) {
+            let why = "still works: name the folder of the new disk, or run `eggsctl disk drain` and swap the disks first";
+            return Err(Error::Refused(format!("{} {why}", old.path)));
+        }
+        change.old = Some(old);
+        change.add(vec![new]).map(|()| change)
+    }
+
+    /// Restarts the service of the disks, and waits until the new ones are served and the old one is off the list. Returns the new ones.
+    ///
+    /// # Errors
+    /// If a wait times out. The cluster goes on with what was begun.
+    pub async fn change_disks(&mut self, mut change: DiskChange) -> Result<Vec<pb::BlockServiceInfo>> {
+        machine::check()?;
+        change.plan()?.apply(false)?;
+        let map = self.until(&change.client, |map| Disk::missing(&change.new, &change.host, map)).await?;
+        let is_new = |info: &pb::BlockServiceInfo| {
+            let is_ours =
+                flags::readable(info.flags) && (is_on(info, &change.host) || flags::is_bucket(info.flags));
+            is_ours && change.new.iter().any(|disk| disk.is_at(&info.path))
+        };
+        let new = Vec::from_iter(map.block_services.into_iter().filter(is_new));
+        // The old one may have come back in its place.
+        let Some(old) = change.old.take().filter(|old| new.iter().all(|new| new.id != old.id)) else {
+            return Ok(new);
+        };
+        self.empty(&change.client, &[old.id], flags::readable(old.flags)).await?;
+        if flags::readable(old.flags) {
+            change.keep(|disk| !disk.is_at(&old.path))?;
+            Plan::of(std::slice::from_ref(&change.settings), &[])?.apply(false)?;
+        }
+        self.forget(&change.client, &[old.id]).await.map(|()| new)
+    }
+
+    /// Has the blocks of disks moved to others if they work, and else rebuilt there.
+    pub(crate) async fn empty(&mut self, client: &Client, ids: &[u64], they_work: bool) -> Result {
+        client.set_flags(ids, flags::DECOMMISSIONED | if they_work { 0 } else { flags::NO_READ }, 0).await?;
+        Ok(Wait::new(client, self.timeout).on_progress(&mut self.on_progress).until_empty(ids).await?)
+    }
+
+    pub(crate) async fn forget(&mut self, client: &Client, ids: &[u64]) -> Result {
+        let is_served = |info: &&pb::BlockServiceInfo| {
+            ids.contains(&info.id) && info.flags & (flags::STALE | flags::LOST) == 0
+        };
+        self.until(client, |map| {
+            map.block_services.iter().find(is_served).map(|info| format!("{} is still served", info.path))
+        })
+        .await?;
+        client.forget_block_services(ids).await?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_without_a_class_is_flash() {
+        let text = |typed: &str| typed.parse::<Disk>().map(|disk| disk.to_string()).ok();
+        assert_eq!(
+            [text("/a:b/c"), text("/a:hdd")],
+            [Some("/a:b/c:FLASH".to_owned()), Some("/a:HDD".to_owned())]
+        );
+        assert_eq!(text("s3://b/p:CLOUD").unwrap(), "s3://b/p:CLOUD");
+        assert_eq!(["a", "/a:TAPE", "/a\nb", "s3://b"].map(text), [None, None, None, None]);
+    }
+}

@@ -1,0 +1,305 @@
+//! Founds a cluster on this machine, or makes it a further host, or the successor of a lost one.
+
+use std::path::Path;
+
+use eggs_client::{Client, Invitation, Login, UserRole};
+use eggs_daemon::args::{HostArgs, advertised_address};
+use eggs_proto::{BlockServiceId, ClusterId, flags, pb};
+use eggs_report::{Wait, heard_map};
+
+use crate::disk::is_on;
+use crate::settings::Settings;
+use crate::{Disk, Error, Plan, Result, Setup, machine, secret};
+
+/// The services of a host, with the ports at which others reach them.
+const SERVICES: [(&str, u16); 5] =
+    [("shuckle", 5000), ("shard", 5001), ("crossdir", 5002), ("blockd", 5003), ("janitor", 5005)];
+const ONE_PROCESS: [(&str, u16); 1] = [("host", 5000)];
+/// The registry, the shards and the coordinator.
+const STORES: usize = 3;
+
+/// What this machine should be.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Host {
+    /// Default: the system's host name.
+    pub name: Option<String>,
+    /// The name or address at which others reach it. Default: its name if that leads here, else its address.
+    pub advertise: Option<String>,
+    pub disks: Vec<Disk>,
+    /// It runs `eggs-host`, and not five services.
+    pub one_process: bool,
+}
+
+/// A host that runs.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Joined {
+    pub cluster: ClusterId,
+    pub name: String,
+    /// Of its registry.
+    pub address: String,
+    /// The cluster serves files once this many more hosts have joined.
+    pub hosts_missing: usize,
+    /// Disks of all hosts that take blocks.
+    pub disks: usize,
+    /// One for each missing host, if this one has founded the cluster.
+    pub invitations: Vec<Invitation>,
+    /// The admin as whom this user is now logged in. `None`: the user had a login, which stays.
+    pub login: Option<String>,
+}
+
+/// The settings of all services of a host. The first one has the registry.
+struct Services {
+    name: String,
+    address: String,
+    all: Vec<Settings>,
+}
+
+impl Host {
+    /// `others`: the registries of the cluster that it joins.
+    fn services(&self, others: &[String]) -> Result<Services> {
+        Disk::check_apart(&self.disks)?;
+        let name = HostArgs { host: self.name.clone() }.name().map_err(Error::Refused)?;
+        let host = self.advertise.clone().map_or_else(|| machine::address(&name, others), Ok)?;
+        let wrong = |_| Error::Refused(format!("{host}: a name or an address without a port is expected"));
+        let address = advertised_address(&format!("{host}:5000")).map_err(wrong)?;
+        // A host that is not the first of its list never founds a cluster.
+        let peers =
+            Vec::from_iter(others.iter().filter(|other| **other != address).chain([&address]).cloned());
+        let (services, unused) =
+            if self.one_process { (&ONE_PROCESS[..], "shuckle") } else { (&SERVICES[..], "host") };
+        if !Settings::read(unused)?.texts("advertise").is_empty() {
+            return Err(Error::Refused(format!("this host is set up already, with eggs-{unused}")));
+        }
+        let mut all = Vec::new();
+        for &(service, port) in services {
+            let mut settings = Settings::read(service)?;
+            let before = settings.clone();
+            settings.set("host", &name[..]);
+            settings
+                .set("listen", format!("{}:{port}", if host.starts_with('[') { "[::]" } else { "0.0.0.0" }));
+            settings.set("advertise", format!("{host}:{port}"));
+            match service {
+                "shuckle" | "host" if others.is_empty() => {}
+                "shuckle" | "host" => settings.set("peers", peers.clone()),
+                _ if others.is_empty() => settings.add("shuckle", [address.clone()]),
+                _ => settings.set("shuckle", peers.clone()),
+            }
+            if matches!(service, "blockd" | "host") {
+                settings.set("disk", Vec::from_iter(self.disks.iter().map(Disk::to_string)));
+            }
+            let differs =
+                |key: &&str| !before.texts(key).is_empty() && before.texts(key) != settings.texts(key);
+            if let Some(key) =
+                ["host", "advertise", "disk"].into_iter().find(differs).filter(|_| machine::has_data())
+            {
+                let (file, value) = (before.path(), before.texts(key).join(", "));
+                return Err(Error::Refused(format!(
+                    "this host is set up already: {} has {key} {value}",
+                    file.display()
+                )));
+            }
+            all.push(settings);
+        }
+        Ok(Services { name, address, all })
+    }
+
+    fn founding(&self, replicas: u32) -> Result<Services> {
+        let mut services = self.services(&[])?;
+        let registry = &mut services.all[0];
+        if !machine::has_data() {
+            if !registry.texts("peers").is_empty() || Path::new(machine::SECRET).exists() {
+                let why = "this host has the settings or the secret of a cluster: use `eggsctl host join` or `host replace`";
+                return Err(Error::Refused(why.to_owned()));
+            }
+            registry.set("replicas", replicas);
+            if !self.one_process {
+                registry.set("closed", true);
+            }
+        }
+        Ok(services)
+    }
+
+    /// What [`Setup::init`] does on this machine.
+    ///
+    /// # Errors
+    /// If the machine is set up in another way, or a disk cannot be used.
+    pub fn plan_init(&self, replicas: u32) -> Result<Plan> {
+        Plan::of(&self.founding(replicas)?.all, &self.disks)
+    }
+
+    /// What [`Setup::join`] does on this machine. [`Setup::replace`] also lists the old disks.
+    ///
+    /// # Errors
+    /// As [`Host::plan_init`].
+    pub fn plan_join(&self, invitation: &Invitation) -> Result<Plan> {
+        Plan::of(&self.services(&invitation.addresses)?.all, &self.disks)
+    }
+}
+
+/// # Hosts
+impl Setup<'_> {
+    /// Founds a closed cluster that keeps its metadata on `replicas` hosts, and invites the others.
+    ///
+    /// # Errors
+    /// As [`Host::plan_init`], and if the services do not start.
+    pub async fn init(&mut self, host: &Host, replicas: u32) -> Result<Joined> {
+        let mut services = host.founding(replicas)?;
+        let plan = Plan::of(&services.all, &host.disks)?;
+        machine::check()?;
+        plan.apply(false)?;
+        let client = secret::connect(std::slice::from_ref(&services.address), self.start_timeout()).await?;
+        services.all[0].set("founded", true);
+        Plan::of(&services.all[..1], &[])?.write()?;
+        let mut joined = self.started(&client, host, services).await?;
+        for _ in 0..joined.hosts_missing {
+            joined.invitations.push(client.invite_host().await?);
+        }
+        Ok(joined)
+    }
+
+    /// Makes this machine a further host.
+    ///
+    /// # Errors
+    /// As [`Setup::init`], and if the cluster has a host of this name.
+    pub async fn join(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
+        let (services, client, map) = self.be_let_in(host, invitation).await?;
+        if !machine::has_data() && is_known(&map, &services.name) {
+            let name = &services.name;
+            return Err(Error::Refused(format!(
+                "the cluster has a host {name}: give this one another --name, or run `eggsctl host replace {name}` with the same line"
+            )));
+        }
+        Plan::of(&services.all, &host.disks)?.apply(false)?;
+        self.started(&client, host, services).await
+    }
+
+    /// Makes this machine the successor of the lost host of its name, and waits until the blocks of the lost disks are rebuilt.
+    ///
+    /// # Errors
+    /// As [`Setup::init`], and if the cluster has no such host, or hears from it.
+    pub async fn replace(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
+        let (mut services, client, map) = self.be_let_in(host, invitation).await?;
+        let name = services.name.clone();
+        if !is_known(&map, &name) {
+            return Err(Error::Refused(format!(
+                "the cluster has no host {name}: `eggsctl host join` with the same line adds one"
+            )));
+        }
+        let is_there = |store: &pb::StoreInfo| store.alive && store.host == name;
+        if !machine::has_data() && map.stores.iter().any(is_there) {
+            return Err(Error::Refused(format!(
+                "{name} still runs: stop its services, and run this command again"
+            )));
+        }
+        let lost = |map: &pb::ClusterMapReply| {
+            let is_lost = |info: &&pb::BlockServiceInfo| {
+                is_on(info, &name) && info.flags & (flags::STALE | flags::LOST) != 0
+            };
+            Vec::from_iter(map.block_services.iter().filter(is_lost).map(|info| info.id))
+        };
+        for settings in services.all.iter_mut().filter(|settings| !settings.texts("disk").is_empty()) {
+            settings.add("replaced", lost(&map).into_iter().map(|id| BlockServiceId(id).to_string()));
+        }
+        Plan::of(&services.all, &host.disks)?.apply(true)?;
+        let joined = self.started(&client, host, services).await?;
+        // Disks that have moved into this machine are served again.
+        let lost = lost(&heard_map(&client).await?);
+        if !lost.is_empty() {
+            self.empty(&client, &lost, false).await?;
+            self.forget(&client, &lost).await?;
+        }
+        let (_, is_healthy) =
+            Wait::new(&client, self.timeout).on_progress(&mut self.on_progress).until_healthy().await?;
+        let not_yet = || {
+            Error::Refused(format!(
+                "{name} is replaced, but the cluster is not healthy yet: `eggsctl doctor` says why"
+            ))
+        };
+        is_healthy.then_some(joined).ok_or_else(not_yet)
+    }
+
+    /// An invitation works once, so all that can be refused on this machine comes first.
+    async fn be_let_in(
+        &self,
+        host: &Host,
+        invitation: &Invitation,
+    ) -> Result<(Services, Client, pb::ClusterMapReply)> {
+        let services = host.services(&invitation.addresses)?;
+        Plan::of(&services.all, &host.disks)?;
+        machine::check()?;
+        secret::obtain(invitation, self.start_timeout()).await?;
+        let client = secret::connect(&invitation.addresses, self.start_timeout()).await?;
+        let map = heard_map(&client).await?;
+        // Hosts may have joined since the invitation was made.
+        let registries = map
+            .stores
+            .iter()
+            .filter(|store| store.kind() == pb::StoreKind::StoreShuckle && store.host != services.name);
+        let mut others = invitation.addresses.clone();
+        others.extend(
+            registries
+                .map(|store| store.address.clone())
+                .filter(|address| !invitation.addresses.contains(address)),
+        );
+        Ok((host.services(&others)?, client, map))
+    }
+
+    /// Waits until the cluster knows all of this host, and serves if it has enough hosts.
+    async fn started(
+        &mut self,
+        client: &Client,
+        host: &Host,
+        Services { name, address, .. }: Services,
+    ) -> Result<Joined> {
+        let hosts_missing = |map: &pb::ClusterMapReply| {
+            let hosts = std::collections::BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
+            (map.replicas as usize).saturating_sub(hosts.len())
+        };
+        let missing = |map: &pb::ClusterMapReply| {
+            let stores = map.stores.iter().filter(|store| store.alive && store.host == name).count();
+            let groups = eggs_report::GroupCounts::of(map);
+            let is_served =
+                hosts_missing(map) > 0 || groups.is_complete() || map.stores.iter().any(|store| !store.alive);
+            (stores < STORES)
+                .then(|| format!("{stores} of {STORES} metadata services have registered"))
+                .or_else(|| Disk::missing(&host.disks, &name, map))
+                .or_else(|| (!is_served).then(|| "replicas are being made".to_owned()))
+        };
+        let map = self.until(client, missing).await?;
+        Ok(Joined {
+            cluster: client.cluster_id(),
+            hosts_missing: hosts_missing(&map),
+            disks: map
+                .block_services
+                .iter()
+                .filter(|info| flags::writable(info.flags) && !flags::is_bucket(info.flags))
+                .count(),
+            invitations: Vec::new(),
+            login: log_in(client, &name).await?,
+            name,
+            address,
+        })
+    }
+}
+
+fn is_known(map: &pb::ClusterMapReply, name: &str) -> bool {
+    map.stores.iter().any(|store| store.host == name)
+        || map.block_services.iter().any(|info| is_on(info, name))
+}
+
+/// Root has the secret anyway. With a login, commands find the cluster, and the audit log has a name.
+async fn log_in(client: &Client, host: &str) -> Result<Option<String>> {
+    let name = format!("root@{host}");
+    let Some(file) = Login::file().filter(|file| !file.exists() && eggs_proto::names::user_name(&name))
+    else {
+        return Ok(None);
+    };
+    // That of a lost host ends.
+    if client.users().await?.iter().any(|user| user.name == name) {
+        client.remove_user(&name).await?;
+    }
+    client.add_user(&name, UserRole::Admin).await?.save(&file)?;
+    Ok(Some(name))
+}

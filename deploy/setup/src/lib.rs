@@ -1,0 +1,81 @@
+//! Makes a machine with systemd a host of a cluster, and changes its disks: `eggsctl host init|join|replace` and `disk add|replace`.
+//!
+//! Each operation first makes a [`Plan`], which changes nothing. Then [`Setup`] writes its files, starts the services and waits for the
+//! cluster. Every step can be repeated, so an operation that was interrupted is finished by running it again.
+
+mod disk;
+mod host;
+mod machine;
+mod plan;
+mod secret;
+mod settings;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use disk::{Disk, DiskChange};
+pub use host::{Host, Joined};
+pub use plan::Plan;
+pub use secret::accept;
+
+pub type Result<T = ()> = std::result::Result<T, Error>;
+
+/// One line each.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("{0}")]
+    Refused(String),
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Cluster(#[from] eggs_client::ClientError),
+    #[error(transparent)]
+    Wait(#[from] eggs_report::Error),
+    #[error("{0}. `journalctl -u 'eggs-*'` may say why; run this command again to go on")]
+    NotStarted(String),
+}
+
+fn about(path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::Io { path: path.as_ref().to_owned(), error }
+}
+
+/// Carries out operations on this machine.
+pub struct Setup<'a> {
+    timeout: Duration,
+    on_progress: Box<dyn FnMut(&str) + Send + 'a>,
+}
+
+impl<'a> Setup<'a> {
+    /// `timeout` is for each wait. Services get at most two minutes to start. `on_progress` gets what is waited for, in words.
+    pub fn new(timeout: Duration, on_progress: impl FnMut(&str) + Send + 'a) -> Setup<'a> {
+        Setup { timeout, on_progress: Box::new(on_progress) }
+    }
+
+    fn start_timeout(&self) -> Duration {
+        self.timeout.min(Duration::from_secs(120))
+    }
+
+    /// Waits until `missing` finds nothing in the cluster's map, and returns that.
+    async fn until(
+        &mut self,
+        client: &eggs_client::Client,
+        missing: impl Fn(&eggs_proto::pb::ClusterMapReply) -> Option<String> + Send + Sync,
+    ) -> Result<eggs_proto::pb::ClusterMapReply> {
+        let mut last = String::new();
+        let complete = client.wait_for(self.start_timeout(), |map| {
+            let Some(what) = missing(map) else { return Some(map.clone()) };
+            (self.on_progress)(&what);
+            last = what;
+            None
+        });
+        complete.await?.ok_or(Error::NotStarted(last))
+    }
+}
+
+impl std::fmt::Debug for Setup<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Setup").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,76 @@
+//! This machine: its service manager, the user of the services, and its address.
+
+use std::ffi::OsStr;
+use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::{Error, Result, about};
+
+/// The units have these two.
+pub(crate) const STATE: &str = "/var/lib/eggsfs";
+const USER: &str = "eggsfs";
+pub(crate) const SECRET: &str = "/var/lib/eggsfs/secret";
+
+pub(crate) fn run<A: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = A>) -> Result {
+    let output =
+        Command::new(program).args(arguments).stdin(Stdio::null()).output().map_err(about(program))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    let failed =
+        || Error::NotStarted(format!("{program}: {}", said.trim().trim_end_matches('.').replace('\n', " ")));
+    output.status.success().then_some(()).ok_or_else(failed)
+}
+
+/// Refuses a machine on which the services cannot be set up, before anything is changed.
+pub(crate) fn check() -> Result {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Error::Refused("this needs root; --dry-run shows what it would write".to_owned()));
+    }
+    if !Path::new("/run/systemd/system").exists() {
+        let why = "systemd does not run here: start eggs-host yourself, with the settings that --one-process --dry-run shows";
+        return Err(Error::Refused(why.to_owned()));
+    }
+    Ok(())
+}
+
+pub(crate) fn make_user() -> Result {
+    run("id", [USER]).or_else(|_| {
+        run(
+            "useradd",
+            ["--system", "--user-group", "--home-dir", STATE, "--shell", "/usr/sbin/nologin", USER],
+        )
+    })
+}
+
+/// Makes a folder if it is missing, and gives it with all that is in it to the services.
+pub(crate) fn give(folder: &Path) -> Result {
+    std::fs::create_dir_all(folder).map_err(about(folder))?;
+    run("chmod", [OsStr::new("750"), folder.as_os_str()])?;
+    run("chown", [OsStr::new("-RH"), OsStr::new(&format!("{USER}:")), folder.as_os_str()])
+}
+
+/// Whether this host has been part of a cluster.
+pub(crate) fn has_data() -> bool {
+    Path::new(STATE).join("shuckle/FORMAT").exists()
+}
+
+/// How others reach this machine: by `name` if that is its own address here. Otherwise by its address on the way to one of `others`.
+pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
+    // Nothing is sent. Without others, an address that is reserved for examples stands for the default route.
+    let own = |other: &str| {
+        let other = other.to_socket_addrs().ok()?.next()?;
+        let socket = UdpSocket::bind(if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect(other).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+    };
+    let is_ours = |ip: IpAddr| !ip.is_loopback() && UdpSocket::bind((ip, 0)).is_ok();
+    if (name, 0).to_socket_addrs().is_ok_and(|mut found| found.any(|found| is_ours(found.ip()))) {
+        return Ok(name.to_owned());
+    }
+    match others.iter().map(String::as_str).chain(["192.0.2.1:9"]).filter_map(own).find(|ip| is_ours(*ip)) {
+        Some(IpAddr::V4(ip)) => Ok(ip.to_string()),
+        Some(IpAddr::V6(ip)) => Ok(format!("[{ip}]")),
+        None => Err(Error::Refused(
+            "--advertise HOST is needed: the name or address at which others reach this host".to_owned(),
+        )),
+    }
+}

@@ -1,0 +1,143 @@
+//! What an operation writes and starts on this machine.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::settings::Settings;
+use crate::{Disk, Error, Result, about, machine};
+
+const OWN_UNITS: &str = "/etc/systemd/system";
+const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
+/// For a machine that has the programs without the package.
+const UNITS: [(&str, &str); 6] = [
+    ("shuckle", include_str!("../../systemd/eggs-shuckle.service")),
+    ("shard", include_str!("../../systemd/eggs-shard.service")),
+    ("crossdir", include_str!("../../systemd/eggs-crossdir.service")),
+    ("blockd", include_str!("../../systemd/eggs-blockd.service")),
+    ("janitor", include_str!("../../systemd/eggs-janitor.service")),
+    ("host", include_str!("../../systemd/eggs-host.service")),
+];
+/// The sandbox of the units hides these folders.
+const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
+/// Files to write, folders to give to the services, and units to start. Its text is for people.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    files: Vec<(PathBuf, String)>,
+    folders: Vec<PathBuf>,
+    units: Vec<String>,
+}
+
+/// Refuses a path that the services could not use.
+pub(crate) fn check_visible(path: &Path) -> Result {
+    match HIDDEN.iter().find(|hidden| path.starts_with(hidden)) {
+        Some(hidden) => Err(Error::Refused(format!("{}: the services cannot see {hidden}", path.display()))),
+        None => Ok(()),
+    }
+}
+
+/// A path as one word of a unit file.
+fn word(path: &str) -> String {
+    format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%"))
+}
+
+impl Plan {
+    /// Starts services with these settings. `new` are the disks that they did not have before.
+    pub(crate) fn of(services: &[Settings], new: &[Disk]) -> Result<Plan> {
+        let mut plan = Plan::default();
+        for disk in new {
+            plan.folders.extend(disk.checked_folder()?);
+        }
+        for settings in services {
+            let unit = Path::new(OWN_UNITS).join(settings.unit());
+            if !unit.exists()
+                && !PACKAGED_UNITS.iter().any(|folder| Path::new(folder).join(settings.unit()).exists())
+            {
+                plan.files.push((unit.clone(), unit_text(settings.service)?));
+            }
+            plan.files.push((settings.path(), settings.text.clone()));
+            let disks = Disk::all(settings)?;
+            if !disks.is_empty() {
+                // With the `-`, a disk that is missing does not keep the others from being served.
+                let folders = disks.iter().filter(|disk| !disk.is_bucket());
+                let lines = String::from_iter(
+                    folders.map(|disk| format!("ReadWritePaths={}\n", word(&format!("-{}", disk.path)))),
+                );
+                let text =
+                    format!("# Written by eggsctl, from {}.\n[Service]\n{lines}", settings.path().display());
+                plan.files.push((unit.with_extension("service.d").join("eggsctl.conf"), text));
+            }
+            plan.units.push(settings.unit());
+        }
+        Ok(plan)
+    }
+
+    /// Writes the files, and starts the services. Those that run already are restarted only if a file has changed, or if `restart`.
+    pub(crate) fn apply(&self, restart: bool) -> Result {
+        machine::make_user()?;
+        self.folders.iter().try_for_each(|folder| machine::give(folder))?;
+        let has_changed = self.write()?;
+        machine::run("systemctl", ["daemon-reload"])?;
+        // One by one: the first registry makes the secret that the others need.
+        for unit in &self.units {
+            machine::run("systemctl", ["enable", unit])?;
+            machine::run("systemctl", [if restart || has_changed { "restart" } else { "start" }, unit])?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a file has changed.
+    pub(crate) fn write(&self) -> Result<bool> {
+        let mut has_changed = false;
+        for (path, text) in
+            self.files.iter().filter(|(path, text)| fs::read_to_string(path).ok().as_ref() != Some(text))
+        {
+            replace(path, text).map_err(about(path))?;
+            has_changed = true;
+        }
+        Ok(has_changed)
+    }
+}
+
+/// The unit of a service, for the programs beside this one.
+fn unit_text(service: &str) -> Result<String> {
+    let name = format!("eggs-{service}");
+    let program = std::env::current_exe().map_err(about(&name))?.with_file_name(&name);
+    check_visible(&program)?;
+    program.metadata().map_err(about(&program))?;
+    let text = UNITS.iter().find(|(of, _)| *of == service).map_or("", |(_, text)| text);
+    Ok(text.replace(&format!("=/usr/bin/{name} "), &format!("={} ", word(&program.to_string_lossy()))))
+}
+
+/// Whole or not at all, and readable for the services whatever the umask is.
+fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+    let (folder, temporary) = (path.parent().unwrap_or(path), path.with_extension("new"));
+    if !folder.exists() {
+        fs::create_dir_all(folder)?;
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
+    }
+    let mut file = File::create(&temporary)?;
+    file.set_permissions(fs::Permissions::from_mode(0o644))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    File::open(folder)?.sync_all()
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (path, text) in &self.files {
+            writeln!(f, "would write {}", path.display())?;
+            text.lines()
+                .filter(|line| !line.is_empty() && !line.starts_with('#'))
+                .try_for_each(|line| writeln!(f, "    {line}"))?;
+        }
+        self.folders
+            .iter()
+            .try_for_each(|folder| writeln!(f, "would give {} to the user eggsfs", folder.display()))?;
+        write!(f, "would start {}", self.units.join(", "))
+    }
+}

@@ -1,0 +1,118 @@
+//! Exchanges an invitation for the cluster secret.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use eggs_client::{Client, ClusterSecret, Invitation};
+use eggs_daemon::Secret;
+use eggs_proto::ClusterId;
+
+use crate::{Error, Result, about, machine};
+
+/// Writes the secret of the cluster that has invited to `path`, which must not exist.
+///
+/// # Errors
+/// If the invitation was used or is too old. It is not used up if the file cannot be made.
+pub async fn accept(invitation: &Invitation, path: &Path, timeout: Duration) -> Result<ClusterId> {
+    let file = SecretFile::begin(path).map_err(about(path))?;
+    let member = invitation.accept(timeout).await?;
+    file.finish(&member.secret).map_err(about(path))?;
+    if member.is_closed {
+        // The daemons here must know it before they have heard from another host.
+        load(path)?.gate().learn_closed();
+    }
+    Ok(member.cluster)
+}
+
+fn load(path: &Path) -> Result<Secret> {
+    Secret::load(path).map_err(|error| Error::Refused(error.to_string()))
+}
+
+/// Gets the secret for the services, unless an earlier attempt has.
+pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result {
+    let (state, path) = (Path::new(machine::STATE), Path::new(machine::SECRET));
+    if path.exists() {
+        let other = || {
+            Error::Refused(format!(
+                "{} is the secret of another cluster: this host is part of that one",
+                path.display()
+            ))
+        };
+        (load(path)?.trust().authority() == invitation.authority).then_some(()).ok_or_else(other)?;
+    } else {
+        fs::create_dir_all(state).map_err(about(state))?;
+        accept(invitation, path, timeout).await?;
+    }
+    machine::make_user()?;
+    machine::give(state)
+}
+
+/// Connects as the services do.
+pub(crate) async fn connect(addresses: &[String], timeout: Duration) -> Result<Client> {
+    let secret = ClusterSecret::new(load(Path::new(machine::SECRET))?.to_bytes());
+    Ok(Client::builder().addresses(addresses).secret(secret).timeout(timeout).connect().await?)
+}
+
+/// The file of a secret, under another name until it is whole, so that no daemon reads half of it.
+struct SecretFile<'a> {
+    path: &'a Path,
+    temporary: PathBuf,
+    file: File,
+}
+
+impl SecretFile<'_> {
+    fn begin(path: &Path) -> io::Result<SecretFile<'_>> {
+        if path.symlink_metadata().is_ok() {
+            return Err(io::Error::other("file exists; the secret of a cluster is never replaced"));
+        }
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!(".{}", std::process::id()));
+        let temporary = PathBuf::from(name);
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        Ok(SecretFile { path, temporary, file })
+    }
+
+    /// Links the file instead of renaming it, since that replaces nothing.
+    fn finish(mut self, secret: &[u8]) -> io::Result<()> {
+        writeln!(self.file, "{}", String::from_iter(secret.iter().map(|byte| format!("{byte:02x}"))))?;
+        self.file.sync_all()?;
+        // What was known of an earlier cluster does not hold for this one.
+        Secret::forget_cluster(self.path);
+        fs::hard_link(&self.temporary, self.path)?;
+        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+impl Drop for SecretFile<'_> {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_was_received_can_be_loaded_and_replaces_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
+        drop(SecretFile::begin(&path).unwrap());
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "an invitation that was refused");
+        SecretFile::begin(&path).unwrap().finish(&[7; 32]).unwrap();
+        assert_eq!(Secret::load(&path).unwrap().to_array(), [7; 32]);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+        assert!(SecretFile::begin(&path).is_err_and(|error| error.to_string().contains("file exists")));
+
+        // Another process was faster.
+        let late = directory.path().join("late");
+        let begun = SecretFile::begin(&late).unwrap();
+        fs::write(&late, "other").unwrap();
+        assert!(begun.finish(&[8; 32]).is_err());
+        assert_eq!(fs::read_to_string(&late).unwrap(), "other");
+    }
+}
