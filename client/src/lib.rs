@@ -33,11 +33,13 @@ use parking_lot::Mutex;
 use link::connection::Shared;
 use upkeep::Keepers;
 
+pub use admin::activity::{Activity, Load, Program};
 pub use admin::exports::Export;
 pub use admin::fsck::loans::FsckLoans;
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use admin::space::Space;
+pub use admin::users::Identity;
 pub use builder::ClientBuilder;
 pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
 pub use contents::cached::Cached;

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use eggs_proto::pb;
 use futures_util::FutureExt as _;
 use tracing::{Instrument as _, Span};
 
@@ -224,6 +225,26 @@ impl Counters {
 
     pub fn retried(&self, kind: Kind) {
         self.requests[kind as usize].retries.add(1);
+    }
+
+    /// The numbers of a report of activity, since the client began. Requests to the registry do not count, because reports are such.
+    pub fn activity(&self) -> pb::Activity {
+        let sum = |kinds: &[Kind], of: fn(&RequestCounters) -> u64| -> u64 {
+            kinds.iter().map(|&kind| of(&self.requests[kind as usize])).sum()
+        };
+        let count = |of: &RequestCounters| of.buckets.iter().map(Counter::get).sum();
+        let metadata = [Kind::ShardRead, Kind::ShardWrite, Kind::Coordinator];
+        let blocks = [Kind::BlockFetch, Kind::BlockWrite, Kind::BlockCheck, Kind::BlockErase];
+        pb::Activity {
+            metadata_requests: sum(&metadata, count),
+            metadata_us: sum(&metadata, |of| of.time_us.get()),
+            block_requests: sum(&blocks, count),
+            block_us: sum(&blocks, |of| of.time_us.get()),
+            bytes_read: self.block_bytes_read.get(),
+            bytes_written: self.block_bytes_written.get(),
+            errors: sum(&metadata, |of| of.errors.get()) + sum(&blocks, |of| of.errors.get()),
+            ..pb::Activity::default()
+        }
     }
 
     /// `cache`: what the cache counts itself.

@@ -160,6 +160,8 @@ pub const STALE_AFTER: Duration = Duration::from_secs(5);
 pub const MOUNT_HEARTBEAT: Duration = Duration::from_secs(10);
 /// … and are away when not heard of for this long.
 pub const MOUNT_AWAY_AFTER: Duration = Duration::from_secs(35);
+/// A client that reports its activity does so this often while it is busy.
+pub const ACTIVITY_PERIOD: Duration = Duration::from_secs(2);
 /// Longest text that a mount registers with ([`crate::names::mount_text`]).
 pub const MOUNT_TEXT_BYTES_MAX: usize = 384;
 /// Paths of unfinished files in one report of a mount.

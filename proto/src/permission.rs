@@ -39,6 +39,9 @@ impl registry_request::Op {
             Self::RegisterMount(_) | Self::ListMounts(_) | Self::ListPins(_) | Self::ReportBlocks(_) => {
                 Needs::READER
             }
+            Self::Whoami(_) | Self::ReportActivity(_) => Needs::READER,
+            // The list has the names of users.
+            Self::ListActivity(_) => Needs::ADMIN,
             Self::Map(map) if map.with_keys => Needs::DAEMON,
             Self::ListCaches(list) if list.all => Needs::DAEMON,
             Self::Map(_) | Self::ListCaches(_) | Self::ListExports(_) => Needs::READER,
@@ -59,6 +62,7 @@ impl registry_request::Op {
             | Self::ForgetBlockServices(_)
             | Self::AddUser(_)
             | Self::RemoveUser(_)
+            | Self::SetRole(_)
             | Self::ListUsers(_)
             | Self::Invite(_)
             | Self::Close(_) => Needs::OPERATOR,
@@ -75,6 +79,7 @@ impl registry_request::Op {
             (Self::PutPin(_), _) => "making snapshots",
             (Self::DeletePin(_), _) => "removing snapshots",
             (Self::PutJob(_), Role::Writer) => "collecting deleted files",
+            (Self::ListActivity(_), _) => "seeing what others do",
             (Self::ListUsers(_), _) => "seeing who has a login",
             (_, Role::Stranger | Role::Reader) => purpose::READ,
             (_, Role::Writer | Role::Admin) => purpose::CHANGE_CLUSTER,

@@ -2,6 +2,7 @@
 
 use eggs_daemon::audit;
 use eggs_proto::access::Role;
+use eggs_proto::pb::UserRole;
 use eggs_proto::pb::change_export::Change;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{BlockServiceId, GroupId, InodeId};
@@ -10,10 +11,8 @@ use eggs_shuckle_core::repairs::task_kind;
 /// What a request changes. `None`: nothing that belongs in the audit log.
 pub(crate) fn object(op: &Op) -> Option<String> {
     match op {
-        Op::AddUser(op) => {
-            let role = Role::of_user(op.role()).map_or("none", Role::name);
-            Some(format!("{} with the role {role}", op.name))
-        }
+        Op::AddUser(op) => Some(with_role(&op.name, op.role())),
+        Op::SetRole(op) => Some(with_role(&op.name, op.role())),
         Op::RemoveUser(op) => Some(op.name.clone()),
         Op::Invite(_) | Op::Join(_) => Some("a new host".to_owned()),
         Op::Close(_) => Some("the cluster".to_owned()),
@@ -39,6 +38,9 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::Hello(_)
         | Op::ListCaches(_)
         | Op::ListExports(_)
+        | Op::Whoami(_)
+        | Op::ReportActivity(_)
+        | Op::ListActivity(_)
         | Op::Map(_)
         | Op::ReportBlocks(_)
         | Op::RegisterStore(_)
@@ -52,6 +54,10 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::GetPass(_)
         | Op::ListUsers(_) => None,
     }
+}
+
+fn with_role(name: &str, role: UserRole) -> String {
+    format!("{name} with the role {}", Role::of_user(role).map_or("none", Role::name))
 }
 
 fn disks(ids: &[u64]) -> String {

@@ -172,6 +172,7 @@ impl Registry {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
             Op::Map(op) => Answer::Map(self.map(op).await?),
             Op::ListPins(_) => Answer::ListPins(self.pins().await?),
+            Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
             // The answer has the cluster secret.
             Op::Join(_) if !is_private(extensions) => {

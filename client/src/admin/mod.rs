@@ -1,5 +1,6 @@
 //! The cluster itself: its hosts, disks, users and mounts, and fsck.
 
+pub(crate) mod activity;
 pub(crate) mod cluster;
 pub(crate) mod exports;
 pub(crate) mod fsck;

@@ -13,6 +13,16 @@ use crate::link::login::{Login, registry_addresses};
 use crate::link::requests::RegistryRequest;
 use crate::types::{User, UserRole};
 
+/// The sender of a client's requests, as a closed cluster knows it ([`Client::whoami`]).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The name of a user. It is `local user` for the one who runs the cluster on this host, and `daemon` with the cluster secret.
+    pub name: String,
+    /// `reader`, `writer` or `admin`, or `daemon` with the cluster secret.
+    pub role: String,
+}
+
 /// # Administration: users
 impl Client {
     /// Adds a user, and returns its login. The cluster keeps only a hash of the login, so it cannot return it again. An open cluster
@@ -33,6 +43,20 @@ impl Client {
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let op = registry_request::Op::RemoveUser(pb::RemoveUser { name: name.to_owned() });
         self.shared.tell_registry(op).await
+    }
+
+    /// Gives a user another role. The login stays valid, and programs that use it have the new role within seconds. Refused until all
+    /// hosts run a later version than 0.2.0.
+    pub async fn set_role(&self, name: &str, role: UserRole) -> Result<()> {
+        let set = pb::SetRole { name: name.to_owned(), role: role.to_wire() };
+        self.shared.ask_new_of_registry(set, "changing a role").await.map(drop)
+    }
+
+    /// Asks the cluster who this client is. Every role may. `None`: the cluster is open, and does not tell callers apart.
+    pub async fn whoami(&self) -> Result<Option<Identity>> {
+        let asking = self.shared.ask_new_of_registry(pb::Whoami {}, "asking who you are");
+        let pb::Identity { name, role } = asking.await?;
+        Ok((!role.is_empty()).then_some(Identity { name, role }))
     }
 
     /// All users, by name.

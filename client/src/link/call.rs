@@ -320,6 +320,21 @@ impl Shared {
         R::reply(self.registry(request.op(), self.options.timeout).await?)
     }
 
+    /// For a request that a registry of 0.2.0 does not know. `what` names it in the refusal.
+    pub async fn ask_new_of_registry<R: RegistryRequest>(
+        self: &Arc<Self>,
+        request: R,
+        what: &str,
+    ) -> Result<R::Reply> {
+        self.ask_registry(request).await.map_err(|error| match &error {
+            ClientError::Refused { reason, .. } if reason.starts_with("no operation") => {
+                let why = format!("{what} is not possible until all hosts are upgraded");
+                ClientError::refused(Refusal::Other, why, "registry")
+            }
+            _ => error,
+        })
+    }
+
     /// For a request whose reply says nothing.
     pub async fn tell_registry(self: &Arc<Self>, op: registry_request::Op) -> Result<()> {
         self.registry(op, self.options.timeout).await.map(drop)

@@ -79,6 +79,9 @@ requests! {
     ListExports(ListExports) => Exports(Exports), "exports";
     ChangeExport(ChangeExport) => Exports(Exports), "an export";
     ListUsers(ListUsers) => ListUsers(ListUsersReply), "users";
+    Whoami(Whoami) => Identity(Identity), "the caller";
+    ListActivity(ListActivity) => Activities(Activities), "activity";
+    SetRole(SetRole) => Registered(Registered), "a role";
     AddUser(AddUser) => Authority(Authority), "the cluster's authority";
     Invite(Invite) => Authority(Authority), "the cluster's authority";
     Join(Join) => Join(JoinReply), "the cluster secret";

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use eggs_client::{MountReport, MountWarnings};
+use eggs_client::{MountReport, MountWarnings, Program};
 use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::names::mount_text;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +30,7 @@ pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) 
 
 /// Reports the mount at intervals until it is `unmounted`, and then that it has ended.
 pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: CancellationToken) {
+    mount.cluster.client.report_activity(&first.host, Program::Mount(first.mountpoint.clone()));
     tokio::select! {
         () = at_intervals(&mount, &first) => {}
         () = record_warnings(&mount) => {}

@@ -4618,7 +4618,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -4686,6 +4686,14 @@ pub mod registry_request {
         ChangeExport(super::ChangeExport),
         #[prost(message, tag = "172")]
         ListExports(super::ListExports),
+        #[prost(message, tag = "173")]
+        SetRole(super::SetRole),
+        #[prost(message, tag = "174")]
+        Whoami(super::Whoami),
+        #[prost(message, tag = "175")]
+        ReportActivity(super::ReportActivity),
+        #[prost(message, tag = "176")]
+        ListActivity(super::ListActivity),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4694,7 +4702,7 @@ pub struct RegistryReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "registry_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 170, 171"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 170, 171, 172, 173"
     )]
     pub result: ::core::option::Option<registry_reply::Result>,
 }
@@ -4733,6 +4741,10 @@ pub mod registry_reply {
         Caches(super::Caches),
         #[prost(message, tag = "171")]
         Exports(super::Exports),
+        #[prost(message, tag = "172")]
+        Identity(super::Identity),
+        #[prost(message, tag = "173")]
+        Activities(super::Activities),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5509,6 +5521,60 @@ pub struct MountInfo {
     #[prost(fixed64, tag = "3")]
     pub last_seen: u64,
 }
+/// What one client has asked of shards, coordinator and disks during its last period.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Activity {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// The mountpoint of a mount, else the name of a program. Each is one line, as in Mount.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_mount: bool,
+    #[prost(uint32, tag = "4")]
+    pub process: u32,
+    /// Set by the registry, as its port knows the sender. Empty in an open cluster.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub period_us: u64,
+    /// Finished requests to shards and coordinator, and the sum of their latencies.
+    #[prost(uint64, tag = "7")]
+    pub metadata_requests: u64,
+    #[prost(uint64, tag = "8")]
+    pub metadata_us: u64,
+    /// The same for disks.
+    #[prost(uint64, tag = "9")]
+    pub block_requests: u64,
+    #[prost(uint64, tag = "10")]
+    pub block_us: u64,
+    /// Of blocks, with parity.
+    #[prost(uint64, tag = "11")]
+    pub bytes_read: u64,
+    #[prost(uint64, tag = "12")]
+    pub bytes_written: u64,
+    /// Requests of both kinds that failed.
+    #[prost(uint64, tag = "13")]
+    pub errors: u64,
+}
+/// Answers registered. A client that was idle sends none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportActivity {
+    /// A random number of the client: its next report replaces this one.
+    #[prost(fixed64, tag = "1")]
+    pub client: u64,
+    #[prost(message, optional, tag = "2")]
+    pub activity: ::core::option::Option<Activity>,
+}
+/// Answers activities.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListActivity {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Activities {
+    /// The last report of each client that has sent one recently.
+    #[prost(message, repeated, tag = "1")]
+    pub activities: ::prost::alloc::vec::Vec<Activity>,
+}
 /// A cache that a host serves to others with the same login.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerCache {
@@ -5641,7 +5707,7 @@ pub struct User {
     pub role: i32,
     #[prost(fixed64, tag = "3")]
     pub added_at: u64,
-    /// No other user of the cluster has it, nor will any have it later.
+    /// No other user of the cluster has it, nor will any have it later. A new role comes with a new number.
     #[prost(uint64, tag = "4")]
     pub number: u64,
 }
@@ -5677,6 +5743,26 @@ pub struct AddUser {
 pub struct RemoveUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+}
+/// Answers registered. The login stays valid, and the passes with the old role end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetRole {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "UserRole", tag = "2")]
+    pub role: i32,
+}
+/// Answers identity.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Whoami {}
+/// The caller, as the port knows it. Both are empty in an open cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Identity {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `reader`, `writer`, `admin` or `daemon`.
+    #[prost(string, tag = "2")]
+    pub role: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsers {}
@@ -7810,7 +7896,7 @@ pub struct RetireTransactions {
 pub struct RegistryCommand {
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -7859,6 +7945,8 @@ pub mod registry_command {
         RaiseEpoch(super::RaiseEpoch),
         #[prost(message, tag = "170")]
         ChangeExport(super::ChangeExport),
+        #[prost(message, tag = "171")]
+        SetRole(super::SetRole),
     }
 }
 /// Ends the passes of the oldest epoch.

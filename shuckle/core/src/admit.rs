@@ -56,10 +56,22 @@ pub fn admit(
     if !caller.may(needs, has_secret) {
         return Err(caller.refusal(RegistryError::Unauthorized.bare(), op.purpose(), needs));
     }
-    if let Op::ListCaches(op) = &mut op {
-        crate::caches::bind(op, caller);
+    match &mut op {
+        Op::ListCaches(op) => crate::caches::bind(op, caller),
+        Op::ReportActivity(pb::ReportActivity { activity: Some(activity), .. }) => {
+            activity.user = identity(caller).name;
+        }
+        _ => {}
     }
     Ok(Admitted { write: WriteId::of(&header, &op), op, has_secret })
+}
+
+/// The answer to `Whoami`.
+pub fn identity(caller: &Caller) -> pb::Identity {
+    match caller {
+        Caller::Anybody => pb::Identity::default(),
+        Caller::Known { name, role } => pb::Identity { name: name.to_string(), role: role.name().to_owned() },
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
+use crate::activity::Activities;
 use crate::away::Outlooks;
 use crate::buckets::{self, BucketHosts};
 use crate::caches::Caches;
@@ -87,6 +88,7 @@ pub struct Health {
     remembered: usize,
     pub(crate) janitors: Janitors,
     pub(crate) mounts: Mounts,
+    activities: Activities,
     pub(crate) caches: Caches,
     pub(crate) bucket_hosts: BucketHosts,
     pub(crate) last_map: LastMap,
@@ -153,6 +155,7 @@ impl Health {
             remembered: 0,
             janitors: Janitors::default(),
             mounts: Mounts::default(),
+            activities: Activities::default(),
             caches: Caches::default(),
             bucket_hosts: BucketHosts::default(),
             last_map: LastMap::default(),
@@ -210,6 +213,10 @@ impl Health {
             Op::GetPass(_) => Err(RegistryError::Internal.with("passes are made by `get_pass`").into()),
             Op::AddUser(op) => access::request(view, Command::AddUser(op.clone())),
             Op::RemoveUser(op) => access::request(view, Command::RemoveUser(op.clone())),
+            Op::SetRole(op) => users::request_role(view, op),
+            Op::Whoami(_) => Err(RegistryError::Internal.with("only the port knows the caller").into()),
+            Op::ReportActivity(op) => self.activities.report(op, now),
+            Op::ListActivity(_) => Ok(Step::Answer(Reply::Activities(self.activities.list(now)))),
             Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(users::list(view)?))),
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
             // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks it again.

@@ -59,7 +59,8 @@
 //!   never stored.
 //! - **RG-24** A closed cluster never becomes open again, and its epoch never decreases.
 //! - **RG-25** A removed user gets no new pass. The ports refuse the user's number until every pass that was issued to it
-//!   has expired, and the number is never used again.
+//!   has expired, and the number is never used again. A user who gets another role gets a new number, and the old one is
+//!   refused in the same way.
 //! - **RG-26** The number of an invitation admits one host, within an hour. That it was used is in the log before the
 //!   cluster secret is sent.
 //! - **RG-27** A login or an invitation that was made under another cluster secret is refused.
@@ -77,6 +78,7 @@
 //!   the shards last counted. It gives no number unless the leader of every shard has reported counts that go by the disks of the map.
 
 mod access;
+mod activity;
 mod admit;
 pub mod away;
 mod binding;
@@ -115,7 +117,7 @@ pub mod validate;
 mod view;
 
 pub use access::operation_name;
-pub use admit::{Admitted, NO_CLUSTER, admit};
+pub use admit::{Admitted, NO_CLUSTER, admit, identity};
 pub use binding::bind_to_secret;
 pub use caches::group_secret;
 pub use health::{Health, REPLACE_AFTER, Reported, Step};

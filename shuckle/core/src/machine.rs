@@ -73,6 +73,7 @@ impl Machine for RegistryMachine {
             Some(Command::PauseCollection(op)) => pause_collection(tx, op),
             Some(Command::AddUser(op)) => users::add(tx, time, &op),
             Some(Command::RemoveUser(op)) => users::remove(tx, &op),
+            Some(Command::SetRole(op)) => users::set_role(tx, &op),
             Some(Command::Invite(op)) => invitations::invite(tx, time, &op),
             Some(Command::Join(op)) => invitations::join(tx, time, &op),
             Some(Command::Close(_)) => access::close(tx),

@@ -64,6 +64,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::PauseCollection(_)
         | Op::AddUser(_)
         | Op::RemoveUser(_)
+        | Op::SetRole(_)
         | Op::Invite(_)
         | Op::Join(_)
         | Op::ChangeExport(_)
@@ -81,6 +82,9 @@ pub fn is_write(op: &Op) -> bool {
         | Op::GetPass(_)
         | Op::ListCaches(_)
         | Op::ListExports(_)
+        | Op::Whoami(_)
+        | Op::ReportActivity(_)
+        | Op::ListActivity(_)
         | Op::ListUsers(_) => false,
     }
 }

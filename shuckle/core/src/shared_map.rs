@@ -49,6 +49,9 @@ impl LastMap {
                 | Op::ListMounts(_)
                 | Op::ListCaches(_)
                 | Op::ListExports(_)
+                | Op::Whoami(_)
+                | Op::ReportActivity(_)
+                | Op::ListActivity(_)
         );
     }
 }

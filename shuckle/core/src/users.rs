@@ -3,15 +3,18 @@
 //! The registry stores the hash of a login's secret. A plain hash is enough, because the secret is not a password: it has
 //! 32 random bytes.
 
+use bytes::Bytes;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::access::Role;
-use eggs_proto::limits::USERS_MAX;
+use eggs_proto::limits::{LEVEL_PLACEHOLDERS, USERS_MAX};
 use eggs_proto::mac::Key;
 use eggs_proto::names;
 use eggs_proto::pass::{EPOCHS_GOOD, Pass};
 use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_reply::Result as Reply;
 
+use crate::health::{Step, log};
+use crate::level::reached;
 use crate::machine::{Stop, conflict, founding};
 use crate::{access, schema, validate};
 
@@ -60,18 +63,44 @@ pub(crate) fn authority() -> Reply {
 pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveUser) -> Result<Reply, Stop> {
     validate::user_name(&op.name)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
-    let Some(user) = schema::user(tx, &op.name)? else {
-        let message = format!("there is no user {}", op.name);
-        return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
-    };
+    let user = schema::user(tx, &op.name)?.ok_or_else(|| no_user(&op.name))?;
+    end_passes(&mut meta, user.number, user.secret_hash);
+    tx.delete(schema::user_key(&op.name))?;
+    access::put(tx, &meta)
+}
+
+/// Checks a request for another role. Replicas of 0.2.0 cannot apply it.
+pub(crate) fn request_role<T: Table + ?Sized>(view: &T, op: &pb::SetRole) -> Result<Step, Stop> {
+    reached(view, LEVEL_PLACEHOLDERS, "changing a role is")?;
+    validate::user(&op.name, op.role())?;
+    Ok(log(pb::registry_command::Command::SetRole(op.clone())))
+}
+
+/// Gives the user a new number with the role. The ports refuse the old number, so running programs ask for a new pass (RG-25).
+pub(crate) fn set_role<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetRole) -> Result<Reply, Stop> {
+    validate::user(&op.name, op.role())?;
+    let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    let user = schema::user(tx, &op.name)?.ok_or_else(|| no_user(&op.name))?;
+    if user.role != op.role {
+        // The login stays valid, so its hash is not listed.
+        end_passes(&mut meta, user.number, Bytes::new());
+        meta.users_added += 1;
+        let user = pb::UserRow { role: op.role, number: meta.users_added, ..user };
+        tx.put(schema::user_key(&op.name), user.encode_to_vec())?;
+    }
+    access::put(tx, &meta)
+}
+
+fn end_passes(meta: &mut pb::RegistryMetaRow, number: u64, secret_hash: Bytes) {
     if meta.removed.len() >= REMOVED_MAX {
         meta.epoch = meta.epoch.saturating_add(EPOCHS_GOOD);
         meta.removed.clear();
     }
-    let pb::UserRow { number, secret_hash, .. } = user;
     meta.removed.push(pb::RemovedUser { number, epoch: meta.epoch, secret_hash });
-    tx.delete(schema::user_key(&op.name))?;
-    access::put(tx, &meta)
+}
+
+fn no_user(name: &str) -> pb::Error {
+    pb::Error { message: format!("there is no user {name}"), ..RegistryError::NotFound.bare() }
 }
 
 /// By name.
@@ -129,7 +158,6 @@ pub fn signed(pass: &Pass, key: &Key) -> pb::Pass {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use eggs_machine::MemoryTable;
     use pb::registry_command::Command;
 
@@ -195,6 +223,28 @@ mod tests {
         }
         assert!(access(&table).removed.is_empty() && !new.is_good(&access(&table)));
         assert!(pass(&table, "ann", "two").unwrap().is_good(&access(&table)));
+    }
+
+    /// RG-25.
+    #[test]
+    fn another_role_ends_the_passes_and_keeps_the_login() {
+        let mut table = upgraded_cluster();
+        apply(&mut table, 3, add("ann", b"one"));
+        let old = pass(&table, "ann", "one").unwrap();
+        let op = |name: &str, role: pb::UserRole| pb::SetRole { name: name.to_owned(), role: role.into() };
+        let demote = op("ann", pb::UserRole::Reader);
+        let Err(Stop::Refused(refusal)) = request_role(&table, &demote) else { panic!("not refused") };
+        assert_eq!(refusal.message, "changing a role is not possible until all hosts are upgraded");
+        apply(&mut table, 4, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_PLACEHOLDERS }));
+        assert!(request_role(&table, &demote).is_ok());
+
+        let mut set = |op| code(&apply(&mut table, 5, Command::SetRole(op)));
+        assert_eq!(set(op("bob", pb::UserRole::Reader)), RegistryError::NotFound.code());
+        assert_eq!(set(op("ann", pb::UserRole::Unspecified)), RegistryError::Malformed.code());
+        assert_eq!((set(demote.clone()), set(demote)), (0, 0));
+        let new = pass(&table, "ann", "one").unwrap();
+        assert_eq!((new.role, new.number), (Role::Reader, 2), "the same role again changes nothing");
+        assert!(new.is_good(&access(&table)) && !old.is_good(&access(&table)));
     }
 
     #[test]

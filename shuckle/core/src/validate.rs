@@ -332,11 +332,16 @@ pub fn user_name(name: &str) -> Check {
 }
 
 pub fn add_user(op: &pb::AddUser) -> Check {
-    user_name(&op.name)?;
-    if op.role() == pb::UserRole::Unspecified {
+    user(&op.name, op.role())?;
+    hash("the secret of a login", &op.secret_hash)
+}
+
+pub fn user(name: &str, role: pb::UserRole) -> Check {
+    user_name(name)?;
+    if role == pb::UserRole::Unspecified {
         return Err(malformed("a user is a reader, a writer or an admin"));
     }
-    hash("the secret of a login", &op.secret_hash)
+    Ok(())
 }
 
 pub fn invite(op: &pb::Invite) -> Check {

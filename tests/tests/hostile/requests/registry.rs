@@ -32,7 +32,7 @@ impl Requests {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..22) {
+        let op = match self.rng.random_range(0..26) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -148,6 +148,19 @@ impl Requests {
                 has_ended: self.rng.random(),
                 all: self.rng.random(),
                 user: self.user(),
+            }),
+            21 => Op::SetRole(pb::SetRole { name: self.user(), role: self.rng.random_range(-1..5) }),
+            22 => Op::Whoami(pb::Whoami {}),
+            23 => Op::ListActivity(pb::ListActivity {}),
+            24 => Op::ReportActivity(pb::ReportActivity {
+                client: self.u64(),
+                activity: self.some(|this| pb::Activity {
+                    name: this.user(),
+                    user: this.user(),
+                    period_us: this.u64(),
+                    bytes_read: this.u64(),
+                    ..Default::default()
+                }),
             }),
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {
                 address,

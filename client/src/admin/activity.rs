@@ -1,0 +1,149 @@
+//! What clients ask of the cluster right now, for `eggsctl top`.
+//!
+//! Each client counts its own requests, and the registry lists the last report of each. So the services need no table of callers, but
+//! a client that does not report is not seen.
+
+use std::iter::Sum;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use eggs_proto::limits::ACTIVITY_PERIOD;
+use eggs_proto::names::mount_text;
+use eggs_proto::pb::{self, registry_request};
+
+use crate::Client;
+use crate::error::Result;
+use crate::link::connection::Shared;
+
+/// What a client calls itself in [`Client::report_activity`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Program {
+    /// A mount, by its mountpoint.
+    Mount(String),
+    /// Any other program, by a name of its choice.
+    Named(String),
+}
+
+/// What one client has done in the last two seconds or so.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Activity {
+    pub host: String,
+    pub program: Program,
+    pub process: u32,
+    /// As in [`Identity::name`](crate::Identity::name): the registry sets it, not the client. `None` in an open cluster.
+    pub user: Option<String>,
+    pub load: Load,
+}
+
+/// Finished requests and their bytes, each per second. Loads can be summed.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Load {
+    /// Requests to shards and coordinator. One may have many operations.
+    pub metadata_requests: f64,
+    /// Requests to disks and buckets.
+    pub block_requests: f64,
+    /// Of blocks, with parity. Tiny files are stored with their metadata, and do not count.
+    pub bytes_read: f64,
+    pub bytes_written: f64,
+    /// Requests of both kinds that failed.
+    pub errors: f64,
+    /// The sums of the latencies, in microseconds.
+    metadata_us: f64,
+    block_us: f64,
+}
+
+impl Load {
+    /// The mean, with retries. `None` without requests.
+    pub fn metadata_latency(&self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.metadata_us / self.metadata_requests / 1e6).ok()
+    }
+
+    /// The same for requests to disks.
+    pub fn block_latency(&self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.block_us / self.block_requests / 1e6).ok()
+    }
+}
+
+impl Sum for Load {
+    fn sum<I: Iterator<Item = Load>>(loads: I) -> Load {
+        loads.fold(Load::default(), |a, b| Load {
+            metadata_requests: a.metadata_requests + b.metadata_requests,
+            block_requests: a.block_requests + b.block_requests,
+            bytes_read: a.bytes_read + b.bytes_read,
+            bytes_written: a.bytes_written + b.bytes_written,
+            errors: a.errors + b.errors,
+            metadata_us: a.metadata_us + b.metadata_us,
+            block_us: a.block_us + b.block_us,
+        })
+    }
+}
+
+impl Activity {
+    fn from_wire(report: pb::Activity) -> Activity {
+        let rate = |count: u64| count as f64 * 1e6 / report.period_us.max(1) as f64;
+        let load = Load {
+            metadata_requests: rate(report.metadata_requests),
+            block_requests: rate(report.block_requests),
+            bytes_read: rate(report.bytes_read),
+            bytes_written: rate(report.bytes_written),
+            errors: rate(report.errors),
+            metadata_us: rate(report.metadata_us),
+            block_us: rate(report.block_us),
+        };
+        let program = if report.is_mount { Program::Mount(report.name) } else { Program::Named(report.name) };
+        let user = Some(report.user).filter(|user| !user.is_empty());
+        Activity { host: report.host, program, process: report.process, user, load }
+    }
+}
+
+/// # Administration: activity
+impl Client {
+    /// The clients that are busy now and [report](Self::report_activity) it. A closed cluster answers only admins.
+    pub async fn activity(&self) -> Result<Vec<Activity>> {
+        let list = self.shared.ask_new_of_registry(pb::ListActivity {}, "listing activity").await?;
+        Ok(list.activities.into_iter().map(Activity::from_wire).collect())
+    }
+
+    /// Shows this client in `eggsctl top` until its last clone is dropped: a task reports to the registry every two seconds, unless the
+    /// client was idle. Call this once, within a runtime.
+    pub fn report_activity(&self, host: &str, program: Program) {
+        let is_mount = matches!(program, Program::Mount(_));
+        let (Program::Mount(name) | Program::Named(name)) = program;
+        let (host, name) = (mount_text(host.as_bytes()), mount_text(name.as_bytes()));
+        let sender = pb::Activity { host, name, is_mount, process: std::process::id(), ..Default::default() };
+        tokio::spawn(report(Arc::downgrade(&self.shared), sender, self.shared.counters.activity()));
+    }
+}
+
+/// `sender` has the texts of each report, and `before` the counters at the start of the first period.
+async fn report(shared: Weak<Shared>, sender: pb::Activity, mut before: pb::Activity) {
+    let (client, mut began) = (eggs_wire::entropy(), Instant::now());
+    loop {
+        tokio::time::sleep(ACTIVITY_PERIOD.saturating_sub(began.elapsed())).await;
+        let Some(shared) = shared.upgrade() else { return };
+        let (now, period) = (shared.counters.activity(), began.elapsed());
+        began += period;
+        if now == before {
+            continue;
+        }
+        let activity = Some(pb::Activity {
+            period_us: period.as_micros() as u64,
+            metadata_requests: now.metadata_requests - before.metadata_requests,
+            metadata_us: now.metadata_us - before.metadata_us,
+            block_requests: now.block_requests - before.block_requests,
+            block_us: now.block_us - before.block_us,
+            bytes_read: now.bytes_read - before.bytes_read,
+            bytes_written: now.bytes_written - before.bytes_written,
+            errors: now.errors - before.errors,
+            ..sender.clone()
+        });
+        before = now;
+        let op = registry_request::Op::ReportActivity(pb::ReportActivity { client, activity });
+        if let Err(error) = shared.registry(op, ACTIVITY_PERIOD).await {
+            tracing::debug!(%error, "activity not reported");
+        }
+    }
+}
