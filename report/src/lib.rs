@@ -17,6 +17,7 @@ mod drain;
 mod error;
 mod health;
 mod replicas;
+mod top;
 mod wait;
 
 pub use doctor::{Diagnosis, Doctor, Finding};
@@ -25,4 +26,5 @@ pub use eggs_report_core::*;
 pub use error::{Error, Result};
 pub use health::{check_health, heard_map, old_policies};
 pub use replicas::{Goal, ReplicaChange};
+pub use top::Top;
 pub use wait::Wait;

@@ -1,1 +1,181 @@
-//! To come.
+//! `top`, `bench`, `whoami`, `chown` and `user role`.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use eggs_client::{Client, Login, Program, Refusal, Replace};
+use eggs_tests::{
+    Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, can_mount, runtime, scratch, until, write_private,
+};
+use rustix::process::Signal;
+use serde_json::Value;
+
+/// Adds a user, and returns its `eggsctl` and its login.
+fn user(up: &Up, folder: &Path, name: &str, role: &str) -> (Ctl, Login) {
+    let (line, file) = (up.ctl().add_user(name, role), folder.join(name));
+    write_private(&file, &line);
+    (up.ctl().with_login(file), Login::parse(&line).expect("a login"))
+}
+
+/// A new cluster needs a moment to reach its level.
+fn set_role(ctl: &Ctl, name: &str, role: &str) {
+    until("the role is set", TOO_LONG, || {
+        (ctl.run(["user", "role", name, role]).code == Some(0)).then_some(())
+    });
+}
+
+#[test]
+fn a_running_program_gets_a_new_role_with_the_same_login() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, (ann, login), runtime) = (up.ctl(), user(&up, folder.path(), "ann", "writer"), runtime());
+    assert!(ctl.ok("whoami").text().starts_with("local user (admin) at "));
+    assert!(ann.ok("whoami").text().starts_with("ann (writer) at "));
+    ann.refused("user role ann admin", &["needs the role admin"]);
+    let program = runtime.block_on(Client::builder().login(login).connect()).unwrap();
+    let contents = bytes(300_000, 1);
+    let write = || runtime.block_on(program.make("/f").replace(Replace::File).file(contents.clone()));
+    write().unwrap();
+    let reader = runtime.block_on(program.open("/f")).unwrap();
+
+    set_role(&ctl, "ann", "reader");
+    // The disks refuse the old pass, and this read asks no shard.
+    assert_eq!(runtime.block_on(reader.read_all(1 << 20)).unwrap(), contents);
+    assert_eq!(write().unwrap_err().refusal(), Some(Refusal::PermissionDenied));
+    assert_eq!(ann.ok("whoami --json").json()["role"], "reader");
+    let words = ["audit: changed", "set_role", "local user", "ann with the role reader"];
+    let log = || fs::read_to_string(up.data().join("log/eggsctl.log")).unwrap();
+    let is_audit = |line: &str| words.iter().all(|word| line.contains(word));
+    until("the audit line", TOO_LONG, || log().lines().any(is_audit).then_some(()));
+
+    ctl.ok("user role ann admin");
+    write().unwrap();
+    assert_eq!(runtime.block_on(program.users()).unwrap().len(), 1);
+    // A file that was begun under one role is finished under the next.
+    let mut writer = runtime.block_on(program.make("/g").writer()).unwrap();
+    runtime.block_on(writer.write(&contents)).unwrap();
+    ctl.ok("user role ann writer");
+    runtime.block_on(writer.finish()).unwrap();
+    ctl.refused("user role bob admin", &["there is no user bob"]);
+    up.stop();
+}
+
+#[test]
+fn a_mount_follows_the_role_of_its_login_and_is_seen_in_top() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, (ann, _)) = (up.ctl(), user(&up, folder.path(), "ann", "reader"));
+    let mount = MountedDirectory::start_by(&ann, &folder.path().join("m"), "/", &[]);
+    let write = || fs::write(mount.path().join("f"), bytes(100_000, 1));
+    assert_eq!(write().unwrap_err().kind(), ErrorKind::PermissionDenied);
+    set_role(&ctl, "ann", "writer");
+    until("the mount writes", TOO_LONG, || write().ok());
+    let seen = until("top shows the mount", TOO_LONG, || {
+        write().unwrap();
+        let client = ctl.ok("top --once --json").json()["clients"][0].clone();
+        (client["written_bytes_per_second"].as_f64()? > 0.0).then_some(client)
+    });
+    assert_eq!(
+        [&seen["kind"], &seen["name"], &seen["user"]],
+        ["mount", mount.path().to_str().unwrap(), "ann"]
+    );
+
+    let directory = mount.path().to_str().unwrap();
+    let bench =
+        ann.run(["bench", directory, "--no-local", "--size", "3M", "--files", "20", "--json"]).code(0).json();
+    assert_eq!(bench[0]["stays_deleted"], true);
+    assert_eq!(fs::read_dir(mount.path()).unwrap().count(), 1);
+
+    ctl.ok("user role ann reader");
+    until("the mount refuses", TOO_LONG, || {
+        write().err().filter(|error| error.kind() == ErrorKind::PermissionDenied)
+    });
+    mount.stop();
+    up.stop();
+}
+
+#[test]
+fn top_sums_busy_clients_by_host_and_user() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, (ann, login), runtime) = (up.ctl(), user(&up, folder.path(), "ann", "writer"), runtime());
+    ann.refused("top --once", &["needs the role admin"]);
+    let programs = runtime.block_on(async {
+        let mut programs = Vec::new();
+        for host in ["a", "b"] {
+            let client = Client::builder().login(login.clone()).connect().await.unwrap();
+            client.report_activity(host, Program::Named("trainer".to_owned()));
+            programs.push(client);
+        }
+        programs
+    });
+    let sample = || ctl.ok("top --once --json").json();
+    let top = until("both are seen", TOO_LONG, || {
+        for program in &programs {
+            runtime.block_on(program.make("/f").replace(Replace::File).file(bytes(100_000, 1))).unwrap();
+        }
+        Some(sample()).filter(|top| top["hosts"].as_array().unwrap().len() == 2)
+    });
+    assert_eq!((&top["users"][0]["user"], &top["clients"][1]["name"]), (&"ann".into(), &"trainer".into()));
+    let rate = |row: &Value| row["metadata_requests_per_second"].as_f64().unwrap();
+    assert!(rate(&top["hosts"][1]) > 0.0 && top["total"]["metadata_latency_ns"].as_u64() > Some(0), "{top}");
+    assert!((rate(&top["hosts"][0]) + rate(&top["hosts"][1]) - rate(&top["users"][0])).abs() < 1e-6, "{top}");
+    until("idle clients are not listed", TOO_LONG, || sample()["clients"][0].is_null().then_some(()));
+    assert!(ctl.ok("top --once").text().contains("busy mounts and programs: 0"));
+    up.stop();
+}
+
+#[test]
+fn bench_measures_both_sides_and_leaves_nothing_also_after_ctrl_c() {
+    let (folder, local) = (scratch(), scratch());
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().with_variables(&[("TMPDIR", local.path().display().to_string())]);
+    let bench = ctl.ok("bench --size 2500K --files 20 --json").json();
+    assert_eq!([&bench[0]["directory"], &bench[1]["directory"]], ["eggs:/", local.path().to_str().unwrap()]);
+    for side in bench.as_array().unwrap() {
+        assert_eq!([&side["steps"][1]["bytes"], &side["steps"][6]["operations"]], [2500 << 10, 20]);
+        assert_eq!(side["stays_deleted"], false);
+    }
+    let left = || (ctl.names("/").len(), fs::read_dir(local.path()).unwrap().count());
+    assert_eq!(left(), (0, 0));
+    ctl.refused("bench eggs:/none", &["no such file"]);
+
+    for directory in ["eggs:/", local.path().to_str().unwrap()] {
+        let mut command = ctl.command(["bench", directory, "--size", "1M", "--files", "100000000"]);
+        let mut bench = Process::spawn("bench", &mut command);
+        until("it has begun", TOO_LONG, || (left() != (0, 0)).then_some(()));
+        bench.signal(Signal::INT);
+        assert_eq!((bench.wait(TOO_LONG).code(), left()), (Some(130), (0, 0)), "{}", bench.said());
+    }
+    up.stop();
+}
+
+#[test]
+fn chown_changes_a_tree_and_follows_only_the_links_that_were_named() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /d/e");
+    for words in
+        ["touch /out /d/e/f /d/program", "chmod 6755 /d/program", "ln -s /out /d/link", "chown 1:2 /out"]
+    {
+        ctl.ok(words);
+    }
+    until("a hard link", TOO_LONG, || (ctl.run(["ln", "/d/e/f", "/hard"]).code == Some(0)).then_some(()));
+    let stat = |path: &str| ctl.run(["stat", "--json", path]).ok().json();
+    let owner = |path: &str| format!("{}:{}", stat(path)["uid"], stat(path)["gid"]);
+
+    ctl.ok("chown -R 7:8 /d");
+    for path in ["/d", "/d/e", "/d/e/f", "/hard", "/d/link", "/d/program"] {
+        assert_eq!(owner(path), "7:8", "{path}");
+    }
+    assert_eq!((owner("/out"), &stat("/d/program")["mode"]), ("1:2".to_owned(), &stat("/d")["mode"]));
+    ctl.ok("chown :9 /d/link");
+    ctl.refused("chown root /none /d /hard", &["/none", "no such file"]);
+    assert_eq!(["/out", "/d", "/d/e", "/d/e/f"].map(owner), ["1:9", "0:8", "7:8", "0:8"]);
+    up.stop();
+}

@@ -81,8 +81,11 @@ commands! {
     Down(down) = "down";
     Status(status) = "status";
     Doctor(doctor) = "doctor";
+    Top(top) = "top";
+    Bench(bench) = "bench";
     Login(login) = "login";
     Logout(logout) = "logout";
+    Whoami(whoami) = "whoami";
     User(user) = "user";
     Close(close) = "close";
     Host(host) = "host";
@@ -123,6 +126,7 @@ commands! {
     Ln(ln) = "ln";
     Readlink(readlink) = "readlink";
     Chmod(chmod) = "chmod";
+    Chown(chown) = "chown";
     Touch(touch) = "touch";
     Lock(lock) = "lock";
     Key(key) = "key";
@@ -186,6 +190,13 @@ mod tests {
             &["drain"],
             &["host", "join", "eggs-invite-x"],
             &["user"],
+            &["user", "role", "ann", "daemon"],
+            &["chown", "1:", "/a"],
+            &["chown", "", "/a"],
+            &["chown", "4294967295", "/a"],
+            &["chown", "no such user", "/a"],
+            &["bench", "--files", "0"],
+            &["top", "--interval", "0"],
             &["user", "add", "ann"],
             &["user", "add", "ann", "--role", "daemon"],
             &["drain", "a", "--undo", "--no-wait", "b"],

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{
     Cache, Client, ClientBuilder, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options,
-    PeerSettings, Refusal, Replace,
+    PeerSettings, Program, Refusal, Replace,
 };
 use eggs_report::view::is_closed;
 use eggs_trees::{Event, Trees, own_attributes};
@@ -60,13 +60,21 @@ impl Context {
         if let Some(client) = self.client.get() {
             return Ok(client);
         }
-        let client = self.connect_as_user().await?;
+        let client = self.client_without_cache().await?;
         client.use_cache(self.cache.get_or_init(|| Cache::existing(crate::cache::usual_directory())));
         self.peers
             .get_or_init(|| Some(PeerSettings::default()))
             .iter()
             .for_each(|&settings| client.use_peers(settings));
-        Ok(self.client.get_or_init(|| client))
+        Ok(client)
+    }
+
+    /// A client whose reads all go to the cluster. For commands that have not called [`Context::client`].
+    pub async fn client_without_cache(&self) -> Outcome<&Client> {
+        let connected = self.connect_as_user().await?;
+        let program = Program::Named(format!("eggsctl {}", self.out.command));
+        connected.report_activity(&eggs_mount::this_host(), program);
+        Ok(self.client.get_or_init(|| connected))
     }
 
     /// The operations on trees. What they refuse is printed.

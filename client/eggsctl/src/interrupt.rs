@@ -6,8 +6,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{process, thread};
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::{Failure, Outcome};
 
 /// A reader that takes nothing for this long after a signal stands still.
 const HELD_UP_AFTER: Duration = Duration::from_millis(500);
@@ -20,6 +23,24 @@ static IS_LEFT_TO_COMMAND: AtomicBool = AtomicBool::new(false);
 /// From now on signals do not end the command, which listens for them itself.
 pub fn leave_to_command() {
     IS_LEFT_TO_COMMAND.store(true, SeqCst);
+}
+
+/// Awaits work that cleans up after `stop`. The first signal cancels `stop`, and the command ends with the work. A second signal ends it
+/// at once.
+pub async fn stopping<T>(stop: &CancellationToken, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let mut signals = Signals::new().map_err(|error| Failure::io("signals", &error))?;
+    leave_to_command();
+    let mut work = std::pin::pin!(work);
+    let number = tokio::select! {
+        outcome = &mut work => return outcome,
+        number = signals.next() => number,
+    };
+    stop.cancel();
+    tokio::select! {
+        _ = work => {}
+        _ = signals.next() => {}
+    }
+    Err(Failure::Ended(128 + number))
 }
 
 /// Returns the number of the signal that ends this process.
@@ -59,14 +80,33 @@ fn listen(starting: mpsc::Sender<()>, heard: oneshot::Sender<u8>) {
 }
 
 async fn next_signal(starting: mpsc::Sender<()>) -> io::Result<u8> {
-    const SIGINT: u8 = 2;
-    const SIGTERM: u8 = 15;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut signals = Signals::new()?;
     drop(starting);
-    Ok(tokio::select! {
-        _ = interrupt.recv() => SIGINT,
-        _ = terminate.recv() => SIGTERM,
-    })
+    Ok(signals.next().await)
+}
+
+/// Handlers of the signals that end a command.
+struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Signals {
+    fn new() -> io::Result<Signals> {
+        Ok(Signals {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    async fn next(&mut self) -> u8 {
+        const SIGINT: u8 = 2;
+        const SIGTERM: u8 = 15;
+        tokio::select! {
+            _ = self.interrupt.recv() => SIGINT,
+            _ = self.terminate.recv() => SIGTERM,
+        }
+    }
 }
 
 /// An output whose reader may stand still. A signal ends the process also then.

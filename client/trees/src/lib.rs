@@ -35,6 +35,7 @@
 //! # }
 //! ```
 
+mod bench;
 mod bucket;
 mod cache;
 mod checksum;
@@ -55,6 +56,7 @@ pub mod moment;
 mod observer;
 mod options;
 mod overlap;
+mod owner;
 pub mod path;
 pub mod policy;
 mod policy_text;
@@ -85,6 +87,7 @@ use std::sync::Arc;
 use eggs_client::Client;
 use futures_util::future::BoxFuture;
 
+pub use bench::{BENCH_JOBS, BENCH_SMALL_BYTES, Bench, BenchOptions, BenchStep, Measured, bench_local};
 pub use cache::{CacheAction, CacheTotals};
 pub use checksum::{Algorithm, Checksum, ChecksumOptions};
 pub use copy_options::{Copied, CopyOptions, NotKept};
@@ -99,6 +102,7 @@ pub use inspect::{Details, Inspection, rebuilt_blocks};
 pub use list::{ListingOptions, Order};
 pub use moment::Moment;
 pub use observer::{Event, Observer, Restart, SyncChange};
+pub use owner::ChownOptions;
 pub use path::ClusterPath;
 pub use progress::{Counts, Progress};
 pub use publish::Published;

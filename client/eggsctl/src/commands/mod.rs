@@ -1,10 +1,12 @@
 //! One file per command: what it takes (clap) and what it does.
 
+pub mod bench;
 pub mod cache;
 pub mod cat;
 pub mod chaos;
 pub mod checksum;
 pub mod chmod;
+pub mod chown;
 pub mod close;
 pub mod complete;
 pub mod completions;
@@ -50,6 +52,7 @@ pub mod snapshot;
 pub mod stat;
 pub mod status;
 pub mod sync;
+pub mod top;
 pub mod touch;
 pub mod tree;
 pub mod txn;
@@ -58,4 +61,5 @@ pub mod undelete;
 pub mod up;
 pub mod user;
 pub mod verify;
+pub mod whoami;
 pub mod why;

@@ -38,6 +38,17 @@ enum UserCommand {
         #[command(flatten)]
         secret: SecretArgs,
     },
+    /// Give a user another role: the login stays valid, and programs that use it have the new role within seconds
+    Role {
+        /// The name, as `eggsctl user ls` prints it
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// What the user may do from now on
+        #[arg(value_name = "ROLE", value_enum)]
+        role: TypedRole,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
     /// List users with their roles
     Ls(UserList),
 }
@@ -97,6 +108,10 @@ impl User {
             UserCommand::Rm { name, secret } => {
                 let client = context.admin(&secret).await?;
                 client.remove_user(&name).await.map_err(|error| failure(&name, error))
+            }
+            UserCommand::Role { name, role, secret } => {
+                let client = context.admin(&secret).await?;
+                client.set_role(&name, role.into()).await.map_err(|error| failure(&name, error))
             }
             UserCommand::Ls(list) => list.run(context).await,
         }

@@ -1,0 +1,58 @@
+//! `chown`: owners and groups.
+
+use std::process::Command;
+
+use clap::Args;
+use eggs_trees::{ChownOptions, ClusterPath};
+
+use crate::context::Context;
+use crate::failure::Outcome;
+
+/// Change owners and groups; links are followed, but not those that -R finds
+///
+/// The cluster stores numbers, which mounts show. They are not the users of `eggsctl user`, and every writer may change them.
+#[derive(Debug, Args)]
+pub struct Chown {
+    /// Change directories and everything in them
+    #[arg(short = 'R', long, visible_short_alias = 'r')]
+    recursive: bool,
+    /// USER, USER:GROUP or :GROUP. Each is a number, or a name on this host
+    #[arg(value_name = "OWNER", value_parser = owner)]
+    owner: (Option<u32>, Option<u32>),
+    /// Files and directories
+    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    paths: Vec<ClusterPath>,
+}
+
+impl Chown {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let (trees, (uid, gid)) = (context.trees().await?, self.owner);
+        let options = ChownOptions::new().uid(uid).gid(gid).recursive(self.recursive);
+        for path in &self.paths {
+            context.out.note(trees.chown(path, &options).await.map_err(eggs_trees::Error::from))?;
+        }
+        Ok(())
+    }
+}
+
+/// For clap: the numbers of a user and a group.
+fn owner(typed: &str) -> Result<(Option<u32>, Option<u32>), String> {
+    let (user, group) = typed.split_once(':').map_or((typed, None), |(user, group)| (user, Some(group)));
+    if group.unwrap_or(user).is_empty() {
+        return Err("use USER, USER:GROUP or :GROUP".to_owned());
+    }
+    let uid = (!user.is_empty()).then(|| id("passwd", "user", user)).transpose()?;
+    Ok((uid, group.map(|group| id("group", "group", group)).transpose()?))
+}
+
+/// `getent` knows the names of LDAP and the like, too.
+fn id(database: &str, what: &str, typed: &str) -> Result<u32, String> {
+    let named = || {
+        let found = Command::new("getent").args([database, "--", typed]).output().ok()?;
+        let mut fields = std::str::from_utf8(&found.stdout).ok()?.split(':');
+        fields.next().filter(|name| name.eq_ignore_ascii_case(typed)).and(fields.nth(1))?.parse().ok()
+    };
+    // To chown(2), the highest number means "unchanged".
+    let id = typed.parse().ok().or_else(named).filter(|&id| id != u32::MAX);
+    id.ok_or_else(|| format!("this host knows no {what} '{typed}'; use a number below {}", u32::MAX))
+}

@@ -1,0 +1,146 @@
+//! `top`: who keeps the cluster busy right now.
+
+use std::io::{IsTerminal as _, stdout};
+use std::time::Duration;
+
+use clap::Args;
+use eggs_client::{Activity, Load, Program};
+use eggs_proto::Time;
+use eggs_trees::path::escape;
+use eggs_trees::times;
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::output::{extend, json_time, size, table};
+
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+/// The lines of a terminal that are not for hosts, users and clients: time, header, total and cursor.
+const OTHER_LINES: usize = 4;
+
+/// Show requests, bytes and latency right now, by host, user and mount
+///
+/// Mounts and commands of eggsctl report every two seconds what they have asked of the cluster. METADATA counts requests to shards and
+/// coordinator, and BLOCKS those to disks; each has its mean latency. Bytes include parity. Hosts are those that the clients run on.
+///
+/// It does not see commands that end within two seconds, what a cache answers, the janitor, clients of 0.2.0 and before, and programs that
+/// do not call `report_activity`. A closed cluster shows this only to admins.
+#[derive(Debug, Args)]
+pub struct Top {
+    /// Print one sample and end
+    #[arg(long)]
+    once: bool,
+    /// The time between samples. A terminal shows the last one, and a pipe gets all
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = times::typed_duration)]
+    interval: Duration,
+    /// Print one JSON document for each sample
+    #[arg(long)]
+    json: bool,
+}
+
+impl Top {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let client = context.client().await?;
+        loop {
+            let (top, now) = (eggs_report::Top::read(client).await?, client.now());
+            if self.json {
+                context.out.json(&json_of(&top, now))?;
+            } else if self.once {
+                context.out.line(text(&top, now, usize::MAX))?;
+            } else if stdout().is_terminal() {
+                let lines = rustix::termios::tcgetwinsize(stdout()).map_or(0, |size| size.ws_row.into());
+                let most =
+                    usize::checked_sub(lines, OTHER_LINES).map_or(usize::MAX, |lines| (lines / 3).max(1));
+                context.out.line(format_args!("{CLEAR_SCREEN}{}", text(&top, now, most)))?;
+            } else {
+                context.out.line(format_args!("{}\n", text(&top, now, usize::MAX)))?;
+            }
+            context.out.flush()?;
+            if self.once {
+                return Ok(());
+            }
+            tokio::time::sleep(self.interval).await;
+        }
+    }
+}
+
+/// `mount` or `program`, and its name.
+fn kind_and_name(client: &Activity) -> (&'static str, &str) {
+    match &client.program {
+        Program::Mount(mountpoint) => ("mount", mountpoint),
+        Program::Named(name) => ("program", name),
+        _ => ("program", ""),
+    }
+}
+
+/// `most`: the number of hosts, of users and of clients that are shown.
+fn text(top: &eggs_report::Top, now: Time, most: usize) -> String {
+    let row = |kind: &str, name: &str, load: &Load| {
+        let latency = |mean: Option<Duration>| {
+            mean.map_or_else(|| "-".to_owned(), |mean| format!("{:.1} ms", mean.as_secs_f64() * 1e3))
+        };
+        [
+            kind.to_owned(),
+            escape(name.as_bytes()),
+            format!("{:.1}", load.metadata_requests),
+            latency(load.metadata_latency()),
+            format!("{:.1}", load.block_requests),
+            latency(load.block_latency()),
+            size(load.bytes_read as u64),
+            size(load.bytes_written as u64),
+            format!("{:.1}", load.errors),
+        ]
+    };
+    let mut rows = vec![row("all", "", &top.total)];
+    for (kind, sums) in [("host", &top.hosts), ("user", &top.users)] {
+        rows.extend(sums.iter().take(most).map(|(name, load)| row(kind, name, load)));
+    }
+    rows.extend(top.clients.iter().take(most).map(|client| {
+        let (kind, name) = kind_and_name(client);
+        let user = client.user.as_ref().map(|user| format!(", {user}")).unwrap_or_default();
+        row(kind, &format!("{name} ({}, process {}{user})", client.host, client.process), &client.load)
+    }));
+    let header =
+        ["KIND", "NAME", "METADATA/S", "LATENCY", "BLOCKS/S", "LATENCY", "READ/S", "WRITTEN/S", "ERRORS/S"];
+    let time = humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_nanos(now.0));
+    format!(
+        "{time}, busy mounts and programs: {}\n{}",
+        top.clients.len(),
+        table(header, &[2, 3, 4, 5, 6, 7, 8], rows)
+    )
+}
+
+fn json_of(top: &eggs_report::Top, now: Time) -> Value {
+    let with = |mut fields: Value, load: &Load| {
+        let nanoseconds = |mean: Option<Duration>| mean.map(|mean| mean.as_nanos() as u64);
+        let rates = json!({
+            "metadata_requests_per_second": load.metadata_requests,
+            "metadata_latency_ns": nanoseconds(load.metadata_latency()),
+            "block_requests_per_second": load.block_requests,
+            "block_latency_ns": nanoseconds(load.block_latency()),
+            "read_bytes_per_second": load.bytes_read,
+            "written_bytes_per_second": load.bytes_written,
+            "errors_per_second": load.errors,
+        });
+        extend(&mut fields, rates);
+        fields
+    };
+    let sums = |key: &str, sums: &[(String, Load)]| -> Value {
+        sums.iter().map(|(name, load)| with(json!({ key: name }), load)).collect()
+    };
+    let clients = top.clients.iter().map(|client| {
+        let ((kind, name), Activity { host, process, user, .. }) = (kind_and_name(client), client);
+        with(
+            json!({ "kind": kind, "name": name, "host": host, "process": process, "user": user }),
+            &client.load,
+        )
+    });
+    json!({
+        "time_ns": now.0,
+        "time": json_time(now),
+        "total": with(json!({}), &top.total),
+        "hosts": sums("host", &top.hosts),
+        "users": sums("user", &top.users),
+        "clients": clients.collect::<Value>(),
+    })
+}

@@ -1,0 +1,35 @@
+//! `whoami`: who the cluster takes this user for.
+
+use clap::Args;
+use serde_json::json;
+
+use crate::cli::JsonFlag;
+use crate::context::Context;
+use crate::failure::Outcome;
+
+/// Print your name and role, as the cluster knows them
+///
+/// Without a login you are `local user` if you run the cluster on this host, and `daemon` if EGGS_SECRET_FILE has its secret.
+#[derive(Debug, Args)]
+pub struct Whoami {
+    #[command(flatten)]
+    json: JsonFlag,
+}
+
+impl Whoami {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let client = context.client().await?;
+        let (identity, cluster) = (client.whoami().await?, client.cluster_id().to_string());
+        if self.json.json {
+            let (name, role) = identity.map(|known| (known.name, known.role)).unzip();
+            return context
+                .out
+                .json(&json!({ "name": name, "role": role, "closed": role.is_some(), "cluster": cluster }));
+        }
+        let at = client.options().shuckle.join(", ");
+        context.out.line(match identity {
+            Some(known) => format!("{} ({}) at {at}", known.name, known.role),
+            None => format!("anybody: the cluster at {at} is open, and does not tell users apart"),
+        })
+    }
+}

@@ -1,0 +1,40 @@
+//! The bytes of the files of a run. They cannot be compressed, no two pages are alike, and making them costs almost no time.
+
+use std::fmt::Display;
+
+use crate::{Error, Result};
+
+/// Files are written and read in chunks of this size. Each job has one in memory.
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
+const PAGE_BYTES: usize = 4096;
+
+/// One chunk of random bytes.
+#[derive(Clone)]
+pub(super) struct Contents(Vec<u8>);
+
+impl Contents {
+    pub(super) fn new() -> Contents {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        blake3::Hasher::new().finalize_xof().fill(&mut chunk);
+        Contents(chunk)
+    }
+
+    /// A chunk of a file. Each page begins with its offset and the number of the file.
+    pub(super) fn of(&mut self, file: u64, offset: u64, length: usize) -> &[u8] {
+        let pages = self.0.chunks_mut(PAGE_BYTES).take(length.div_ceil(PAGE_BYTES));
+        for (page, offset) in pages.zip((offset..).step_by(PAGE_BYTES)) {
+            page[..8].copy_from_slice(&offset.to_le_bytes());
+            page[8..16].copy_from_slice(&file.to_le_bytes());
+        }
+        &self.0[..length]
+    }
+}
+
+/// Fails unless what was read of the file at `path` is what was written.
+pub(super) fn compare<T: PartialEq>(read: T, written: T, path: impl Display) -> Result {
+    if read == written {
+        Ok(())
+    } else {
+        Err(Error::refused(path, "what was read differs from what was written"))
+    }
+}

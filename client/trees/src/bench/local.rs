@@ -1,0 +1,70 @@
+//! The operations of a run, as system calls.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::path::Path;
+
+use rustix::fs::{Advice, fadvise};
+
+use super::contents::{Contents, compare};
+use super::{BenchStep, Work};
+use crate::{About, Result};
+
+pub(super) fn run(directory: &Path, work: &Work, contents: &mut Contents) -> Result {
+    work.goes_on()?;
+    let path = directory.join(work.name());
+    match work.step {
+        BenchStep::WriteLarge | BenchStep::WriteSmall => write(&path, work, contents),
+        BenchStep::ReadLarge | BenchStep::ReadSmall => read(&path, work, contents),
+        BenchStep::Stat => fs::metadata(&path).map(drop).about(path.display()),
+        BenchStep::Rename => fs::rename(&path, directory.join(work.new_name())).about(path.display()),
+        BenchStep::Remove => fs::remove_file(directory.join(work.new_name())).about(path.display()),
+    }
+}
+
+fn write(path: &Path, work: &Work, contents: &mut Contents) -> Result {
+    let mut file = File::create_new(path).about(path.display())?;
+    for chunk in work.chunks() {
+        let (offset, length) = chunk?;
+        file.write_all(contents.of(work.file, offset, length)).about(path.display())?;
+    }
+    file.sync_all().about(path.display())
+}
+
+fn read(path: &Path, work: &Work, contents: &mut Contents) -> Result {
+    let (mut file, mut read) = (File::open(path).about(path.display())?, Vec::new());
+    // Otherwise the page cache would answer. A filesystem in memory ignores the advice.
+    let _ = fadvise(&file, 0, None, Advice::DontNeed);
+    compare(file.metadata().about(path.display())?.len(), work.bytes, path.display())?;
+    for chunk in work.chunks() {
+        let (offset, length) = chunk?;
+        read.resize(length, 0);
+        file.read_exact(&mut read).about(path.display())?;
+        compare(&read[..], contents.of(work.file, offset, length), path.display())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_changed_byte_and_the_contents_of_another_file_are_found() {
+        let (folder, mut contents) = (tempfile::tempdir().unwrap(), Contents::new());
+        let work = |step, file| Work { step, file, bytes: 1_500_001, stop: Default::default() };
+        let mut run = |step, file| {
+            run(folder.path(), &work(step, file), &mut contents).map_err(|error| error.to_string())
+        };
+        run(BenchStep::WriteLarge, 0).unwrap();
+        run(BenchStep::ReadLarge, 0).unwrap();
+        let first = folder.path().join("file-0");
+        fs::copy(&first, folder.path().join("file-1")).unwrap();
+        assert!(run(BenchStep::ReadLarge, 1).unwrap_err().contains("differs"));
+        let last = !fs::read(&first).unwrap()[1_500_000];
+        File::options().write(true).open(first).unwrap().write_all_at(&[last], 1_500_000).unwrap();
+        assert!(run(BenchStep::ReadLarge, 0).unwrap_err().contains("differs"));
+    }
+}
