@@ -1,5 +1,6 @@
 //! How a registry founds or joins a cluster: the settings that `eggs-shuckle` and `eggs-host` share.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -31,19 +32,22 @@ fn replicas(text: &str) -> Result<u32, String> {
 }
 
 impl FoundingArgs {
-    /// Puts these settings into `config`.
-    ///
     /// # Errors
-    /// For people: it would found a second cluster.
-    pub fn apply(&self, config: Config) -> Result<Config, String> {
-        let is_alone = self.peers.iter().all(|peer| *peer == config.advertised);
-        if self.founded && is_alone && !config.directory.join("FORMAT").exists() {
-            let (folder, host) = (config.directory.display(), &config.host);
-            return Err(format!(
-                "{folder} is empty, but the cluster was founded: restore it, or run `eggsctl host replace {host}`"
-            ));
+    /// For people: the registry in `directory` would found a second cluster.
+    pub fn check(&self, directory: &Path, host: &str, advertised: &str) -> Result<(), String> {
+        let is_alone = self.peers.iter().all(|peer| peer == advertised);
+        match self.founded && is_alone && !directory.join("FORMAT").exists() {
+            true => Err(format!(
+                "{} is empty, but the cluster was founded: restore it, or run `eggsctl host replace {host}`",
+                directory.display()
+            )),
+            false => Ok(()),
         }
+    }
+
+    /// Puts these settings into `config`.
+    pub fn apply(&self, config: Config) -> Config {
         let (peers, replicas) = (self.peers.clone(), self.replicas.unwrap_or_default());
-        Ok(Config { peers, replicas, replace_after: Duration::from_secs(self.replace_after), ..config })
+        Config { peers, replicas, replace_after: Duration::from_secs(self.replace_after), ..config }
     }
 }

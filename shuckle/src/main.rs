@@ -55,6 +55,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let address = listener.local_addr().context("cannot tell the port")?;
     let advertised =
         args.common.advertised(address, &args.founding.peers).await.map_err(anyhow::Error::msg)?;
+    args.founding.check(&args.data.data, &host, &advertised).map_err(anyhow::Error::msg)?;
     let secret = match args.secret_file {
         Some(path) => SecretSource::File(path),
         None => SecretSource::InDirectory,
@@ -72,7 +73,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         snapshot_bytes_per_second: args.replica.snapshot_bytes_per_second(),
         patience: Config::PATIENCE,
     };
-    let service = Service::open(args.founding.apply(config).map_err(anyhow::Error::msg)?).await?;
+    let service = Service::open(args.founding.apply(config)).await?;
     let router = service.router().merge(metrics::router(service.health()));
     match service.cluster() {
         Some(cluster) => tracing::info!(%address, %cluster, version = eggs_daemon::VERSION, "ready"),

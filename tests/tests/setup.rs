@@ -120,6 +120,7 @@ fn three_hosts_and_a_replacement(options: &str) {
     let sum = third.store();
     first.assert_whole(&sum, 9);
     third.ok(&joins[1]);
+    third.refused(&joins[1].replace("join", "replace eggs2"), "is set up already");
     third.refused(&joins[1].replace("/srv/0", "/srv/9"), "is set up already");
 
     // It has another address, and another host name.
@@ -152,6 +153,8 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
     assert_eq!(host.init(&format!("--replicas 1 {DISKS}")), [""; 0]);
     host.refused("eggsctl disk add /srv/0/in", "in the same folder");
     host.refused("eggsctl disk add /tmp/disk", "cannot see /tmp");
+    host.refused("echo '/dev/sdx /srv/x ext4' >> /etc/fstab && eggsctl disk add /srv/x", "is not mounted");
+    host.ok("touch /run/roots && ln -s /run/roots /srv/0/link && eggsctl disk add /srv/0 && rm /srv/0/link && test -O /run/roots");
     host.ok("eggsctl disk add /srv/3 /srv/4 '/srv/a b%'");
     let sum = host.store();
 

@@ -74,3 +74,8 @@ pub fn lifetime(text: &str) -> Result<Duration, String> {
     let lifetime = Some(times::typed_duration(text)?).filter(|time| (LEASE_MIN..=LEASE_MAX).contains(time));
     lifetime.ok_or_else(|| format!("must be from {least} to {most}"))
 }
+
+pub fn replicas(text: &str) -> Result<u32, String> {
+    let replicas = text.parse().ok().filter(|replicas| eggs_proto::limits::REPLICAS.contains(replicas));
+    replicas.ok_or_else(|| "a group has 1, 3 or 5 replicas".to_owned())
+}

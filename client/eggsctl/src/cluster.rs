@@ -43,7 +43,7 @@ pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
 pub fn setup(context: &Context) -> eggs_setup::Setup<'static> {
     let mut line = None;
     eggs_setup::Setup::new(context.global.wait_timeout(), move |left| {
-        line.get_or_insert_with(Line::start).say(left)
+        line.get_or_insert_with(Line::start).say(left);
     })
 }
 

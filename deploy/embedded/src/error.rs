@@ -52,10 +52,6 @@ pub enum StartError {
     Crossdir(#[source] eggs_crossdir::StartError),
     #[error("disks: {0}")]
     Blockd(#[from] eggs_blockd::OpenError),
-    #[error("{0}")]
-    Bucket(String),
-    #[error("{0}")]
-    Settings(String),
     #[error("janitor: {0}")]
     Janitor(#[from] eggs_janitor::service::Ended),
     #[error(transparent)]

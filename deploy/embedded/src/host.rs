@@ -127,7 +127,7 @@ impl RunningHost {
             };
             tokio::select! {
                 ended = service.run_registration(&registry, host, address, stop) => Ok(ended?),
-                why = service.run_buckets(&registry, &secret) => Err(StartError::Bucket(why)),
+                why = service.run_buckets(&registry, &secret) => Err(StartError::Io { path: "bucket".into(), error: std::io::Error::other(why) }),
             }
         });
         // Every host has one, and they share the work.

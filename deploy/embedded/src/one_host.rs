@@ -1,5 +1,6 @@
 //! One whole host in a process of its own. Its directory is laid out as that of the five daemons, so a host can change between the two.
 
+use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -59,24 +60,23 @@ impl HostSettings {
     ///
     /// # Errors
     /// Those that no retry solves.
-    pub async fn serve(self, stop: CancellationToken) -> Result<(), StartError> {
+    pub async fn serve(self, stop: CancellationToken) -> anyhow::Result<()> {
         let listener = server::bind(self.common.listen).await?;
         let Some(parts) = stop.run_until_cancelled(self.parts(&listener)).await.transpose()? else {
             return Ok(());
         };
-        let config = self
-            .founding
-            .apply(eggs_shuckle::Config { closed: true, ..parts.shuckle() })
-            .map_err(StartError::Settings)?;
+        let config = self.founding.apply(eggs_shuckle::Config { closed: true, ..parts.shuckle() });
         let mut shuckle = eggs_shuckle::Service::open(config.clone()).await?;
-        let (cluster, listener) = match shuckle.cluster() {
-            Some(cluster) => (cluster, listener),
+        let cluster = match shuckle.cluster() {
+            Some(cluster) => cluster,
             None => {
-                let Some(cluster) = find_cluster(shuckle, &parts, listener, &stop).await? else {
+                // The port stays open while the registry starts again.
+                let same_port = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
+                let Some(cluster) = find_cluster(shuckle, &parts, same_port, &stop).await? else {
                     return Ok(());
                 };
                 shuckle = eggs_shuckle::Service::open(config).await?;
-                (cluster, server::bind(self.common.listen).await?)
+                cluster
             }
         };
         let mut host = RunningHost::start(&parts, cluster, shuckle, listener).await?;
@@ -84,14 +84,14 @@ impl HostSettings {
         systemd::ready();
         let failed = stop.run_until_cancelled(host.failed()).await;
         host.stop(true).await;
-        failed.map_or(Ok(()), Err)
+        failed.map_or(Ok(()), |why| Err(why.into()))
     }
 
-    async fn parts(&self, listener: &TcpListener) -> Result<Parts, StartError> {
+    async fn parts(&self, listener: &TcpListener) -> anyhow::Result<Parts> {
         let (folder, peers) = (self.data.data.clone(), &self.founding.peers);
         let io_error = |error| StartError::Io { path: folder.clone(), error };
         let advertised = self.common.advertised(listener.local_addr().map_err(io_error)?, peers).await;
-        let advertised = advertised.map_err(StartError::Settings)?;
+        let advertised = advertised.map_err(anyhow::Error::msg)?;
         let disks = DisksArgs {
             disk: self.disk.clone(),
             failure_domain: self.failure_domain.clone(),
@@ -99,7 +99,9 @@ impl HostSettings {
             no_format: false,
             cloud: self.janitor.cloud.clone(),
         };
-        let buckets = disks.buckets().map_err(StartError::Settings)?;
+        let name = self.host.name().map_err(anyhow::Error::msg)?;
+        self.founding.check(&folder.join("shuckle"), &name, &advertised).map_err(anyhow::Error::msg)?;
+        let buckets = disks.buckets().map_err(anyhow::Error::msg)?;
         std::fs::create_dir_all(&folder).map_err(io_error)?;
         let path = self.secret_file.clone().unwrap_or_else(|| folder.join("secret"));
         let makes_secret = peers.first().is_none_or(|first| *first == advertised) && !self.founding.founded;
@@ -111,13 +113,13 @@ impl HostSettings {
         }
         let others = peers.iter().filter(|peer| **peer != advertised);
         Ok(Parts {
-            name: self.host.name().map_err(StartError::Settings)?,
+            name,
             shuckles: std::iter::once(&advertised).chain(others).cloned().collect(),
             advertised,
             secret: Secret::load_or_create(&path)?,
             read_lease: self.replica.read_lease,
             snapshot_bytes_per_second: self.replica.snapshot_bytes_per_second(),
-            disks: disks.configs(&self.host).map_err(StartError::Settings)?,
+            disks: disks.configs(&self.host).map_err(anyhow::Error::msg)?,
             buckets,
             janitor: Some(self.janitor.clone()),
             folder,
@@ -133,7 +135,9 @@ async fn find_cluster(
     stop: &CancellationToken,
 ) -> Result<Option<ClusterId>, StartError> {
     let close = CancellationToken::new();
-    let routes = shuckle.encrypted(Routes::from(shuckle.router().merge(metrics::router(shuckle.health()))));
+    let routes = shuckle.encrypted(Routes::from(
+        shuckle.router().merge(metrics::router(|| Err("waiting for the other hosts".to_owned()))),
+    ));
     let served = tokio::spawn(server::serve(listener, routes, close.clone()));
     systemd::ready();
     let found = tokio::select! {

@@ -102,12 +102,14 @@ spec:
             - sh
             - -ec
             - |
-              if EGGS_LOGIN_FILE=/login/login eggsctl whoami; then exit; fi
               export EGGS_SECRET_FILE=/etc/eggsfs/secret
+              if [ -s /login/login ] && sha256sum --status -c /login/cluster; then exit; fi
               user=node-$(printf %s "$NODE_NAME" | tail -c 59)
               eggsctl user rm "$user" 2>/dev/null || true
               umask 077
-              eggsctl user add "$user" --role writer >/login/login
+              eggsctl user add "$user" --role writer >/login/new
+              mv /login/new /login/login
+              sha256sum $EGGS_SECRET_FILE >/login/cluster
           env:
             - name: EGGS_SHUCKLE
               value: eggsfs-0.eggsfs.eggsfs.svc:5000,eggsfs-1.eggsfs.eggsfs.svc:5000,eggsfs-2.eggsfs.eggsfs.svc:5000
@@ -157,6 +159,11 @@ spec:
             httpGet: { path: /healthz, port: mount }
             periodSeconds: 5
             timeoutSeconds: 3
+          # It mounts only once the cluster answers.
+          startupProbe:
+            httpGet: { path: /healthz, port: mount }
+            periodSeconds: 5
+            failureThreshold: 720
           # /healthz fails if the process hangs, but not if it only waits for the cluster.
           livenessProbe:
             httpGet: { path: /healthz, port: mount }
@@ -276,7 +283,15 @@ spec:
         - name: secret
           image: "eggsfs:0.3.0-dev"
           imagePullPolicy: IfNotPresent
-          command: [install, -m, "600", /etc/eggsfs/secret, /var/lib/eggsfs/secret]
+          # A secret that was made again by mistake must not replace the only copy of the right one. Hosts change the case of a letter.
+          command:
+            - sh
+            - -ec
+            - |
+              own=/var/lib/eggsfs/secret
+              [ -s $own ] || exec install -m 600 /etc/eggsfs/secret $own
+              chmod 600 $own
+              grep -qixFf /etc/eggsfs/secret $own || { echo "the Secret is not this cluster's, which $own has" >&2; exit 1; }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -313,6 +328,11 @@ spec:
             httpGet: { path: /healthz, port: eggsfs }
             periodSeconds: 5
             timeoutSeconds: 3
+          # Looking through the data after a crash may take long.
+          startupProbe:
+            httpGet: { path: /metrics, port: eggsfs }
+            periodSeconds: 5
+            failureThreshold: 4320
           # /healthz also fails while the other hosts are away, and a restart does not help then.
           livenessProbe:
             httpGet: { path: /metrics, port: eggsfs }

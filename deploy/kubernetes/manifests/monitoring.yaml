@@ -63,7 +63,8 @@ spec:
           labels: { severity: warning }
           annotations: { summary: "Disk {{ $labels.disk }} has input/output errors" }
         - alert: EggsNearlyFull
-          expr: max by (class) (eggs_shuckle_available_bytes / eggs_shuckle_capacity_bytes) < 0.1
+          # Buckets report no available space.
+          expr: max by (class) (eggs_shuckle_available_bytes{class!="CLOUD"} / eggs_shuckle_capacity_bytes) < 0.1
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "Less than a tenth of the {{ $labels.class }} disks is available" }

@@ -82,6 +82,12 @@ impl Disk {
             return Ok(None);
         }
         check_visible(&folder.canonicalize().unwrap_or_else(|_| folder.clone()))?;
+        if machine::is_unmounted(&folder) {
+            return Err(Error::Refused(format!(
+                "{}: /etc/fstab has a file system for it, which is not mounted",
+                self.path
+            )));
+        }
         if folder.exists() && eggs_blockd::inspect::identity(&folder).is_err() {
             let mut entries = folder.read_dir().map_err(about(&folder))?.flatten();
             if entries.any(|entry| entry.file_name() != "lost+found") {
@@ -169,13 +175,15 @@ impl Setup<'_> {
         change.add(new).map(|()| change)
     }
 
-    /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place.
+    /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place. `is_careful`: refuses to give up a disk that is
+    /// only silent, or one of several that are down.
     ///
     /// # Errors
     /// If it is on another host, or still works in the place of the new one.
-    pub async fn replacing_disk(&self, old: &str, new: Option<Disk>) -> Result<DiskChange> {
+    pub async fn replacing_disk(&self, old: &str, new: Option<Disk>, is_careful: bool) -> Result<DiskChange> {
         let mut change = self.disks_as_they_are().await?;
-        let mut map = heard_map(&change.client).await?;
+        let whole = heard_map(&change.client).await?;
+        let mut map = whole.clone();
         map.block_services.retain(|info| is_on(info, &change.host));
         // After an interrupted replacement, the folder has the new disk, too.
         let lost = map
@@ -189,6 +197,15 @@ impl Setup<'_> {
         })?;
         let new = new.unwrap_or(Disk { path: old.path.clone(), class: old.storage_class as u8 });
         if !flags::readable(old.flags) {
+            if is_careful && old.flags & flags::DECOMMISSIONED == 0 {
+                if old.flags & flags::LOST == 0 {
+                    return Err(Error::Refused(format!(
+                        "{} is not reported as lost: start its service, or give --yes",
+                        old.path
+                    )));
+                }
+                eggs_report::disks::check_removal(&whole, &[old.id])?;
+            }
             change.keep(|disk| !disk.is_at(&old.path) || *disk == new)?;
             change.settings.add("replaced", [BlockServiceId(old.id).to_string()]);
         } else if new.is_at(&old.path) {

@@ -69,13 +69,18 @@ impl Host {
             Vec::from_iter(others.iter().filter(|other| **other != address).chain([&address]).cloned());
         let (services, unused) =
             if self.one_process { (&ONE_PROCESS[..], "shuckle") } else { (&SERVICES[..], "host") };
-        if !Settings::read(unused)?.texts("advertise").is_empty() {
+        if Settings::read(unused)?.has("advertise")
+            || self.one_process && Settings::read("blockd")?.has("disk")
+        {
             return Err(Error::Refused(format!("this host is set up already, with eggs-{unused}")));
         }
         let mut all = Vec::new();
         for &(service, port) in services {
             let mut settings = Settings::read(service)?;
-            let before = settings.clone();
+            let mut before = settings.clone();
+            if !before.has("host") {
+                before.set("host", HostArgs { host: None }.name().unwrap_or_default());
+            }
             settings.set("host", &name[..]);
             settings
                 .set("listen", format!("{}:{port}", if host.starts_with('[') { "[::]" } else { "0.0.0.0" }));
@@ -108,8 +113,15 @@ impl Host {
     fn founding(&self, replicas: u32) -> Result<Services> {
         let mut services = self.services(&[])?;
         let registry = &mut services.all[0];
-        if !machine::has_data() {
-            if !registry.texts("peers").is_empty() || Path::new(machine::SECRET).exists() {
+        if machine::has_data() {
+            // Its ports would be opened to the network.
+            if !secret::load(Path::new(machine::SECRET))?.gate().is_closed() {
+                return Err(Error::Refused(
+                    "this host has a cluster that is open: run `eggsctl close` first".to_owned(),
+                ));
+            }
+        } else {
+            if registry.has("peers") || registry.has("founded") || Path::new(machine::SECRET).exists() {
                 let why = "this host has the settings or the secret of a cluster: use `eggsctl host join` or `host replace`";
                 return Err(Error::Refused(why.to_owned()));
             }
@@ -187,8 +199,12 @@ impl Setup<'_> {
                 "the cluster has no host {name}: `eggsctl host join` with the same line adds one"
             )));
         }
-        let is_there = |store: &pb::StoreInfo| store.alive && store.host == name;
-        if !machine::has_data() && map.stores.iter().any(is_there) {
+        let is_ours = |address: &String| {
+            machine::has_data()
+                && services.all.iter().any(|settings| settings.texts("advertise").contains(address))
+        };
+        let is_there = |store: &pb::StoreInfo| store.alive && store.host == name && !is_ours(&store.address);
+        if map.stores.iter().any(is_there) {
             return Err(Error::Refused(format!(
                 "{name} still runs: stop its services, and run this command again"
             )));

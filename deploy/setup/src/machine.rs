@@ -46,7 +46,27 @@ pub(crate) fn make_user() -> Result {
 pub(crate) fn give(folder: &Path) -> Result {
     std::fs::create_dir_all(folder).map_err(about(folder))?;
     run("chmod", [OsStr::new("750"), folder.as_os_str()])?;
-    run("chown", [OsStr::new("-RH"), OsStr::new(&format!("{USER}:")), folder.as_os_str()])
+    // The services may have left links there, whose targets are not theirs.
+    let folder = folder.canonicalize().map_err(about(folder))?;
+    run("chown", [OsStr::new("-RPh"), OsStr::new(&format!("{USER}:")), folder.as_os_str()])
+}
+
+/// Whether `/etc/fstab` has a file system for this folder that is not mounted.
+pub(crate) fn is_unmounted(folder: &Path) -> bool {
+    let lists = |table: &str| {
+        let table = std::fs::read_to_string(table).unwrap_or_default();
+        let points = table
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .filter_map(|line| line.split_whitespace().nth(1));
+        Vec::from_iter(points.map(|point| std::path::PathBuf::from(point.replace("\\040", " "))))
+    };
+    let mounted = lists("/proc/self/mounts");
+    lists("/etc/fstab").iter().any(|point| {
+        folder.starts_with(point)
+            && point.parent().is_some()
+            && !mounted.contains(&point.canonicalize().unwrap_or_else(|_| point.clone()))
+    })
 }
 
 /// Whether this host has been part of a cluster.
@@ -70,7 +90,7 @@ pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
         Some(IpAddr::V4(ip)) => Ok(ip.to_string()),
         Some(IpAddr::V6(ip)) => Ok(format!("[{ip}]")),
         None => Err(Error::Refused(
-            "--advertise HOST is needed: the name or address at which others reach this host".to_owned(),
+            "--advertise ADDRESS is needed: the name or address at which others reach this host".to_owned(),
         )),
     }
 }

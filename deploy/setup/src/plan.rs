@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::settings::Settings;
 use crate::{Disk, Error, Result, about, machine};
 
+const RESTART_MARK: &str = "/run/eggsfs.restart";
 const OWN_UNITS: &str = "/etc/systemd/system";
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
 /// For a machine that has the programs without the package.
@@ -79,26 +80,28 @@ impl Plan {
     pub(crate) fn apply(&self, restart: bool) -> Result {
         machine::make_user()?;
         self.folders.iter().try_for_each(|folder| machine::give(folder))?;
-        let has_changed = self.write()?;
+        // The mark outlives a command that is interrupted between the write and the restart.
+        if self.changes().next().is_some() {
+            fs::write(RESTART_MARK, "").map_err(about(RESTART_MARK))?;
+        }
+        let restart = restart || Path::new(RESTART_MARK).exists();
+        self.write()?;
         machine::run("systemctl", ["daemon-reload"])?;
         // One by one: the first registry makes the secret that the others need.
         for unit in &self.units {
             machine::run("systemctl", ["enable", unit])?;
-            machine::run("systemctl", [if restart || has_changed { "restart" } else { "start" }, unit])?;
+            machine::run("systemctl", [if restart { "restart" } else { "start" }, unit])?;
         }
+        let _ = fs::remove_file(RESTART_MARK);
         Ok(())
     }
 
-    /// Returns whether a file has changed.
-    pub(crate) fn write(&self) -> Result<bool> {
-        let mut has_changed = false;
-        for (path, text) in
-            self.files.iter().filter(|(path, text)| fs::read_to_string(path).ok().as_ref() != Some(text))
-        {
-            replace(path, text).map_err(about(path))?;
-            has_changed = true;
-        }
-        Ok(has_changed)
+    fn changes(&self) -> impl Iterator<Item = &(PathBuf, String)> {
+        self.files.iter().filter(|(path, text)| fs::read_to_string(path).ok().as_ref() != Some(text))
+    }
+
+    pub(crate) fn write(&self) -> Result {
+        self.changes().try_for_each(|(path, text)| replace(path, text).map_err(about(path)))
     }
 }
 

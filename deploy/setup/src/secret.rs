@@ -27,7 +27,7 @@ pub async fn accept(invitation: &Invitation, path: &Path, timeout: Duration) -> 
     Ok(member.cluster)
 }
 
-fn load(path: &Path) -> Result<Secret> {
+pub(crate) fn load(path: &Path) -> Result<Secret> {
     Secret::load(path).map_err(|error| Error::Refused(error.to_string()))
 }
 

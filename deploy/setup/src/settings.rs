@@ -42,6 +42,10 @@ impl Settings {
         toml::from_str::<BTreeMap<String, Spanned<Value>>>(&self.text).ok()?.remove(key)
     }
 
+    pub fn has(&self, key: &str) -> bool {
+        self.find(key).is_some()
+    }
+
     /// The texts of a list, or the one text.
     pub fn texts(&self, key: &str) -> Vec<String> {
         match self.find(key).map(Spanned::into_inner) {

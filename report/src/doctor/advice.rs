@@ -111,7 +111,7 @@ pub fn replaced(host: &ReplacedHost) -> String {
     format!(
         "if the disks are just unmounted, mount them: nothing else is needed\n\
          if the machine or all of its disks were replaced, run this on {}, as root:\n  \
-           for id in {}; do eggsctl disk replace $id; done",
+           for id in {}; do eggsctl disk replace --yes $id; done",
         host.name,
         words(&host.disks),
     )
@@ -175,7 +175,8 @@ mod tests {
         let host = ReplacedHost { name: "b".into(), disks: vec![BlockServiceId(1), BlockServiceId(3)] };
         let ids = "0x0000000000000001 0x0000000000000003";
         assert!(
-            replaced(&host).ends_with(&format!("\n  for id in {ids}; do eggsctl disk replace $id; done"))
+            replaced(&host)
+                .ends_with(&format!("\n  for id in {ids}; do eggsctl disk replace --yes $id; done"))
         );
         assert!(
             disks_down(&host.disks)

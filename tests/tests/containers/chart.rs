@@ -154,7 +154,8 @@ impl Release {
         let pods = [0, 1, 2].map(|number| self.host(node, number, number));
         let mut first = node.start(&pods[0].0[0].0);
         // A host that waits for the others is alive, so the kubelet does not restart it. It is not ready.
-        until_ready(&mut first, || pods[0].passes(node, 0, "livenessProbe"));
+        until_ready(&mut first, || pods[0].passes(node, 0, "startupProbe"));
+        assert!(pods[0].passes(node, 0, "livenessProbe"));
         assert!(!pods[0].passes(node, 0, "readinessProbe"));
         let mut processes = [first, node.start(&pods[1].0[0].0), node.start(&pods[2].0[0].0)];
         for (pod, process) in pods.iter().zip(&mut processes) {

@@ -48,6 +48,9 @@ enum DiskCommand {
         /// The folder of the new one [default: that of the old one, which is lost]
         #[arg(value_name = "PATH[:CLASS]")]
         new: Option<eggs_setup::Disk>,
+        /// Give the old one up although it is only silent, or other disks are down, too
+        #[arg(short, long)]
+        yes: bool,
         /// Show the files that it would write, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -141,8 +144,8 @@ impl Disk {
             DiskCommand::Add { disks, dry_run } => {
                 change(context, cluster::setup(context).adding_disks(disks).await?, dry_run).await
             }
-            DiskCommand::Replace { old, new, dry_run } => {
-                change(context, cluster::setup(context).replacing_disk(&old, new).await?, dry_run).await
+            DiskCommand::Replace { old, new, yes, dry_run } => {
+                change(context, cluster::setup(context).replacing_disk(&old, new, !yes).await?, dry_run).await
             }
             DiskCommand::Drain { chosen, undo: true, .. } => {
                 chosen.change(context, 0, flags::DECOMMISSIONED | flags::NO_READ, false).await.map(drop)

@@ -11,7 +11,6 @@ use std::time::Instant;
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
-use eggs_proto::limits::REPLICAS;
 use eggs_trees::About;
 use eggs_trees::path::quoted;
 use tokio::io::AsyncReadExt as _;
@@ -61,7 +60,7 @@ pub struct Up {
 
     /// Replicas of all metadata, each on a host of its own within this process: 1, 3 or 5 [default: 1 in a new
     /// directory, else those it has]. The hosts listen on the port of --listen and the following ones
-    #[arg(long, value_name = "N", value_parser = replicas)]
+    #[arg(long, value_name = "N", value_parser = crate::cli::replicas)]
     replicas: Option<u32>,
 
     /// Let leaders answer reads without asking the other replicas, which is safe while clocks run evenly
@@ -226,11 +225,6 @@ fn advertised(text: &str) -> Result<(String, Option<u16>), String> {
         Some((host, port)) => Ok((host.to_owned(), port.parse().ok())),
         None => check(&format!("{text}:1")).map(|_| (text.to_owned(), None)),
     }
-}
-
-pub fn replicas(text: &str) -> Result<u32, String> {
-    let replicas = text.parse().ok().filter(|replicas| REPLICAS.contains(replicas));
-    replicas.ok_or_else(|| "a group has 1, 3 or 5 replicas".to_owned())
 }
 
 fn interrupted(data: &Path) -> Failure {

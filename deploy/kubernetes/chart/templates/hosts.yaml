@@ -92,7 +92,15 @@ spec:
         # Kubernetes lets the group read the secret, and eggs-host refuses such a file.
         - name: secret
           {{- include "eggsfs.image" . | nindent 10 }}
-          command: [install, -m, "600", /etc/eggsfs/secret, /var/lib/eggsfs/secret]
+          # A secret that was made again by mistake must not replace the only copy of the right one. Hosts change the case of a letter.
+          command:
+            - sh
+            - -ec
+            - |
+              own=/var/lib/eggsfs/secret
+              [ -s $own ] || exec install -m 600 /etc/eggsfs/secret $own
+              chmod 600 $own
+              grep -qixFf /etc/eggsfs/secret $own || { echo "the Secret is not this cluster's, which $own has" >&2; exit 1; }
           securityContext:
             {{- include "eggsfs.confined" . | nindent 12 }}
           volumeMounts:
@@ -141,6 +149,11 @@ spec:
             httpGet: { path: /healthz, port: eggsfs }
             periodSeconds: 5
             timeoutSeconds: 3
+          # Looking through the data after a crash may take long.
+          startupProbe:
+            httpGet: { path: /metrics, port: eggsfs }
+            periodSeconds: 5
+            failureThreshold: 4320
           # /healthz also fails while the other hosts are away, and a restart does not help then.
           livenessProbe:
             httpGet: { path: /metrics, port: eggsfs }

@@ -52,12 +52,14 @@ spec:
             - sh
             - -ec
             - |
-              if EGGS_LOGIN_FILE=/login/login eggsctl whoami; then exit; fi
               export EGGS_SECRET_FILE=/etc/eggsfs/secret
+              if [ -s /login/login ] && sha256sum --status -c /login/cluster; then exit; fi
               user=node-$(printf %s "$NODE_NAME" | tail -c 59)
               eggsctl user rm "$user" 2>/dev/null || true
               umask 077
-              eggsctl user add "$user" --role writer >/login/login
+              eggsctl user add "$user" --role writer >/login/new
+              mv /login/new /login/login
+              sha256sum $EGGS_SECRET_FILE >/login/cluster
           env:
             - name: EGGS_SHUCKLE
               value: {{ include "eggsfs.peers" . }}
@@ -108,6 +110,11 @@ spec:
             httpGet: { path: /healthz, port: mount }
             periodSeconds: 5
             timeoutSeconds: 3
+          # It mounts only once the cluster answers.
+          startupProbe:
+            httpGet: { path: /healthz, port: mount }
+            periodSeconds: 5
+            failureThreshold: 720
           # /healthz fails if the process hangs, but not if it only waits for the cluster.
           livenessProbe:
             httpGet: { path: /healthz, port: mount }

@@ -23,7 +23,7 @@ struct Machine {
     #[arg(long, value_name = "PATH[:CLASS]", required = true, num_args = 1..)]
     disk: Vec<Disk>,
     /// The name or address at which other hosts and clients reach this one [default: its name if that leads here, else its address]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "ADDRESS")]
     advertise: Option<String>,
     /// Run one service on port 5000, eggs-host, and not five
     #[arg(long)]
@@ -55,7 +55,7 @@ pub struct HostInit {
     #[command(flatten)]
     named: Named,
     /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster serves once it has that many, and this cannot be changed
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::commands::up::replicas)]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::cli::replicas)]
     replicas: u32,
 }
 
