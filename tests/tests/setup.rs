@@ -57,9 +57,7 @@ impl Site {
         );
         let switch = format!("--target={}", self.switch.id());
         run(Command::new("nsenter").args([&switch, "--net", "sh", "-c", &plug]), b"", TOO_LONG).ok();
-        machine.ok(&format!(
-            "ip addr add 10.77.0.{number}/24 dev eth0 && ip link set eth0 up && ip route add default dev eth0"
-        ));
+        machine.ok(&format!("ip addr add 10.77.0.{number}/24 dev eth0 && ip link set eth0 up "));
         machine
     }
 }
@@ -153,9 +151,10 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
     assert_eq!(host.init(&format!("--replicas 1 {DISKS}")), [""; 0]);
     host.refused("eggsctl disk add /srv/0/in", "in the same folder");
     host.refused("eggsctl disk add /tmp/disk", "cannot see /tmp");
+    host.refused("mkdir -m700 /srv/own && eggsctl disk add /srv/own/0", "only root may enter /srv/own");
     host.refused("echo '/dev/sdx /srv/x ext4' >> /etc/fstab && eggsctl disk add /srv/x", "is not mounted");
     host.ok("touch /run/roots && ln -s /run/roots /srv/0/link && eggsctl disk add /srv/0 && rm /srv/0/link && test -O /run/roots");
-    host.ok("eggsctl disk add /srv/3 /srv/4 '/srv/a b%'");
+    host.ok("umask 077 && eggsctl disk add /srv/3 /srv/new/4 '/srv/a b%'");
     let sum = host.store();
 
     host.refused("eggsctl disk replace /srv/0", "still works");

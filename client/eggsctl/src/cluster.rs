@@ -39,6 +39,15 @@ pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
     Wait::new(client, context.global.wait_timeout()).on_progress(move |left| line.say(left))
 }
 
+/// A mistyped folder would fill another file system than was meant.
+pub fn name_missing(disks: &[eggs_setup::Disk]) {
+    for disk in disks.iter().filter(|disk| disk.is_missing()) {
+        crate::output::complain(&format!(
+            "note: {disk} is a new folder, on the file system of the one above it"
+        ));
+    }
+}
+
 /// Sets this machine up, and shows what it waits for.
 pub fn setup(context: &Context) -> eggs_setup::Setup<'static> {
     let mut line = None;

@@ -79,7 +79,9 @@ pub fn json_span(span: &Span, disks: &Disks) -> Value {
             document
         };
         document["blocks"] = blocks.blocks.iter().map(block).collect();
-        document["copy"] = span.copy_block().map(block).into();
+        if let Some(copy) = span.copy_block() {
+            document["copy"] = block(copy);
+        }
     }
     document
 }

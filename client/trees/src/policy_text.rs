@@ -305,13 +305,15 @@ mod tests {
             "span=1M:3+0",
             "block=FLASH",
             "block=1M:FLASH,HDD",
-            "block=5K:CLASS7,CLASS255",
+            "block=5K:CLASS7,CLASS254",
+            "block=CLOUD",
             "stripe=256K",
         ] {
             let Parsed::Stored { kind, value } = parse(typed).unwrap() else { panic!("{typed}") };
             let name = KINDS.iter().find(|(_, known)| *known == kind).unwrap().0;
             assert_eq!(format!("{name}={}", text(&value, kind)), typed);
         }
+        assert!(parse("block=CLASS255").is_ok(), "as earlier releases called CLOUD");
         let defaults = policy::defaults();
         for (name, kind) in KINDS {
             assert!(parse(&format!("{name}={}", text(&defaults, kind))).is_ok(), "{name}");

@@ -1,6 +1,7 @@
 //! Adds and replaces the disks of this host.
 
 use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -34,6 +35,9 @@ impl FromStr for Disk {
             && !path.contains(char::is_control)
         {
             true => Ok(Disk { path, class: spec.storage_class }),
+            false if path.starts_with("eggs-invite") => {
+                Err("the line of the invitation goes before --disk".to_owned())
+            }
             false => Err("an absolute path is expected, as in /disks/0 or /disks/0:HDD".to_owned()),
         }
     }
@@ -54,6 +58,11 @@ impl Disk {
     pub(crate) fn all(settings: &Settings) -> Result<Vec<Disk>> {
         let wrong = |why| Error::Refused(format!("{}: disk: {why}", settings.path().display()));
         settings.texts("disk").iter().map(|text| text.parse().map_err(wrong)).collect()
+    }
+
+    /// Whether its folder does not exist yet. It is then made, on the file system of the folder above.
+    pub fn is_missing(&self) -> bool {
+        !self.is_bucket() && !Path::new(&self.path).exists()
     }
 
     pub(crate) fn is_bucket(&self) -> bool {
@@ -82,6 +91,14 @@ impl Disk {
             return Ok(None);
         }
         check_visible(&folder.canonicalize().unwrap_or_else(|_| folder.clone()))?;
+        let is_only_roots = |above: &&Path| {
+            above.metadata().is_ok_and(|found| (found.uid(), found.gid(), found.mode() & 0o001) == (0, 0, 0))
+        };
+        if let Some(above) =
+            folder.ancestors().skip(1).filter(|above| *above != Path::new(machine::STATE)).find(is_only_roots)
+        {
+            return Err(Error::Refused(format!("{}: only root may enter {}", self.path, above.display())));
+        }
         if machine::is_unmounted(&folder) {
             return Err(Error::Refused(format!(
                 "{}: /etc/fstab has a file system for it, which is not mounted",
@@ -107,7 +124,7 @@ impl Disk {
             let why =
                 found.iter().find(|info| !info.problem.is_empty()).map(|info| format!(": {}", info.problem));
             let is_served = found.iter().any(|info| flags::readable(info.flags) && info.last_seen != 0);
-            (!is_served).then(|| format!("{} is not served{}", disk.path, why.unwrap_or_default()))
+            (!is_served).then(|| format!("waiting for {}{}", disk.path, why.unwrap_or_default()))
         })
     }
 }
@@ -209,7 +226,7 @@ impl Setup<'_> {
             change.keep(|disk| !disk.is_at(&old.path) || *disk == new)?;
             change.settings.add("replaced", [BlockServiceId(old.id).to_string()]);
         } else if new.is_at(&old.path) {
-            let why = "still works: name the folder of the new disk, or run `eggsctl disk drain` and swap the disks first";
+            let why = "still works: name the folder of the new disk. To swap it in its place, first run `eggsctl disk drain --wait`, and stop its service meanwhile";
             return Err(Error::Refused(format!("{} {why}", old.path)));
         }
         change.old = Some(old);
@@ -253,7 +270,10 @@ impl Setup<'_> {
             ids.contains(&info.id) && info.flags & (flags::STALE | flags::LOST) == 0
         };
         self.until(client, |map| {
-            map.block_services.iter().find(is_served).map(|info| format!("{} is still served", info.path))
+            map.block_services
+                .iter()
+                .find(is_served)
+                .map(|info| format!("waiting until {} is let go", info.path))
         })
         .await?;
         client.forget_block_services(ids).await?;

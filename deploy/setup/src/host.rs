@@ -101,7 +101,7 @@ impl Host {
             {
                 let (file, value) = (before.path(), before.texts(key).join(", "));
                 return Err(Error::Refused(format!(
-                    "this host is set up already: {} has {key} {value}",
+                    "this host is set up already: {} has {key} {value}. `eggsctl disk add` and `disk replace` change its disks",
                     file.display()
                 )));
             }

@@ -15,7 +15,11 @@ pub(crate) const SECRET: &str = "/var/lib/eggsfs/secret";
 pub(crate) fn run<A: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = A>) -> Result {
     let output =
         Command::new(program).args(arguments).stdin(Stdio::null()).output().map_err(about(program))?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let said = if output.stderr.is_empty() {
+        output.status.to_string().into()
+    } else {
+        String::from_utf8_lossy(&output.stderr)
+    };
     let failed =
         || Error::NotStarted(format!("{program}: {}", said.trim().trim_end_matches('.').replace('\n', " ")));
     output.status.success().then_some(()).ok_or_else(failed)
@@ -44,8 +48,9 @@ pub(crate) fn make_user() -> Result {
 
 /// Makes a folder if it is missing, and gives it with all that is in it to the services.
 pub(crate) fn give(folder: &Path) -> Result {
-    std::fs::create_dir_all(folder).map_err(about(folder))?;
-    run("chmod", [OsStr::new("750"), folder.as_os_str()])?;
+    // The folders above it get 755 from this, whatever the umask is.
+    run("install", [OsStr::new("-d"), OsStr::new("-m750"), folder.as_os_str()])?;
+
     // The services may have left links there, whose targets are not theirs.
     let folder = folder.canonicalize().map_err(about(folder))?;
     run("chown", [OsStr::new("-RPh"), OsStr::new(&format!("{USER}:")), folder.as_os_str()])
@@ -74,6 +79,12 @@ pub(crate) fn has_data() -> bool {
     Path::new(STATE).join("shuckle/FORMAT").exists()
 }
 
+/// That of a machine which has just one, beside loopback.
+fn only_address() -> Option<IpAddr> {
+    let listed = Command::new("hostname").arg("--all-ip-addresses").output().ok()?.stdout;
+    String::from_utf8(listed).ok()?.trim().parse().ok()
+}
+
 /// How others reach this machine: by `name` if that is its own address here. Otherwise by its address on the way to one of `others`.
 pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
     // Nothing is sent. Without others, an address that is reserved for examples stands for the default route.
@@ -86,7 +97,14 @@ pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
     if (name, 0).to_socket_addrs().is_ok_and(|mut found| found.any(|found| is_ours(found.ip()))) {
         return Ok(name.to_owned());
     }
-    match others.iter().map(String::as_str).chain(["192.0.2.1:9"]).filter_map(own).find(|ip| is_ours(*ip)) {
+    match others
+        .iter()
+        .map(String::as_str)
+        .chain(["192.0.2.1:9"])
+        .filter_map(own)
+        .find(|ip| is_ours(*ip))
+        .or_else(only_address)
+    {
         Some(IpAddr::V4(ip)) => Ok(ip.to_string()),
         Some(IpAddr::V6(ip)) => Ok(format!("[{ip}]")),
         None => Err(Error::Refused(

@@ -77,6 +77,9 @@ fn writes(now: u64) -> Vec<Op> {
             secret_hash: hash(secret),
         })
     };
+    let role = |role: pb::UserRole| Op::SetRole(pb::SetRole { name: "ann".to_owned(), role: role.into() });
+    let export =
+        pb::Export { directory, path: "/".to_owned(), bucket: "s3://b".to_owned(), ..Default::default() };
     let remove = Op::RemoveUser(pb::RemoveUser { name: "ann".to_owned() });
     [
         vec![Op::ForgetBlockServices(pb::ForgetBlockServices { block_services: vec![2] })],
@@ -87,7 +90,8 @@ fn writes(now: u64) -> Vec<Op> {
         vec![pause(false), pause(true)],
         vec![job(JanitorTaskRestripe), job(JanitorTaskRestripe), cancel(1), job(JanitorTaskCollect)],
         vec![pin(now), unpin, pin(now + 1)],
-        vec![add(b"first"), remove, add(b"second")],
+        vec![add(b"first"), remove, add(b"second"), role(pb::UserRole::Writer), role(pb::UserRole::Reader)],
+        vec![Op::ChangeExport(pb::ChangeExport { change: Some(pb::change_export::Change::Add(export)) })],
         vec![
             Op::Invite(pb::Invite { number_hash: hash(b"number") }),
             Op::Join(pb::Join { number: "number".into() }),

@@ -142,10 +142,17 @@ impl Disk {
                 print(context, map, &[], list.json)
             }
             DiskCommand::Add { disks, dry_run } => {
+                cluster::name_missing(&disks);
                 change(context, cluster::setup(context).adding_disks(disks).await?, dry_run).await
             }
             DiskCommand::Replace { old, new, yes, dry_run } => {
-                change(context, cluster::setup(context).replacing_disk(&old, new, !yes).await?, dry_run).await
+                cluster::name_missing(new.as_slice());
+                change(context, cluster::setup(context).replacing_disk(&old, new, !yes).await?, dry_run)
+                    .await?;
+                context.out.line(match dry_run {
+                    true => "would empty the old disk, and take it off the list",
+                    false => "the old disk is off the list, and can be taken out",
+                })
             }
             DiskCommand::Drain { chosen, undo: true, .. } => {
                 chosen.change(context, 0, flags::DECOMMISSIONED | flags::NO_READ, false).await.map(drop)

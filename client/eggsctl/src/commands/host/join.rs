@@ -92,6 +92,7 @@ pub struct HostReplace {
 
 impl Machine {
     fn host(&self, name: Option<String>) -> Host {
+        cluster::name_missing(&self.disk);
         let mut host = Host::default();
         (host.name, host.advertise) = (name, self.advertise.clone());
         (host.disks, host.one_process) = (self.disk.clone(), self.one_process);
@@ -169,7 +170,8 @@ impl HostReplace {
             ));
         }
         let joined = cluster::setup(context).replace(&host, &invitation).await?;
-        context.out.line(what_comes_next(&joined))
+        let Joined { name, address, .. } = joined;
+        context.out.line(format_args!("{name} is replaced by this machine, at {address}, and the cluster is healthy\nnever start the old machine with its data again"))
     }
 }
 
