@@ -26,9 +26,9 @@ pub const BENCH_JOBS: u64 = 8;
 options! {
     /// Options of [`Trees::bench`] and [`bench_local`].
     pub struct BenchOptions {
-        /// The size of the large file. At first it is empty.
+        /// The size of the large file. The default is 0.
         large_bytes: u64,
-        /// The number of small files. At first there are none.
+        /// The number of small files. The default is 0.
         files: u64,
         /// Ends the run early with [`ErrorKind::Stopped`](crate::ErrorKind::Stopped). Unlike dropping the future, this removes its files.
         stop: CancellationToken,

@@ -11,7 +11,7 @@ use crate::error::StartError;
 use crate::host::Parts;
 use crate::layout::Layout;
 
-/// That replicas far behind, or new, may be sent.
+/// The rate at which snapshots are sent to replicas that are new or far behind.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ impl Hosts {
         let config = eggs_shuckle::Config {
             peers: if founds { Vec::new() } else { self.shuckles() },
             replicas: self.layout.hosts,
-            // Whoever is not heard of now is not there; and started again, it may be at another port.
+            // All hosts are in this process, so a silent one has stopped. It may come back on another port.
             patience: Duration::ZERO,
             closed: founds && (self.more.closed || self.founds_closed()),
             ..self.parts(host).shuckle()

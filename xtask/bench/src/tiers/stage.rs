@@ -112,7 +112,7 @@ impl Stage<'_> {
         self.setup.scratch.path().join(format!("caches/{}-{}", host.system.name(), host.number))
     }
 
-    /// Mounts each host anew, so that only its cache remembers anything, and gives `work` the mountpoints.
+    /// Starts a new mount for each host, so that only its cache has earlier data. `work` gets the mountpoints.
     pub fn mounted<T>(&self, hosts: &[Host<'_>], work: impl FnOnce(&[PathBuf]) -> Result<T>) -> Result<T> {
         let places =
             hosts.iter().map(|host| self.setup.scratch.path().join(format!("mount-{}", host.number)));
