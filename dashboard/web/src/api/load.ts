@@ -1,0 +1,63 @@
+// Loads data for a component, and keeps it fresh.
+
+import { useEffect, useRef, useState } from "preact/hooks";
+import { SECOND } from "../words";
+import { type Failure, failure, get, url } from "./request";
+import type { PathOf, Query } from "./types";
+
+/** What the server could not answer for now is asked again after this time. */
+const RETRY_MS = 3 * SECOND;
+const PASSING = ["unreachable", "unavailable", "busy"];
+
+export interface Loaded<T> {
+  /** The last success. It stays while the next request runs, so that the page does not flicker. */
+  data?: T;
+  error?: Failure;
+  /** False while `data` or `error` belong to an earlier key. */
+  isCurrent: boolean;
+  reload: () => void;
+}
+
+const changes = new EventTarget();
+
+/** Loads everything again. Call it after a change of the cluster. */
+export const changed = () => changes.dispatchEvent(new Event("change"));
+
+/** Calls `load` whenever `key` changes, and again `everyMs` after each answer while the page is visible. */
+export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number): Loaded<T> {
+  const [state, setState] = useState<{ key?: string; data?: T; error?: Failure }>({});
+  const latest = useRef({ load, everyMs, run: () => {} });
+  Object.assign(latest.current, { load, everyMs });
+  useEffect(() => {
+    let [timer, round] = [0, 0];
+    const run = async () => {
+      clearTimeout(timer);
+      const mine = ++round;
+      const result: { data?: T; error?: Failure } = await latest.current.load().then(
+        (data) => ({ data, error: undefined }),
+        (error) => ({ error: failure(error) }),
+      );
+      if (mine !== round) return;
+      setState((before) => ({ data: before.key === key ? before.data : undefined, ...result, key }));
+      const wait = latest.current.everyMs ?? (PASSING.includes(result.error?.code ?? "") ? RETRY_MS : undefined);
+      // The answer may have ended the wish for more of them.
+      const isDue = () => !document.hidden && (result.error || latest.current.everyMs);
+      if (wait) timer = setTimeout(() => isDue() && run(), wait);
+    };
+    const wake = () => !document.hidden && latest.current.everyMs && run();
+    latest.current.run = run;
+    run();
+    changes.addEventListener("change", run);
+    document.addEventListener("visibilitychange", wake);
+    return () => {
+      round += 1;
+      clearTimeout(timer);
+      changes.removeEventListener("change", run);
+      document.removeEventListener("visibilitychange", wake);
+    };
+  }, [key]);
+  return { data: state.data, error: state.error, isCurrent: state.key === key, reload: () => latest.current.run() };
+}
+
+export const useGet = <P extends PathOf<"get">>(path: P, query?: Query<P>, everyMs?: number) =>
+  useLoad(url(path, query), () => get(path, query), everyMs);

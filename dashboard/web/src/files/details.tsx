@@ -1,0 +1,134 @@
+// One file: its contents at the slider's instant, and all its versions.
+
+import { useState } from "preact/hooks";
+import { useGet, useLoad } from "../api/load";
+import { fetched, send, url } from "../api/request";
+import { isBefore, toMs } from "../api/time";
+import type { Instant, Version } from "../api/types";
+import type { Params } from "../route";
+import { useCan } from "../shell/session";
+import { Ask } from "../ui/ask";
+import { Icon } from "../ui/icon";
+import { Empty } from "../ui/parts";
+import { Await } from "../ui/states";
+import { bytes, counted, joined, moment, SECOND } from "../words";
+import { nameOf } from "./paths";
+import { type Restore, RestoreButton } from "./restore";
+
+const TEXT_BYTES_MAX = 64 * 1024;
+const IMAGE_BYTES_MAX = 32 * 1024 * 1024;
+/** The server sends only these as images. SVG can hold scripts, so it is shown as text. */
+const IMAGE = /\.(png|jpe?g|gif|webp|avif)$/i;
+const REFRESH_MS = 5 * SECOND;
+
+/** Null if the bytes are no text. */
+async function textAt(address: string): Promise<string | null> {
+  const response = await fetched(address, { headers: { Range: `bytes=0-${TEXT_BYTES_MAX - 1}` } });
+  // A stream may end within a character.
+  const text = new TextDecoder().decode(await response.arrayBuffer(), { stream: true });
+  return text.includes("\0") || text.split("\ufffd").length > 1 + text.length / 20 ? null : text;
+}
+
+function Text({ address, size }: { address: string; size: number }) {
+  const shown = (text: string | null) =>
+    text === null ? (
+      <Empty>No preview for this kind of file.</Empty>
+    ) : (
+      // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard must be able to scroll it
+      <section class="text" tabIndex={0} aria-label="Contents">
+        <pre>{text}</pre>
+        {size > TEXT_BYTES_MAX && <small>The first {bytes(TEXT_BYTES_MAX)} are shown.</small>}
+      </section>
+    );
+  return <Await of={useLoad(address, () => textAt(address))}>{shown}</Await>;
+}
+
+function Preview({ path, version: { kind, size, at } }: { path: string; version: Version }) {
+  const [broken, setBroken] = useState("");
+  const address = url("/files/content", { path, at, inline: true });
+  if (kind !== "file") return <Empty>This is a {kind === "special" ? "special file" : kind}.</Empty>;
+  if (!size) return <Empty>The file is empty.</Empty>;
+  if (!IMAGE.test(path)) return <Text address={address} size={size} />;
+  if (size > IMAGE_BYTES_MAX || broken === address) return <Empty>This image cannot be shown here.</Empty>;
+  return <img src={address} alt={`Preview of ${nameOf(path)}`} onError={() => setBroken(address)} />;
+}
+
+interface Props {
+  path: string;
+  at?: Instant;
+  here: (params: Params) => string;
+  restore: Restore;
+}
+
+function Versions({ path, at, here, restore, versions, more }: Props & { versions: Version[]; more: boolean }) {
+  const can = useCan();
+  const [isDeleting, setDeleting] = useState(false);
+  // A name that was deleted by then shows its last version.
+  const shown = versions.find((version) => !at || !isBefore(at, version.created_at));
+  const isTaken = versions[0]?.died_at === null;
+  const remove = async () => {
+    await send("delete", "/files", { query: { path } });
+    return `Deleted ${nameOf(path)}.`;
+  };
+  const fate = ({ went, by }: Version) => (went ? joined([went === "moved" ? "moved away" : went, by && `by ${by}`], " ") : "current");
+  return (
+    <>
+      <div class="preview">{shown ? <Preview path={path} version={shown} /> : <Empty>This name did not exist yet.</Empty>}</div>
+      <div class="apart">
+        <h4>{more ? `The latest ${versions.length} versions` : counted(versions.length, "version")}</h4>
+        <div class="tools">
+          {can.write && shown?.died_at === null && (
+            <button type="button" class="small" onClick={() => setDeleting(true)}>
+              Delete
+            </button>
+          )}
+          {shown?.kind === "file" && (
+            <a class="button small" href={url("/files/content", { path, at: shown.at })} download>
+              <Icon name="download" />
+              Download
+            </a>
+          )}
+        </div>
+      </div>
+      <ol class="versions" aria-label="Versions">
+        {versions.map((version) => (
+          <li key={version.created_at} class={version === shown ? "shown" : ""}>
+            <a href={here({ at: version.died_at ? version.at : undefined })} aria-current={version === shown}>
+              {moment(toMs(version.created_at))}
+              <small>
+                {joined([version.size !== null && bytes(version.size), version.came === "undeleted" && "restored", fate(version)], " · ")}
+              </small>
+            </a>
+            {can.write && version.died_at && version.went !== "moved" && (
+              <RestoreButton path={path} at={version.at} isTaken={isTaken} restore={restore} />
+            )}
+          </li>
+        ))}
+      </ol>
+      {isDeleting && (
+        <Ask title={`Delete ${nameOf(path)}`} verb="Delete" isRisky act={remove} onClose={() => setDeleting(false)}>
+          <p>You can restore it for as long as the folder keeps its past.</p>
+        </Ask>
+      )}
+    </>
+  );
+}
+
+export function Details(props: Props) {
+  const { path, at, here } = props;
+  const [openedAt] = useState(at);
+  const versions = useGet("/files/versions", { path, at: openedAt }, REFRESH_MS);
+  return (
+    <section class="details" aria-label="File">
+      <div class="apart">
+        <h3>
+          <bdi>{nameOf(path)}</bdi>
+        </h3>
+        <a class="button bare" href={here({ open: undefined })} aria-label="Close the file">
+          <Icon name="close" />
+        </a>
+      </div>
+      <Await of={versions}>{(versions) => <Versions {...props} {...versions} />}</Await>
+    </section>
+  );
+}

@@ -1,0 +1,156 @@
+// The one answer on top, and a card for each problem.
+
+import { useState } from "preact/hooks";
+import type { Loaded } from "../api/load";
+import { toMs } from "../api/time";
+import type { Answer, Problem } from "../api/types";
+import { ActionButton } from "../hosts/action";
+import { link } from "../route";
+import { Icon } from "../ui/icon";
+import { Bar, Card, Command, Facts, type Level, Sentence } from "../ui/parts";
+import { Since } from "../ui/states";
+import { bytes, capital, count, counted, duration, joined, SECOND, timeOfDay } from "../words";
+import { useCan } from "./session";
+
+const LEVELS: Record<Answer["state"], Level> = {
+  safe: "good",
+  attention: "warn",
+  at_risk: "bad",
+  lost: "bad",
+  unavailable: "bad",
+  unknown: "plain",
+};
+const SEVERITIES: Record<Problem["severity"], Level> = { critical: "bad", warning: "warn", note: "plain" };
+/** More cards would push the tab off the screen. */
+const PROBLEMS_FIRST = 2;
+const PLACES_NAMED_MAX = 3;
+
+function Places({ places }: { places: Problem["where"] }) {
+  return (
+    <span class="places">
+      {places.slice(0, PLACES_NAMED_MAX).map(({ host, disk, path }) => (
+        <a key={disk ?? host} href={link("hosts", disk ? { disk } : { find: host })}>
+          {joined([host, path], ": ")}
+        </a>
+      ))}
+      {places.length > PLACES_NAMED_MAX && `and ${count(places.length - PLACES_NAMED_MAX)} more`}
+    </span>
+  );
+}
+
+function Repair({ of: { bytes_done, bytes_total, seconds_left } }: { of: NonNullable<Problem["progress"]> }) {
+  const words = joined([`${bytes(bytes_done)} of ${bytes(bytes_total)}`, seconds_left && `${duration(seconds_left * SECOND)} left`]);
+  return (
+    <>
+      <Bar parts={[["used", bytes_done]]} whole={bytes_total} label="Progress" />
+      <small>{words}</small>
+    </>
+  );
+}
+
+function ProblemCard({ problem }: { problem: Problem }) {
+  const { what, where, since, next, advice, command, action, progress } = problem;
+  const mayAct = useCan().administer && action;
+  return (
+    <li class={`card problem ${SEVERITIES[problem.severity]}`} data-kind={problem.kind}>
+      <div class="apart">
+        <h2>
+          <i class="key" />
+          <Sentence text={capital(what)} />
+        </h2>
+        {mayAct ? <ActionButton action={mayAct} /> : command && <Command line={command} />}
+      </div>
+      <Facts
+        of={[
+          ["Where", where.length > 0 && <Places key="where" places={where} />],
+          ["Began", since && <Since key="since" at={since} />],
+          ["Next", next && <Sentence key="next" text={capital(next)} />],
+          ["Progress", progress && progress.bytes_total > 0 && <Repair key="progress" of={progress} />],
+        ]}
+      />
+      {advice && (
+        <details open={!next && !command && !mayAct}>
+          <summary>What you can do</summary>
+          <p class="advice">
+            <Sentence text={capital(advice)} />
+          </p>
+        </details>
+      )}
+    </li>
+  );
+}
+
+function headline({ data, error }: Loaded<Answer>): [Level, string, string] {
+  if (!error) return data ? [LEVELS[data.state], data.headline, data.detail] : ["plain", "Asking the cluster…", ""];
+  const title = error.code === "unreachable" ? "The server does not answer." : "The state of the cluster is not known.";
+  const reason = error.code !== "unreachable" && `${capital(error.message)}.`;
+  return ["plain", title, joined([reason, data && `What you see is from ${timeOfDay(toMs(data.now))}.`, "The page keeps trying."], " ")];
+}
+
+export function TheAnswer({ of }: { of: Loaded<Answer> }) {
+  const [showsAll, setShowsAll] = useState(false);
+  const [level, title, detail] = headline(of);
+  const problems = of.data?.problems ?? [];
+  const rest = problems.length - PROBLEMS_FIRST;
+  return (
+    <>
+      <div class={`answer ${level}`} role="status" data-state={of.error ? "away" : of.data?.state}>
+        <span class="seal">
+          <Icon name={level === "good" ? "check" : of.data || of.error ? "alert" : "clock"} />
+        </span>
+        <div>
+          <h1>{title}</h1>
+          <p>
+            <Sentence text={detail} />
+          </p>
+        </div>
+      </div>
+      {problems.length > 0 && (
+        <ul class="problems" aria-label="Problems">
+          {(showsAll ? problems : problems.slice(0, PROBLEMS_FIRST)).map((problem) => (
+            <ProblemCard key={problem.id} problem={problem} />
+          ))}
+        </ul>
+      )}
+      {rest > 0 && (
+        <button type="button" class="more" aria-expanded={showsAll} onClick={() => setShowsAll(!showsAll)}>
+          {showsAll ? "Show fewer problems" : `Show ${counted(rest, "more problem")}`}
+        </button>
+      )}
+    </>
+  );
+}
+
+export function OpenCluster() {
+  const ending =
+    "To end that, type on one of its hosts `eggsctl user add NAME --role writer` for each person and program, then `eggsctl close`.";
+  return (
+    <div class="notice warn">
+      <p>
+        <b>This cluster is open.</b> Everybody who reaches it may read, change and delete every file. <Sentence text={ending} />
+      </p>
+    </div>
+  );
+}
+
+const STEPS = [
+  ["Store something", "Upload a file below, or copy a folder:", "eggsctl put -r photos /photos"],
+  ["Mount it", "Then every program can use its files:", "mkdir eggs && eggsctl mount eggs"],
+  ["Delete it, and get it back", "Then drag the slider below to the time before:", "eggsctl rm -r /photos"],
+] as const;
+
+export function FirstSteps() {
+  return (
+    <Card title="Three first steps" note="The cluster is ready, and nothing is stored in it yet.">
+      <ol class="steps">
+        {STEPS.map(([title, words, line]) => (
+          <li key={title}>
+            <h3>{title}</h3>
+            <p class="quiet">{words}</p>
+            <Command line={line} />
+          </li>
+        ))}
+      </ol>
+    </Card>
+  );
+}

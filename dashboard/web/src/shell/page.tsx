@@ -1,0 +1,133 @@
+// The frame of all tabs: the header, the answer on top, and the footer.
+
+import type { ComponentChildren } from "preact";
+import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
+import { Activity } from "../activity/activity";
+import { useGet, useLoad } from "../api/load";
+import { failure, get, send } from "../api/request";
+import { learnTime } from "../api/time";
+import type { Cluster, Session } from "../api/types";
+import { Files } from "../files/files";
+import { Hosts } from "../hosts/hosts";
+import { Internals } from "../internals/internals";
+import { Events } from "../records/events";
+import { Users } from "../records/users";
+import { link, type Params, useRoute } from "../route";
+import { Space } from "../space/space";
+import { Icon } from "../ui/icon";
+import { Await, Said, say, Trouble } from "../ui/states";
+import { capital, joined, SECOND } from "../words";
+import { FirstSteps, OpenCluster, TheAnswer } from "./answer";
+import { useTheme } from "./theme";
+import "./shell.css";
+
+const REFRESH_MS = 2 * SECOND;
+/** An answer that takes longer is no longer about the present. */
+const ANSWER_TIMEOUT_MS = 8 * SECOND;
+
+function WithCluster({ children }: { children: (cluster: Cluster) => ComponentChildren }) {
+  return <Await of={useGet("/cluster", undefined, REFRESH_MS)}>{children}</Await>;
+}
+
+const TABS: Record<string, (params: Params) => ComponentChildren> = {
+  files: (params) => <Files key={params.path} params={params} />,
+  space: (params) => <Space params={params} />,
+  activity: (params) => <Activity params={params} />,
+  hosts: (params) => <WithCluster>{(cluster) => <Hosts cluster={cluster} params={params} />}</WithCluster>,
+  events: (params) => <Events params={params} />,
+  users: () => <Users />,
+  internals: () => <WithCluster>{(cluster) => <Internals cluster={cluster} />}</WithCluster>,
+};
+
+/** A fault in one tab leaves the answer and the other tabs working. */
+function Tab({ children }: { children: ComponentChildren }) {
+  const [error, reset] = useErrorBoundary((error) => console.error(error));
+  return error ? <Trouble text={`This tab cannot be shown: ${error}`} retry={reset} /> : children;
+}
+
+function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) {
+  const [theme, toggle] = useTheme();
+  const logOut = () => send("delete", "/session").then(onLogOut, (error) => say(`Not logged out: ${failure(error).message}`));
+  return (
+    <div class="who">
+      {session.user && (
+        <span class="user">
+          <b>{session.user}</b> <span class="quiet">{session.role}</span>
+        </span>
+      )}
+      {session.login === "link" && (
+        <button type="button" class="bare" onClick={logOut}>
+          Log out
+        </button>
+      )}
+      <button type="button" class="bare" aria-label={theme === "dark" ? "Use the light theme" : "Use the dark theme"} onClick={toggle}>
+        <Icon name="theme" />
+      </button>
+    </div>
+  );
+}
+
+export function Page({ session, onLogOut }: { session: Session; onLogOut: () => void }) {
+  const route = useRoute();
+  const tabs = Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
+  const tab = tabs.includes(route.tab) ? route.tab : "files";
+  const ask = async () => {
+    const answer = await get("/answer", undefined, ANSWER_TIMEOUT_MS);
+    learnTime(answer.now);
+    return answer;
+  };
+  const answer = useLoad("", ask, REFRESH_MS);
+  const alarm = answer.error ? "No connection" : answer.data?.state !== "safe" && answer.data?.headline;
+  useEffect(() => {
+    document.title = joined([alarm, capital(tab), "EggsFS"], " · ");
+  }, [alarm, tab]);
+
+  // The link that was followed is often gone afterwards. The keyboard then goes on in the tab, not at the top of the page.
+  const content = useRef<HTMLDivElement>(null);
+  const wasUsed = useRef(false);
+  useEffect(() => {
+    if (wasUsed.current && document.activeElement === document.body) content.current?.focus({ preventScroll: true });
+    wasUsed.current = true;
+  }, [route.params.path, route.params.open]);
+
+  return (
+    <>
+      <header>
+        <button type="button" class="skip" onClick={() => content.current?.focus()}>
+          Skip to {tab}
+        </button>
+        <a class="brand" href={link("files")}>
+          <img src="/assets/egg.svg" alt="" width="28" height="28" />
+          EggsFS
+        </a>
+        <nav aria-label="Tabs">
+          {tabs.map((name) => (
+            <a key={name} href={link(name)} aria-current={name === tab && "page"}>
+              {capital(name)}
+            </a>
+          ))}
+        </nav>
+        <Who session={session} onLogOut={onLogOut} />
+      </header>
+      <main>
+        <TheAnswer of={answer} />
+        {!session.closed && <OpenCluster />}
+        <div class="tab" ref={content} tabIndex={-1}>
+          {tab === "files" && answer.data?.is_empty && <FirstSteps />}
+          <Tab key={tab}>{TABS[tab]?.(route.params)}</Tab>
+        </div>
+      </main>
+      <footer>
+        <span>
+          EggsFS {session.version} · cluster <code>{session.cluster_id}</code>
+        </span>
+        <nav aria-label="For programs">
+          <a href="/api/v1/openapi.yaml">API</a>
+          <a href="/api/v1/status">Status as JSON</a>
+          <a href="/metrics">Metrics</a>
+        </nav>
+        <Said />
+      </footer>
+    </>
+  );
+}

@@ -1,0 +1,9 @@
+// Who uses the page. It hides what the role may not do; the server is what refuses it.
+
+import { createContext } from "preact";
+import { useContext } from "preact/hooks";
+import type { Session } from "../api/types";
+
+export const SessionContext = createContext<Session | null>(null);
+
+export const useCan = (): Session["can"] => useContext(SessionContext)?.can ?? { write: false, set_quota: false, administer: false };

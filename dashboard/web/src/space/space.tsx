@@ -1,0 +1,170 @@
+// Where the space went: the totals of a directory, its subdirectories as bars, and the growth of the cluster.
+
+import { useState } from "preact/hooks";
+import { useGet } from "../api/load";
+import { nowMs, toMs } from "../api/time";
+import type { Reply, Usage } from "../api/types";
+import { Crumbs, visible } from "../files/paths";
+import { Capacity } from "../hosts/capacity";
+import { link, type Params } from "../route";
+import { useCan } from "../shell/session";
+import { Icon } from "../ui/icon";
+import { Bar, Empty, Figure, type Mark, Tag } from "../ui/parts";
+import { Await, Since } from "../ui/states";
+import { bytes, count, counted, joined, roughly, SECOND, sum } from "../words";
+import { Growth } from "./growth";
+import { QuotaDialog } from "./quota";
+import "./space.css";
+
+const REFRESH_MS = 5 * SECOND;
+const NEARLY_FULL_PERCENT = 90;
+
+type Amounts = Pick<Usage, "bytes" | "past_bytes" | "snapshot_bytes">;
+
+const total = (usage: Amounts) => usage.bytes + usage.past_bytes;
+const pastOnly = (usage: Amounts) => Math.max(0, usage.past_bytes - usage.snapshot_bytes);
+
+/** How much of the quota is used, by the limit that is nearer. Only what lives counts. */
+function quotaMark({ quota, bytes: size, files }: Usage): Mark | undefined {
+  const limits: [number, number | null | undefined, string][] = [
+    [size, quota?.bytes, bytes(quota?.bytes ?? 0)],
+    [files, quota?.files, counted(quota?.files ?? 0, "file")],
+  ];
+  const shares = limits.flatMap(([used, limit, words]) => (limit == null ? [] : [[limit ? (100 * used) / limit : 100, words] as const]));
+  const [nearest] = shares.sort(([a], [b]) => b - a);
+  if (!nearest) return undefined;
+  const [share, words] = nearest;
+  return [share >= 100 ? "bad" : share >= NEARLY_FULL_PERCENT ? "warn" : "plain", `${Math.floor(share)} % of ${words}`];
+}
+
+/** What a folder may still grow by, as far as there is room for it in a bar of the length `whole`. */
+const headroom = (usage: Amounts, limit: number | null | undefined, whole: number) =>
+  Math.max(0, Math.min((limit ?? 0) - usage.bytes, whole - total(usage)));
+
+function Amount({ usage, limit, whole }: { usage: Amounts; limit?: number | null; whole: number }) {
+  const parts: [string, number][] = [
+    ["living", usage.bytes],
+    ["headroom", headroom(usage, limit, whole)],
+    ["past", pastOnly(usage)],
+    ["pinned", usage.snapshot_bytes],
+  ];
+  const words = joined([
+    `${bytes(usage.bytes)} living`,
+    limit != null && limit > usage.bytes && `${bytes(limit - usage.bytes)} left of its quota`,
+    pastOnly(usage) > 0 && `${bytes(pastOnly(usage))} past`,
+    usage.snapshot_bytes > 0 && `${bytes(usage.snapshot_bytes)} in snapshots`,
+  ]);
+  return (
+    <span class="amount">
+      <Bar parts={parts} whole={whole} label={`${bytes(total(usage))} in all`} />
+      <small>{words}</small>
+    </span>
+  );
+}
+
+function Folders({ space: { directory, children, more } }: { space: Reply<"/space"> }) {
+  const rest = (field: keyof Amounts) => Math.max(0, directory[field] - sum(children, (child) => child[field]));
+  const own = { bytes: rest("bytes"), past_bytes: rest("past_bytes"), snapshot_bytes: rest("snapshot_bytes") };
+  const largest = Math.max(total(own), ...children.map(total));
+  // A quota far above all folders would leave only slivers of their bars.
+  const whole = Math.max(largest, ...children.map((child) => total(child) + headroom(child, child.quota?.bytes, 2 * largest)));
+  if (children.length === 0 && total(own) === 0) return <Empty>Nothing takes space here.</Empty>;
+  return (
+    <ul class="folders" aria-label="Folders">
+      {children.map((child) => {
+        const mark = quotaMark(child);
+        return (
+          <li key={child.path}>
+            <Icon name="folder" />
+            <a class="name" href={link("space", { path: child.path })}>
+              <bdi>{visible(child.name)}</bdi>
+              <small>{counted(child.files, "file")}</small>
+            </a>
+            <Amount usage={child} limit={child.quota?.bytes} whole={whole} />
+            <span class="total">
+              <b>{bytes(total(child))}</b>
+              {mark && <Tag mark={mark} />}
+            </span>
+          </li>
+        );
+      })}
+      {total(own) > 0 && (
+        <li>
+          <Icon name="file" />
+          <span class="name quiet">{more > 0 ? `Files here, and ${count(more)} more folders` : "Files here, and deleted folders"}</span>
+          <Amount usage={own} whole={whole} />
+          <span class="total">
+            <b>{bytes(total(own))}</b>
+          </span>
+        </li>
+      )}
+    </ul>
+  );
+}
+
+function Totals({ usage }: { usage: Usage }) {
+  const mark = quotaMark(usage);
+  const left = usage.next_freed_at && toMs(usage.next_freed_at) - nowMs();
+  const freed = typeof left === "number" && (left > 0 ? `the first is freed in ${roughly(left)}` : "some is being freed");
+  const limits = joined([
+    usage.quota?.bytes != null && bytes(usage.quota.bytes),
+    usage.quota?.files != null && counted(usage.quota.files, "file"),
+  ]);
+  return (
+    <dl class="figures">
+      <Figure
+        label="Living"
+        colour="living"
+        value={bytes(usage.bytes)}
+        note={`${counted(usage.files, "file")} in ${counted(usage.directories, "folder")}`}
+      />
+      <Figure label="Past" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
+      <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="kept only by them" />
+      <Figure label="Quota" value={limits || "None"} note={mark ? `${mark[1]} used` : "no limit is set here"} level={mark?.[0]} />
+    </dl>
+  );
+}
+
+export function Space({ params }: { params: Params }) {
+  const path = params.path ?? "/";
+  const can = useCan();
+  const space = useGet("/space", { path }, REFRESH_MS);
+  const cluster = useGet("/cluster", undefined, REFRESH_MS);
+  const [isSetting, setSetting] = useState(false);
+  return (
+    <>
+      <section class="card" aria-label="Space of folders" aria-busy={!space.isCurrent}>
+        <div class="card-head">
+          <Crumbs path={path} to={(path) => link("space", { path })} />
+          <div class="tools">
+            <a class="button" href={link("files", { path })}>
+              Show files
+            </a>
+            {can.set_quota && space.data && (
+              <button type="button" onClick={() => setSetting(true)}>
+                Set quota
+              </button>
+            )}
+          </div>
+        </div>
+        <Await of={space}>
+          {(space) => (
+            <>
+              <Totals usage={space.directory} />
+              <Folders space={space} />
+              <small>
+                {space.current_to ? "Includes all changes up to " : "The totals are still being counted."}
+                {space.current_to && <Since at={space.current_to} />}
+              </small>
+              {isSetting && <QuotaDialog usage={space.directory} onClose={() => setSetting(false)} />}
+            </>
+          )}
+        </Await>
+      </section>
+      <div class="columns">
+        <Growth />
+        <Await of={cluster}>{(cluster) => <Capacity cluster={cluster} />}</Await>
+      </div>
+    </>
+  );
+}
